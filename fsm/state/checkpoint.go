@@ -65,6 +65,28 @@ func (s *SavedStep) CheckpointForRank(rank int32) *pb.Checkpoint {
 	return lowest
 }
 
+// PartsByRank returns the part that has the files of each rank of the attempt that saved the step.
+// The result differs from CheckpointForRank for a rank that shares another rank's directory. The step
+// must be usable.
+func (s *SavedStep) PartsByRank() []*pb.Checkpoint {
+	parts := slices.Repeat([]*pb.Checkpoint{s.CheckpointForRank(-1)}, int(s.Main().WorldSize))
+	assign := func(rank int32, part *pb.Checkpoint) {
+		if rank >= 0 && int(rank) < len(parts) {
+			parts[rank] = part
+		}
+	}
+	for _, part := range s.RequiredCheckpoints() {
+		if s.Leader != nil && !s.isRequiredMember(part.Rank) {
+			continue
+		}
+		assign(part.Rank, part)
+		for _, rank := range part.Tree.GetCoveredRanks() {
+			assign(rank, part)
+		}
+	}
+	return parts
+}
+
 // RequiredCheckpoints returns the checkpoints that the required ranks have saved so far.
 func (s *SavedStep) RequiredCheckpoints() (out []*pb.Checkpoint) {
 	for _, c := range s.Ranks {

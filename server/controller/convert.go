@@ -97,20 +97,36 @@ func toSchedulerJob(st *state.State, j *pb.Job) scheduler.Job {
 }
 
 // newestCheckpointLocation returns the size and holders of the step that a job would resume from.
-// An attempt starts sooner on a node that holds the step.
+// A rank starts sooner on a node that holds the rank's part.
 func newestCheckpointLocation(st *state.State, j *pb.Job) (v scheduler.CheckpointLocation) {
 	if j.SavedMs == 0 {
 		return v
 	}
-	if step := state.NewestUsableStep(st.SavedSteps(j.Id)); step != nil {
-		for _, c := range step.Ranks {
-			v.Bytes = max(v.Bytes, c.SizeBytes)
-			v.Nodes = append(v.Nodes, c.NodeIds...)
-		}
+	steps := st.SavedSteps(j.Id)
+	at := slices.IndexFunc(steps, func(s state.SavedStep) bool { return s.Usable && s.IsReachable(st.Node) })
+	if at < 0 {
+		return v
 	}
-	slices.Sort(v.Nodes)
-	v.Nodes = slices.Compact(v.Nodes)
+	holders := map[*pb.Checkpoint][]string{}
+	for _, part := range steps[at].Ranks {
+		v.Bytes = max(v.Bytes, part.SizeBytes)
+		holders[part] = holdersWithWriterFirst(st, part)
+	}
+	for _, part := range steps[at].PartsByRank() {
+		v.Holders = append(v.Holders, holders[part])
+	}
 	return v
+}
+
+// holdersWithWriterFirst returns the holders of a part, starting with the node that saved the part
+// if that node is known and still has a copy.
+func holdersWithWriterFirst(st *state.State, part *pb.Checkpoint) []string {
+	writer := st.Task(state.TaskID(part.JobId, part.Epoch, part.Rank)).GetNodeId()
+	at := slices.Index(part.NodeIds, writer)
+	if at <= 0 {
+		return part.NodeIds
+	}
+	return slices.Concat([]string{writer}, part.NodeIds[:at], part.NodeIds[at+1:])
 }
 
 // avoidedNodeIDs returns the unexpired entries of a job's list of nodes to avoid.

@@ -169,6 +169,7 @@ func (sp *schedulingPass) placeWithinQuota(p *gangPlacer, i int, job *Job) (task
 			counts = maxRoleCounts(requested)
 		}
 	}
+	p.free.returnRanksToHolders(job, counts, entries)
 	return sp.buildTaskPlacements(job, entries), counts, true
 }
 

@@ -181,6 +181,9 @@ func (sp *schedulingPass) grantOnClaim(i int, c *activeClaim) ([]TaskPlacement, 
 	if !ok {
 		return nil, false
 	}
+	if !slices.ContainsFunc(c.Slots, func(s Slot) bool { return s.Place != 0 }) {
+		sp.current.free.returnRanksToHolders(&requested, nil, entries)
+	}
 	return sp.buildTaskPlacements(job, entries), true
 }
 
@@ -331,6 +334,7 @@ func (sp *schedulingPass) unclaimedSubJob(job *Job, slotOf []int, nodeOf func(ra
 			rank++
 		}
 	}
+	rest.Checkpoint = job.Checkpoint.ofRanks(ranks)
 	rest.Roles = slices.DeleteFunc(rest.Roles, func(r Role) bool { return r.Count == 0 })
 	if job.Within != "" && domain != nil {
 		match := LabelMatch{Key: job.Within, Values: []string{domain.Labels[job.Within]}}

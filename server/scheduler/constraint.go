@@ -122,10 +122,10 @@ type placementConstraints struct {
 	cacheable     bool                   // constraintKey describes the constraints completely
 }
 
-// resolveConstraints evaluates the placement constraints of job. ok is false if no node satisfies
-// the constraints.
-func (p *gangPlacer) resolveConstraints(job *Job) (d placementConstraints, ok bool) {
-	d.cacheable = len(job.Near)+len(job.Apart)+len(job.Avoid)+len(job.Inputs)+len(job.Checkpoint.Nodes) == 0 && !job.AntiAffinity
+// resolveConstraints evaluates the placement constraints of job. counts is the task count of each
+// role, or nil for each role's Count. ok is false if no node satisfies the constraints.
+func (p *gangPlacer) resolveConstraints(job *Job, counts []int32) (d placementConstraints, ok bool) {
+	d.cacheable = len(job.Near)+len(job.Apart)+len(job.Avoid)+len(job.Inputs)+len(job.Checkpoint.Holders) == 0 && !job.AntiAffinity
 	if d.cacheable && p.limit == nil && job.Where == nil && job.Within == "" && job.Prefer == "" && job.Spread == "" && !job.OnePerNode {
 		return placementConstraints{unconstrained: true, cacheable: true}, true
 	}
@@ -148,8 +148,8 @@ func (p *gangPlacer) resolveConstraints(job *Job) (d placementConstraints, ok bo
 	if len(job.Apart) > 0 {
 		d.nodes = p.excludeNodesRunning(d.nodes, job.Apart)
 	}
-	if len(job.Inputs)+len(job.Checkpoint.Nodes) > 0 {
-		d.extraCost = p.dataLocalityCost(job)
+	if len(job.Inputs)+len(job.Checkpoint.Holders) > 0 {
+		d.extraCost = p.dataLocalityCost(job, counts)
 	}
 	if job.AntiAffinity {
 		d.extraCost = sumCostFuncs(d.extraCost, p.antiAffinityCost(job.Group))
@@ -257,11 +257,10 @@ const (
 
 // dataLocalityCost returns a function that computes the cost of fetching the job's missing inputs
 // and checkpoint to a node.
-func (p *gangPlacer) dataLocalityCost(job *Job) func(node int) float64 {
-	missing, all := map[int32]int64{}, job.Checkpoint.Bytes
-	for _, id := range job.Checkpoint.Nodes {
-		missing[int32(p.free.nodeIndex(id))] -= job.Checkpoint.Bytes
-	}
+func (p *gangPlacer) dataLocalityCost(job *Job, counts []int32) func(node int) float64 {
+	missing := map[int32]int64{}
+	p.creditCheckpointHolders(job, counts, missing)
+	all := job.Checkpoint.Bytes
 	for _, in := range job.Inputs {
 		all += in.Bytes
 		for _, node := range p.nodesWithArtifact(in.ID) {

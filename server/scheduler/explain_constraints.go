@@ -204,7 +204,7 @@ func (p *Plan) explainConstraints(job *Job) PendingReason {
 				Remedy: "wait for that job to start"}
 		}
 	}
-	d, ok := pl.resolveConstraints(job)
+	d, ok := pl.resolveConstraints(job, nil)
 	if !ok {
 		return PendingReason{Cause: CauseConstraint, Field: fieldApart, Text: "no eligible nodes: the job requires nodes " + describeNodeConstraints(job, r.specs),
 			Remedy: "wait for a matching node to join, or for the jobs listed in apart to finish"}
@@ -323,11 +323,11 @@ func (p *Plan) explainTopology(job *Job) PendingReason {
 			Remedy: "wait for more capacity to become free in one " + job.Within}
 	}
 	if job.Spread != "" {
-		d, _ := p.placerAfterPlan().resolveConstraints(job)
+		d, _ := p.placerAfterPlan().resolveConstraints(job, nil)
 		return r.explainUnevenSpread(job, d.nodes)
 	}
 	if job.OnePerNode {
-		d, _ := p.placerAfterPlan().resolveConstraints(job)
+		d, _ := p.placerAfterPlan().resolveConstraints(job, nil)
 		return r.explainOnePerNode(job, d.nodes)
 	}
 	return PendingReason{}

@@ -95,8 +95,11 @@ func parsePlacementOption(t *testing.T, job *scheduler.Job, key, value string) b
 			job.Inputs = append(job.Inputs, scheduler.InputArtifact{ID: name, Bytes: mustParseInt(t, size) << 30})
 		}
 	case "saved":
-		nodes, size, _ := strings.Cut(value, ":")
-		job.Checkpoint = scheduler.CheckpointLocation{Nodes: strings.Split(nodes, ","), Bytes: mustParseInt(t, size) << 30}
+		ranks, size, _ := strings.Cut(value, ":")
+		job.Checkpoint = scheduler.CheckpointLocation{Bytes: mustParseInt(t, size) << 30}
+		for _, nodes := range strings.Split(ranks, "/") {
+			job.Checkpoint.Holders = append(job.Checkpoint.Holders, strings.Split(nodes, ","))
+		}
 	default:
 		return false
 	}

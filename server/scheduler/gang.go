@@ -64,7 +64,7 @@ func (p *gangPlacer) placeGang(job *Job) ([]int, bool) {
 // placeWithCounts is placeGang with a fixed task count for each role. If counts is nil, each role's
 // Count is used.
 func (p *gangPlacer) placeWithCounts(job *Job, counts []int32) ([]int, bool) {
-	d, ok := p.resolveConstraints(job)
+	d, ok := p.resolveConstraints(job, counts)
 	if !ok {
 		return nil, false
 	}

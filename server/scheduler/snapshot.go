@@ -81,7 +81,9 @@ type InputArtifact struct {
 // CheckpointLocation describes a job's latest checkpoint. Bytes is the amount that one rank needs.
 type CheckpointLocation struct {
 	Bytes int64
-	Nodes []string // IDs of the nodes that store part of the checkpoint
+	// Holders lists, by rank, the IDs of the nodes that store the rank's part. The node that saved
+	// the part comes first.
+	Holders [][]string
 }
 
 // ProfileTPU is the Profile value of TPUs. It ensures that only jobs that request a TPU get one.
