@@ -28,7 +28,9 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		return nil, err
 	}
 	x := &pb.Explanation{JobId: job.Id, State: job.State, Events: st.JobEvents(job.Id)}
-	x.CheckpointWarnings = jobreport.CheckpointWarnings(st, job, st.SavedSteps(job.Id))
+	steps := st.SavedSteps(job.Id)
+	x.CheckpointWarnings = jobreport.CheckpointWarnings(st, job, steps)
+	x.CheckpointProtection = st.CheckpointProtection(job, steps)
 	if job.State == pb.JobState_JOB_STATE_PENDING {
 		fillPendingExplanation(s.pendingExplanation(job), x)
 		if len(job.BlockedBy) == 0 && job.Parent == "" && !state.IsJobHeld(st, job) && job.Spec.StartAfterMs <= s.nowMS(st) {

@@ -226,6 +226,7 @@ func (sc *scrape) collectJobs(nowMS int64) {
 		}
 		shown, skipped := sc.collectJobProgress(j, queue, left)
 		sc.collectIdleGPUs(j, queue, nowMS)
+		sc.collectProtectedSteps(j, queue)
 		left -= shown
 		out += skipped
 	}
@@ -241,6 +242,20 @@ func (sc *scrape) collectJobs(nowMS int64) {
 		sc.emitGauge(queueDevicesDesc, allocated[q], q)
 	}
 	sc.emitGauge(tasksOmittedDesc, float64(out))
+}
+
+// collectProtectedSteps emits the newest steps of a job that would survive a failure.
+func (sc *scrape) collectProtectedSteps(j *pb.Job, queue string) {
+	if j.SavedMs == 0 && j.Store == nil {
+		return
+	}
+	protection := sc.st.CheckpointProtection(j, sc.st.SavedSteps(j.Id))
+	if c := protection.GetNodeLoss(); c != nil {
+		sc.emitGauge(jobProtectedStepDesc, float64(c.Step), j.Id, j.Id, queue, "node")
+	}
+	if c := protection.GetMachineLoss(); c != nil {
+		sc.emitGauge(jobProtectedStepDesc, float64(c.Step), j.Id, j.Id, queue, "machine")
+	}
 }
 
 // collectIdleGPUs emits the idle time of a job whose GPUs are all idle.

@@ -53,6 +53,7 @@ func TestNewClusterResumesJobFromBucket(t *testing.T) {
 	mustRunCombined(t, first, "queue", "apply", queues)
 	mustRunCombined(t, first, "run", "--follow", job)
 	first.WaitForOutput("has step 1 of job train-1", "checkpoints", "train")
+	first.WaitForOutput(`"in_store":true`, "checkpoints", "-o", "json", "train") // both agents share a machine
 	first.WaitForOutput("(stored)", "data", "ls", "--as-queue", "vision", "model")
 	dest := t.TempDir()
 	mustRunCombined(t, first, "checkpoints", "pull", "train", dest)

@@ -21,7 +21,8 @@ func (a *app) checkpointsCommand() *cobra.Command {
 		Use: "checkpoints JOB", Short: "List a job's checkpoints", Args: requireArgCount(1, 1, "the name or ID of one job"),
 		Long: `List a job's checkpoints, newest first. Each row shows the training step, the number of ranks that
 saved the step, and the nodes that store the checkpoint on disk or in memory. Rejected checkpoints
-are listed with the reason.
+are listed with the reason. The line after the list names the newest step that would survive the
+loss of a node.
 
 A restarted job resumes from its newest valid checkpoint. To start a different job from a
 checkpoint, run "llmos run --resume JOB@STEP".
@@ -59,8 +60,15 @@ func (a *app) listCheckpoints(cmd *cobra.Command, c *connectionFlags, f *outputF
 			view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: list.JobId}) // only for attempt numbers
 			a.showCheckpoints(view.GetJob(), list)
 			a.showStoreStatus(list)
+			a.showCheckpointProtection(list.Protection)
 		})
 	})
+}
+
+func (a *app) showCheckpointProtection(p *pb.CheckpointProtection) {
+	if p != nil {
+		a.printf("%s\n", sanitizeLine(p.Summary))
+	}
 }
 
 func (a *app) showStoreStatus(list *pb.ListCheckpointsResponse) {

@@ -73,6 +73,7 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 	if refused := lastRejectedCheckpoint(e.Events); refused != nil && !verbose {
 		a.printf("%s\n", sanitizeLine(refused.Message))
 	}
+	a.showCheckpointProtection(e.CheckpointProtection)
 	for _, warning := range e.CheckpointWarnings {
 		a.printf("warning: %s\n", sanitizeLine(warning))
 	}

@@ -1409,6 +1409,8 @@ type Explanation struct {
 	FailedIndices string `protobuf:"bytes,170,opt,name=failed_indices,json=failedIndices,proto3" json:"failed_indices,omitempty"`
 	// Limitations that affect how the job resumes from its checkpoints, one sentence each.
 	CheckpointWarnings []string `protobuf:"bytes,1100,rep,name=checkpoint_warnings,json=checkpointWarnings,proto3" json:"checkpoint_warnings,omitempty"`
+	// The steps that would survive a failure. Unset if the job has no usable checkpoint.
+	CheckpointProtection *CheckpointProtection `protobuf:"bytes,2100,opt,name=checkpoint_protection,json=checkpointProtection,proto3" json:"checkpoint_protection,omitempty"`
 	// Set if the job has diverged or is stalled. The reason includes the problem's text.
 	Problem *Problem `protobuf:"bytes,1600,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The causes of failure, most frequent first. Set only if the request has logs.
@@ -1522,6 +1524,13 @@ func (x *Explanation) GetFailedIndices() string {
 func (x *Explanation) GetCheckpointWarnings() []string {
 	if x != nil {
 		return x.CheckpointWarnings
+	}
+	return nil
+}
+
+func (x *Explanation) GetCheckpointProtection() *CheckpointProtection {
+	if x != nil {
+		return x.CheckpointProtection
 	}
 	return nil
 }
@@ -3257,7 +3266,9 @@ type ListCheckpointsResponse struct {
 	// State of the job's copies in the store.
 	StoreStatus *JobStoreStatus `protobuf:"bytes,981,opt,name=store_status,json=storeStatus,proto3" json:"store_status,omitempty"`
 	// Limitations that affect how the job resumes, one sentence each.
-	Warnings      []string `protobuf:"bytes,1100,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,1100,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The steps that would survive a failure. Unset if the job has no usable checkpoint.
+	Protection    *CheckpointProtection `protobuf:"bytes,2100,opt,name=protection,proto3" json:"protection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3341,6 +3352,151 @@ func (x *ListCheckpointsResponse) GetWarnings() []string {
 	return nil
 }
 
+func (x *ListCheckpointsResponse) GetProtection() *CheckpointProtection {
+	if x != nil {
+		return x.Protection
+	}
+	return nil
+}
+
+// The newest checkpoints of a job that would survive a failure. Only copies on ready nodes and in
+// the job's store count.
+type CheckpointProtection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The newest checkpoint that survives the loss of any one node. Unset if none does.
+	NodeLoss *ProtectedCheckpoint `protobuf:"bytes,1,opt,name=node_loss,json=nodeLoss,proto3" json:"node_loss,omitempty"`
+	// The newest checkpoint that survives the loss of any one machine, with all its nodes. Unset if
+	// none does.
+	MachineLoss *ProtectedCheckpoint `protobuf:"bytes,2,opt,name=machine_loss,json=machineLoss,proto3" json:"machine_loss,omitempty"`
+	// Both fields in one sentence.
+	Summary       string `protobuf:"bytes,3,opt,name=summary,proto3" json:"summary,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckpointProtection) Reset() {
+	*x = CheckpointProtection{}
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckpointProtection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckpointProtection) ProtoMessage() {}
+
+func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckpointProtection.ProtoReflect.Descriptor instead.
+func (*CheckpointProtection) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *CheckpointProtection) GetNodeLoss() *ProtectedCheckpoint {
+	if x != nil {
+		return x.NodeLoss
+	}
+	return nil
+}
+
+func (x *CheckpointProtection) GetMachineLoss() *ProtectedCheckpoint {
+	if x != nil {
+		return x.MachineLoss
+	}
+	return nil
+}
+
+func (x *CheckpointProtection) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+// A checkpoint that would survive a failure.
+type ProtectedCheckpoint struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Step  int64                  `protobuf:"varint,1,opt,name=step,proto3" json:"step,omitempty"`
+	// Epoch of the attempt that saved the checkpoint. 0 for a checkpoint of another job.
+	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// When the cluster recorded the checkpoint, in Unix milliseconds.
+	RegisteredMs int64 `protobuf:"varint,3,opt,name=registered_ms,json=registeredMs,proto3" json:"registered_ms,omitempty"`
+	// True if the checkpoint survives only because the job's store has a copy.
+	InStore       bool `protobuf:"varint,4,opt,name=in_store,json=inStore,proto3" json:"in_store,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProtectedCheckpoint) Reset() {
+	*x = ProtectedCheckpoint{}
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProtectedCheckpoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProtectedCheckpoint) ProtoMessage() {}
+
+func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProtectedCheckpoint.ProtoReflect.Descriptor instead.
+func (*ProtectedCheckpoint) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *ProtectedCheckpoint) GetStep() int64 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
+
+func (x *ProtectedCheckpoint) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *ProtectedCheckpoint) GetRegisteredMs() int64 {
+	if x != nil {
+		return x.RegisteredMs
+	}
+	return 0
+}
+
+func (x *ProtectedCheckpoint) GetInStore() bool {
+	if x != nil {
+		return x.InStore
+	}
+	return false
+}
+
 // CheckpointView is the checkpoint of a single step of a job's attempt, across all ranks.
 type CheckpointView struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3373,7 +3529,7 @@ type CheckpointView struct {
 
 func (x *CheckpointView) Reset() {
 	*x = CheckpointView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3385,7 +3541,7 @@ func (x *CheckpointView) String() string {
 func (*CheckpointView) ProtoMessage() {}
 
 func (x *CheckpointView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3398,7 +3554,7 @@ func (x *CheckpointView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointView.ProtoReflect.Descriptor instead.
 func (*CheckpointView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CheckpointView) GetEpoch() uint64 {
@@ -3495,7 +3651,7 @@ type GetForecastRequest struct {
 
 func (x *GetForecastRequest) Reset() {
 	*x = GetForecastRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3663,7 @@ func (x *GetForecastRequest) String() string {
 func (*GetForecastRequest) ProtoMessage() {}
 
 func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3676,7 @@ func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForecastRequest.ProtoReflect.Descriptor instead.
 func (*GetForecastRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetForecastRequest) GetJobId() string {
@@ -3548,7 +3704,7 @@ type Forecast struct {
 
 func (x *Forecast) Reset() {
 	*x = Forecast{}
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3560,7 +3716,7 @@ func (x *Forecast) String() string {
 func (*Forecast) ProtoMessage() {}
 
 func (x *Forecast) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3573,7 +3729,7 @@ func (x *Forecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forecast.ProtoReflect.Descriptor instead.
 func (*Forecast) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Forecast) GetJobId() string {
@@ -3618,7 +3774,7 @@ type ForecastSeries struct {
 
 func (x *ForecastSeries) Reset() {
 	*x = ForecastSeries{}
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3630,7 +3786,7 @@ func (x *ForecastSeries) String() string {
 func (*ForecastSeries) ProtoMessage() {}
 
 func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3643,7 +3799,7 @@ func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastSeries.ProtoReflect.Descriptor instead.
 func (*ForecastSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ForecastSeries) GetResource() string {
@@ -3723,7 +3879,7 @@ type ForecastPoint struct {
 
 func (x *ForecastPoint) Reset() {
 	*x = ForecastPoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3735,7 +3891,7 @@ func (x *ForecastPoint) String() string {
 func (*ForecastPoint) ProtoMessage() {}
 
 func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3748,7 +3904,7 @@ func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastPoint.ProtoReflect.Descriptor instead.
 func (*ForecastPoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ForecastPoint) GetTimeMs() int64 {
@@ -3790,7 +3946,7 @@ type WatchChangesRequest struct {
 
 func (x *WatchChangesRequest) Reset() {
 	*x = WatchChangesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3802,7 +3958,7 @@ func (x *WatchChangesRequest) String() string {
 func (*WatchChangesRequest) ProtoMessage() {}
 
 func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3815,7 +3971,7 @@ func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
 func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *WatchChangesRequest) GetAfterIndex() uint64 {
@@ -3845,7 +4001,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3857,7 +4013,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3870,7 +4026,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Changes) GetIndex() uint64 {
@@ -3922,7 +4078,7 @@ type UpdateJobsRequest struct {
 
 func (x *UpdateJobsRequest) Reset() {
 	*x = UpdateJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3934,7 +4090,7 @@ func (x *UpdateJobsRequest) String() string {
 func (*UpdateJobsRequest) ProtoMessage() {}
 
 func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3947,7 +4103,7 @@ func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *UpdateJobsRequest) GetJobIds() []string {
@@ -3982,7 +4138,7 @@ type UpdateJobsResponse struct {
 
 func (x *UpdateJobsResponse) Reset() {
 	*x = UpdateJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3994,7 +4150,7 @@ func (x *UpdateJobsResponse) String() string {
 func (*UpdateJobsResponse) ProtoMessage() {}
 
 func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4007,7 +4163,7 @@ func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UpdateJobsResponse) GetJobs() []*JobView {
@@ -4043,7 +4199,7 @@ type GetSeriesRequest struct {
 
 func (x *GetSeriesRequest) Reset() {
 	*x = GetSeriesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4055,7 +4211,7 @@ func (x *GetSeriesRequest) String() string {
 func (*GetSeriesRequest) ProtoMessage() {}
 
 func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4068,7 +4224,7 @@ func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GetSeriesRequest) GetJobId() string {
@@ -4122,7 +4278,7 @@ type GetSeriesResponse struct {
 
 func (x *GetSeriesResponse) Reset() {
 	*x = GetSeriesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4134,7 +4290,7 @@ func (x *GetSeriesResponse) String() string {
 func (*GetSeriesResponse) ProtoMessage() {}
 
 func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4147,7 +4303,7 @@ func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetSeriesResponse) GetFromMs() int64 {
@@ -4190,7 +4346,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4202,7 +4358,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4215,7 +4371,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Series) GetName() string {
@@ -4297,7 +4453,7 @@ type ListRunsRequest struct {
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4465,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4478,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListRunsRequest) GetJobIds() []string {
@@ -4364,7 +4520,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4376,7 +4532,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4389,7 +4545,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListRunsResponse) GetRuns() []*Run {
@@ -4451,7 +4607,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4463,7 +4619,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4476,7 +4632,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Run) GetJobId() string {
@@ -4544,7 +4700,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4556,7 +4712,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4569,7 +4725,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetReportRequest) GetJobId() string {
@@ -4608,7 +4764,7 @@ type JobReport struct {
 
 func (x *JobReport) Reset() {
 	*x = JobReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4620,7 +4776,7 @@ func (x *JobReport) String() string {
 func (*JobReport) ProtoMessage() {}
 
 func (x *JobReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4633,7 +4789,7 @@ func (x *JobReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobReport.ProtoReflect.Descriptor instead.
 func (*JobReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *JobReport) GetJobId() string {
@@ -4730,7 +4886,7 @@ type TimePart struct {
 
 func (x *TimePart) Reset() {
 	*x = TimePart{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4742,7 +4898,7 @@ func (x *TimePart) String() string {
 func (*TimePart) ProtoMessage() {}
 
 func (x *TimePart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4755,7 +4911,7 @@ func (x *TimePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimePart.ProtoReflect.Descriptor instead.
 func (*TimePart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *TimePart) GetName() string {
@@ -4797,7 +4953,7 @@ type TimeLoss struct {
 
 func (x *TimeLoss) Reset() {
 	*x = TimeLoss{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4809,7 +4965,7 @@ func (x *TimeLoss) String() string {
 func (*TimeLoss) ProtoMessage() {}
 
 func (x *TimeLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4822,7 +4978,7 @@ func (x *TimeLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeLoss.ProtoReflect.Descriptor instead.
 func (*TimeLoss) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *TimeLoss) GetEpoch() uint64 {
@@ -4870,7 +5026,7 @@ type WatchJobRequest struct {
 
 func (x *WatchJobRequest) Reset() {
 	*x = WatchJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4882,7 +5038,7 @@ func (x *WatchJobRequest) String() string {
 func (*WatchJobRequest) ProtoMessage() {}
 
 func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4895,7 +5051,7 @@ func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *WatchJobRequest) GetJobId() string {
@@ -4930,7 +5086,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4942,7 +5098,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4955,7 +5111,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListNodesRequest) GetStale() bool {
@@ -5026,7 +5182,7 @@ type NodeView struct {
 
 func (x *NodeView) Reset() {
 	*x = NodeView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5038,7 +5194,7 @@ func (x *NodeView) String() string {
 func (*NodeView) ProtoMessage() {}
 
 func (x *NodeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5051,7 +5207,7 @@ func (x *NodeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeView.ProtoReflect.Descriptor instead.
 func (*NodeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NodeView) GetNode() *Node {
@@ -5151,7 +5307,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5163,7 +5319,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5176,7 +5332,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListNodesResponse) GetNodes() []*NodeView {
@@ -5222,7 +5378,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5234,7 +5390,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5247,7 +5403,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() string {
@@ -5282,7 +5438,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5294,7 +5450,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5307,7 +5463,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
@@ -5332,7 +5488,7 @@ type ContentSummary struct {
 
 func (x *ContentSummary) Reset() {
 	*x = ContentSummary{}
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5344,7 +5500,7 @@ func (x *ContentSummary) String() string {
 func (*ContentSummary) ProtoMessage() {}
 
 func (x *ContentSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5357,7 +5513,7 @@ func (x *ContentSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentSummary.ProtoReflect.Descriptor instead.
 func (*ContentSummary) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ContentSummary) GetArtifactVersions() int32 {
@@ -5405,7 +5561,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5417,7 +5573,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5430,7 +5586,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -5471,7 +5627,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5483,7 +5639,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5496,7 +5652,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -5543,7 +5699,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5555,7 +5711,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5568,7 +5724,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -5743,7 +5899,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5755,7 +5911,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5768,7 +5924,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -6102,7 +6258,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6114,7 +6270,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6127,7 +6283,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -6173,7 +6329,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6185,7 +6341,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6198,7 +6354,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -6220,7 +6376,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6232,7 +6388,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6245,7 +6401,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -6291,7 +6447,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6303,7 +6459,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6316,7 +6472,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -6350,7 +6506,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6362,7 +6518,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6375,7 +6531,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -6420,7 +6576,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6432,7 +6588,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6445,7 +6601,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -6525,7 +6681,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6537,7 +6693,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6550,7 +6706,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -6689,7 +6845,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0fcontinuing_runs\x18\xac\a \x03(\tR\x0econtinuingRuns\"?\n" +
 	"\x11ExplainJobRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x13\n" +
-	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\x9c\x04\n" +
+	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xf2\x04\n" +
 	"\vExplanation\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -6702,7 +6858,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\vwould_start\x18\b \x03(\tR\n" +
 	"wouldStart\x12&\n" +
 	"\x0efailed_indices\x18\xaa\x01 \x01(\tR\rfailedIndices\x120\n" +
-	"\x13checkpoint_warnings\x18\xcc\b \x03(\tR\x12checkpointWarnings\x12,\n" +
+	"\x13checkpoint_warnings\x18\xcc\b \x03(\tR\x12checkpointWarnings\x12T\n" +
+	"\x15checkpoint_protection\x18\xb4\x10 \x01(\v2\x1e.llmos.v1.CheckpointProtectionR\x14checkpointProtection\x12,\n" +
 	"\aproblem\x18\xc0\f \x01(\v2\x11.llmos.v1.ProblemR\aproblem\x123\n" +
 	"\bfailures\x18\xc1\f \x03(\v2\x16.llmos.v1.FailureGroupR\bfailures\x122\n" +
 	"\bservices\x18\xa4\r \x03(\v2\x15.llmos.v1.ExplanationR\bservices\"\xb2\x01\n" +
@@ -6824,7 +6981,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\fhook_failure\x18\xec\x0e \x01(\v2\x15.llmos.v1.HookFailureR\vhookFailure\"E\n" +
 	"\x16ListCheckpointsRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xa0\x02\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xe1\x02\n" +
 	"\x17ListCheckpointsResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12:\n" +
 	"\vcheckpoints\x18\x02 \x03(\v2\x18.llmos.v1.CheckpointViewR\vcheckpoints\x12\x14\n" +
@@ -6832,7 +6989,19 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\arefused\x18\x8c\x01 \x03(\v2\x0f.llmos.v1.EventR\arefused\x12\x15\n" +
 	"\x05store\x18\xd4\a \x01(\tR\x05store\x12<\n" +
 	"\fstore_status\x18\xd5\a \x01(\v2\x18.llmos.v1.JobStoreStatusR\vstoreStatus\x12\x1b\n" +
-	"\bwarnings\x18\xcc\b \x03(\tR\bwarnings\"\x88\x03\n" +
+	"\bwarnings\x18\xcc\b \x03(\tR\bwarnings\x12?\n" +
+	"\n" +
+	"protection\x18\xb4\x10 \x01(\v2\x1e.llmos.v1.CheckpointProtectionR\n" +
+	"protection\"\xae\x01\n" +
+	"\x14CheckpointProtection\x12:\n" +
+	"\tnode_loss\x18\x01 \x01(\v2\x1d.llmos.v1.ProtectedCheckpointR\bnodeLoss\x12@\n" +
+	"\fmachine_loss\x18\x02 \x01(\v2\x1d.llmos.v1.ProtectedCheckpointR\vmachineLoss\x12\x18\n" +
+	"\asummary\x18\x03 \x01(\tR\asummary\"\x7f\n" +
+	"\x13ProtectedCheckpoint\x12\x12\n" +
+	"\x04step\x18\x01 \x01(\x03R\x04step\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12#\n" +
+	"\rregistered_ms\x18\x03 \x01(\x03R\fregisteredMs\x12\x19\n" +
+	"\bin_store\x18\x04 \x01(\bR\ainStore\"\x88\x03\n" +
 	"\x0eCheckpointView\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12/\n" +
@@ -7230,7 +7399,7 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
 var file_llmos_v1_api_proto_goTypes = []any{
 	(ProblemKind)(0),                   // 0: llmos.v1.ProblemKind
 	(SecuritySeverity)(0),              // 1: llmos.v1.SecuritySeverity
@@ -7280,352 +7449,358 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*DrainNodeResponse)(nil),          // 45: llmos.v1.DrainNodeResponse
 	(*ListCheckpointsRequest)(nil),     // 46: llmos.v1.ListCheckpointsRequest
 	(*ListCheckpointsResponse)(nil),    // 47: llmos.v1.ListCheckpointsResponse
-	(*CheckpointView)(nil),             // 48: llmos.v1.CheckpointView
-	(*GetForecastRequest)(nil),         // 49: llmos.v1.GetForecastRequest
-	(*Forecast)(nil),                   // 50: llmos.v1.Forecast
-	(*ForecastSeries)(nil),             // 51: llmos.v1.ForecastSeries
-	(*ForecastPoint)(nil),              // 52: llmos.v1.ForecastPoint
-	(*WatchChangesRequest)(nil),        // 53: llmos.v1.WatchChangesRequest
-	(*Changes)(nil),                    // 54: llmos.v1.Changes
-	(*UpdateJobsRequest)(nil),          // 55: llmos.v1.UpdateJobsRequest
-	(*UpdateJobsResponse)(nil),         // 56: llmos.v1.UpdateJobsResponse
-	(*GetSeriesRequest)(nil),           // 57: llmos.v1.GetSeriesRequest
-	(*GetSeriesResponse)(nil),          // 58: llmos.v1.GetSeriesResponse
-	(*Series)(nil),                     // 59: llmos.v1.Series
-	(*ListRunsRequest)(nil),            // 60: llmos.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 61: llmos.v1.ListRunsResponse
-	(*Run)(nil),                        // 62: llmos.v1.Run
-	(*GetReportRequest)(nil),           // 63: llmos.v1.GetReportRequest
-	(*JobReport)(nil),                  // 64: llmos.v1.JobReport
-	(*TimePart)(nil),                   // 65: llmos.v1.TimePart
-	(*TimeLoss)(nil),                   // 66: llmos.v1.TimeLoss
-	(*WatchJobRequest)(nil),            // 67: llmos.v1.WatchJobRequest
-	(*ListNodesRequest)(nil),           // 68: llmos.v1.ListNodesRequest
-	(*NodeView)(nil),                   // 69: llmos.v1.NodeView
-	(*ListNodesResponse)(nil),          // 70: llmos.v1.ListNodesResponse
-	(*RemoveNodeRequest)(nil),          // 71: llmos.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 72: llmos.v1.RemoveNodeResponse
-	(*ContentSummary)(nil),             // 73: llmos.v1.ContentSummary
-	(*ContentHealth)(nil),              // 74: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),           // 75: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 76: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 77: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 78: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 79: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 80: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 81: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 82: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 83: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 84: llmos.v1.CreateJoinTokenResponse
-	nil,                                // 85: llmos.v1.Run.ParametersEntry
-	nil,                                // 86: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                    // 87: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 88: llmos.v1.Fault
-	(*Job)(nil),                        // 89: llmos.v1.Job
-	(*Attempt)(nil),                    // 90: llmos.v1.Attempt
-	(*Task)(nil),                       // 91: llmos.v1.Task
-	(*Allocation)(nil),                 // 92: llmos.v1.Allocation
-	(*Progress)(nil),                   // 93: llmos.v1.Progress
-	(*Event)(nil),                      // 94: llmos.v1.Event
-	(*ServiceView)(nil),                // 95: llmos.v1.ServiceView
-	(*MetricSummary)(nil),              // 96: llmos.v1.MetricSummary
-	(JobState)(0),                      // 97: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 98: llmos.v1.ReplicaStatus
-	(*Queue)(nil),                      // 99: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 100: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 101: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 102: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 103: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 104: llmos.v1.SchedulerConfig
-	(*HookFailure)(nil),                // 105: llmos.v1.HookFailure
-	(*JobStoreStatus)(nil),             // 106: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 107: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 108: llmos.v1.JobChange
-	(MetricGoal)(0),                    // 109: llmos.v1.MetricGoal
-	(*Node)(nil),                       // 110: llmos.v1.Node
-	(*NodeAccount)(nil),                // 111: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 112: llmos.v1.NodeSample
-	(*PoolView)(nil),                   // 113: llmos.v1.PoolView
-	(*HookStatus)(nil),                 // 114: llmos.v1.HookStatus
-	(MemberRole)(0),                    // 115: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 116: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 117: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 118: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 119: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 120: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 121: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),             // 122: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),          // 123: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),           // 124: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),       // 125: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 126: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 127: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 128: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 129: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 130: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 131: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 132: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 133: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 134: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 135: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 136: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 137: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 138: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 139: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 140: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 141: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 142: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 143: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 144: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 145: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 146: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 147: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 148: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 149: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 150: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 151: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 152: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 153: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 154: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 155: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 156: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 157: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 158: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 159: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 160: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 161: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 162: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 163: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 164: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 165: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 166: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 167: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 168: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 169: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 170: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 171: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 172: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 173: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 174: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 175: llmos.v1.ReportTrafficResponse
+	(*CheckpointProtection)(nil),       // 48: llmos.v1.CheckpointProtection
+	(*ProtectedCheckpoint)(nil),        // 49: llmos.v1.ProtectedCheckpoint
+	(*CheckpointView)(nil),             // 50: llmos.v1.CheckpointView
+	(*GetForecastRequest)(nil),         // 51: llmos.v1.GetForecastRequest
+	(*Forecast)(nil),                   // 52: llmos.v1.Forecast
+	(*ForecastSeries)(nil),             // 53: llmos.v1.ForecastSeries
+	(*ForecastPoint)(nil),              // 54: llmos.v1.ForecastPoint
+	(*WatchChangesRequest)(nil),        // 55: llmos.v1.WatchChangesRequest
+	(*Changes)(nil),                    // 56: llmos.v1.Changes
+	(*UpdateJobsRequest)(nil),          // 57: llmos.v1.UpdateJobsRequest
+	(*UpdateJobsResponse)(nil),         // 58: llmos.v1.UpdateJobsResponse
+	(*GetSeriesRequest)(nil),           // 59: llmos.v1.GetSeriesRequest
+	(*GetSeriesResponse)(nil),          // 60: llmos.v1.GetSeriesResponse
+	(*Series)(nil),                     // 61: llmos.v1.Series
+	(*ListRunsRequest)(nil),            // 62: llmos.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),           // 63: llmos.v1.ListRunsResponse
+	(*Run)(nil),                        // 64: llmos.v1.Run
+	(*GetReportRequest)(nil),           // 65: llmos.v1.GetReportRequest
+	(*JobReport)(nil),                  // 66: llmos.v1.JobReport
+	(*TimePart)(nil),                   // 67: llmos.v1.TimePart
+	(*TimeLoss)(nil),                   // 68: llmos.v1.TimeLoss
+	(*WatchJobRequest)(nil),            // 69: llmos.v1.WatchJobRequest
+	(*ListNodesRequest)(nil),           // 70: llmos.v1.ListNodesRequest
+	(*NodeView)(nil),                   // 71: llmos.v1.NodeView
+	(*ListNodesResponse)(nil),          // 72: llmos.v1.ListNodesResponse
+	(*RemoveNodeRequest)(nil),          // 73: llmos.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 74: llmos.v1.RemoveNodeResponse
+	(*ContentSummary)(nil),             // 75: llmos.v1.ContentSummary
+	(*ContentHealth)(nil),              // 76: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),           // 77: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),               // 78: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),              // 79: llmos.v1.ClusterStatus
+	(*Upgrade)(nil),                    // 80: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 81: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 82: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 83: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 84: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 85: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 86: llmos.v1.CreateJoinTokenResponse
+	nil,                                // 87: llmos.v1.Run.ParametersEntry
+	nil,                                // 88: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                    // 89: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 90: llmos.v1.Fault
+	(*Job)(nil),                        // 91: llmos.v1.Job
+	(*Attempt)(nil),                    // 92: llmos.v1.Attempt
+	(*Task)(nil),                       // 93: llmos.v1.Task
+	(*Allocation)(nil),                 // 94: llmos.v1.Allocation
+	(*Progress)(nil),                   // 95: llmos.v1.Progress
+	(*Event)(nil),                      // 96: llmos.v1.Event
+	(*ServiceView)(nil),                // 97: llmos.v1.ServiceView
+	(*MetricSummary)(nil),              // 98: llmos.v1.MetricSummary
+	(JobState)(0),                      // 99: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 100: llmos.v1.ReplicaStatus
+	(*Queue)(nil),                      // 101: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 102: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 103: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 104: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 105: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 106: llmos.v1.SchedulerConfig
+	(*HookFailure)(nil),                // 107: llmos.v1.HookFailure
+	(*JobStoreStatus)(nil),             // 108: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 109: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 110: llmos.v1.JobChange
+	(MetricGoal)(0),                    // 111: llmos.v1.MetricGoal
+	(*Node)(nil),                       // 112: llmos.v1.Node
+	(*NodeAccount)(nil),                // 113: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 114: llmos.v1.NodeSample
+	(*PoolView)(nil),                   // 115: llmos.v1.PoolView
+	(*HookStatus)(nil),                 // 116: llmos.v1.HookStatus
+	(MemberRole)(0),                    // 117: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 118: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 119: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 120: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 121: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 122: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 123: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),             // 124: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),          // 125: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),           // 126: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),       // 127: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 128: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 129: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 130: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 131: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 132: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 133: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 134: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 135: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 136: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 137: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 138: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 139: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 140: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 141: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 142: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 143: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 144: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 145: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 146: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 147: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 148: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 149: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 150: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 151: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 152: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 153: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 154: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 155: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 156: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 157: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 158: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 159: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 160: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 161: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 162: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 163: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 164: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 165: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 166: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 167: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 168: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 169: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 170: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 171: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 172: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 173: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 174: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 175: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 176: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 177: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	87,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	89,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
 	3,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
 	7,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
 	4,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	88,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	89,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	90,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	91,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	92,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	93,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	94,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	95,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	90,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	91,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	92,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	93,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	94,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	95,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	96,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	97,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
 	11,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
 	12,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
 	10,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
-	96,  // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	98,  // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
 	0,   // 16: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	97,  // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	98,  // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	97,  // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	99,  // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	100, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	99,  // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
 	9,   // 20: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	97,  // 21: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	94,  // 22: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	10,  // 23: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
-	19,  // 24: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
-	18,  // 25: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	87,  // 26: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	22,  // 27: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	18,  // 28: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	18,  // 29: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	25,  // 30: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	99,  // 31: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	100, // 32: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	36,  // 33: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	99,  // 34: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	101, // 35: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	102, // 36: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	102, // 37: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	103, // 38: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	40,  // 39: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	1,   // 40: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	104, // 41: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	73,  // 42: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	105, // 43: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	48,  // 44: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	94,  // 45: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	106, // 46: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	2,   // 47: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	107, // 48: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	51,  // 49: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	52,  // 50: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	52,  // 51: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	108, // 52: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	9,   // 53: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	59,  // 54: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	109, // 55: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	62,  // 56: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	109, // 57: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	97,  // 58: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	85,  // 59: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	96,  // 60: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	10,  // 61: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	65,  // 62: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	66,  // 63: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	65,  // 64: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	110, // 65: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	111, // 66: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	112, // 67: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	92,  // 68: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	94,  // 69: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	73,  // 70: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	69,  // 71: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	73,  // 72: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	73,  // 73: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	73,  // 74: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	73,  // 75: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	37,  // 76: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	76,  // 77: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	78,  // 78: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	94,  // 79: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	74,  // 80: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	86,  // 81: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	113, // 82: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	114, // 83: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	115, // 84: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	116, // 85: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	117, // 86: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 87: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	5,   // 88: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	8,   // 89: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	13,  // 90: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	15,  // 91: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	118, // 92: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	55,  // 93: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	17,  // 94: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	67,  // 95: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	53,  // 96: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	119, // 97: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	57,  // 98: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	60,  // 99: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	63,  // 100: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	120, // 101: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	121, // 102: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	68,  // 103: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	71,  // 104: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	75,  // 105: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	83,  // 106: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	20,  // 107: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	23,  // 108: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	26,  // 109: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	28,  // 110: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	30,  // 111: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	32,  // 112: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	34,  // 113: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	122, // 114: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	123, // 115: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	124, // 116: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	41,  // 117: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	42,  // 118: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	38,  // 119: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	44,  // 120: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	125, // 121: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	46,  // 122: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	126, // 123: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	127, // 124: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	128, // 125: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	129, // 126: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	130, // 127: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	131, // 128: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	132, // 129: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	133, // 130: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	134, // 131: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	135, // 132: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	136, // 133: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	49,  // 134: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	137, // 135: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	138, // 136: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	139, // 137: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	140, // 138: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	141, // 139: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	142, // 140: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	143, // 141: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	144, // 142: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	79,  // 143: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	82,  // 144: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	80,  // 145: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	145, // 146: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	121, // 147: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	146, // 148: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	4,   // 149: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	6,   // 150: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	9,   // 151: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	14,  // 152: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	16,  // 153: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	147, // 154: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	56,  // 155: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	18,  // 156: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	9,   // 157: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	54,  // 158: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	148, // 159: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	58,  // 160: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	61,  // 161: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	64,  // 162: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	149, // 163: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	150, // 164: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	70,  // 165: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	72,  // 166: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	77,  // 167: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	84,  // 168: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	21,  // 169: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	24,  // 170: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	27,  // 171: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	29,  // 172: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	31,  // 173: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	33,  // 174: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	35,  // 175: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	151, // 176: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	152, // 177: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	153, // 178: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	104, // 179: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	43,  // 180: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	39,  // 181: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	45,  // 182: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	154, // 183: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	47,  // 184: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	155, // 185: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	156, // 186: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	157, // 187: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	158, // 188: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	159, // 189: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	160, // 190: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	161, // 191: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	162, // 192: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	163, // 193: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	164, // 194: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	165, // 195: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	50,  // 196: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	166, // 197: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	167, // 198: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	168, // 199: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	169, // 200: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	170, // 201: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	171, // 202: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	172, // 203: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	173, // 204: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	78,  // 205: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	78,  // 206: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	81,  // 207: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	174, // 208: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	150, // 209: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	175, // 210: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	149, // [149:211] is the sub-list for method output_type
-	87,  // [87:149] is the sub-list for method input_type
-	87,  // [87:87] is the sub-list for extension type_name
-	87,  // [87:87] is the sub-list for extension extendee
-	0,   // [0:87] is the sub-list for field type_name
+	99,  // 21: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	96,  // 22: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	48,  // 23: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
+	10,  // 24: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
+	19,  // 25: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
+	18,  // 26: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
+	89,  // 27: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	22,  // 28: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	18,  // 29: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	18,  // 30: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	25,  // 31: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	101, // 32: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	102, // 33: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	36,  // 34: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	101, // 35: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	103, // 36: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	104, // 37: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	104, // 38: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	105, // 39: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	40,  // 40: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	1,   // 41: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	106, // 42: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	75,  // 43: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	107, // 44: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	50,  // 45: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	96,  // 46: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	108, // 47: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	48,  // 48: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	49,  // 49: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	49,  // 50: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	2,   // 51: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	109, // 52: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	53,  // 53: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	54,  // 54: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	54,  // 55: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	110, // 56: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	9,   // 57: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	61,  // 58: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	111, // 59: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	64,  // 60: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	111, // 61: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	99,  // 62: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	87,  // 63: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	98,  // 64: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	10,  // 65: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	67,  // 66: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	68,  // 67: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	67,  // 68: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	112, // 69: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	113, // 70: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	114, // 71: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	94,  // 72: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	96,  // 73: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	75,  // 74: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	71,  // 75: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	75,  // 76: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	75,  // 77: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	75,  // 78: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	75,  // 79: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	37,  // 80: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	78,  // 81: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	80,  // 82: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	96,  // 83: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	76,  // 84: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	88,  // 85: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	115, // 86: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	116, // 87: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	117, // 88: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	118, // 89: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	119, // 90: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 91: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	5,   // 92: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	8,   // 93: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	13,  // 94: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	15,  // 95: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	120, // 96: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	57,  // 97: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	17,  // 98: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	69,  // 99: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	55,  // 100: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	121, // 101: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	59,  // 102: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	62,  // 103: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	65,  // 104: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	122, // 105: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	123, // 106: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	70,  // 107: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	73,  // 108: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	77,  // 109: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	85,  // 110: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	20,  // 111: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	23,  // 112: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	26,  // 113: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	28,  // 114: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	30,  // 115: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	32,  // 116: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	34,  // 117: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	124, // 118: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	125, // 119: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	126, // 120: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	41,  // 121: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	42,  // 122: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	38,  // 123: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	44,  // 124: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	127, // 125: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	46,  // 126: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	128, // 127: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	129, // 128: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	130, // 129: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	131, // 130: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	132, // 131: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	133, // 132: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	134, // 133: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	135, // 134: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	136, // 135: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	137, // 136: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	138, // 137: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	51,  // 138: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	139, // 139: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	140, // 140: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	141, // 141: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	142, // 142: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	143, // 143: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	144, // 144: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	145, // 145: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	146, // 146: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	81,  // 147: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	84,  // 148: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	82,  // 149: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	147, // 150: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	123, // 151: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	148, // 152: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	4,   // 153: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	6,   // 154: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	9,   // 155: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	14,  // 156: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	16,  // 157: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	149, // 158: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	58,  // 159: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	18,  // 160: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	9,   // 161: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	56,  // 162: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	150, // 163: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	60,  // 164: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	63,  // 165: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	66,  // 166: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	151, // 167: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	152, // 168: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	72,  // 169: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	74,  // 170: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	79,  // 171: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	86,  // 172: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	21,  // 173: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	24,  // 174: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	27,  // 175: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	29,  // 176: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	31,  // 177: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	33,  // 178: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	35,  // 179: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	153, // 180: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	154, // 181: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	155, // 182: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	106, // 183: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	43,  // 184: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	39,  // 185: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	45,  // 186: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	156, // 187: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	47,  // 188: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	157, // 189: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	158, // 190: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	159, // 191: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	160, // 192: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	161, // 193: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	162, // 194: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	163, // 195: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	164, // 196: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	165, // 197: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	166, // 198: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	167, // 199: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	52,  // 200: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	168, // 201: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	169, // 202: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	170, // 203: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	171, // 204: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	172, // 205: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	173, // 206: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	174, // 207: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	175, // 208: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	80,  // 209: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	80,  // 210: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	83,  // 211: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	176, // 212: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	152, // 213: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	177, // 214: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	153, // [153:215] is the sub-list for method output_type
+	91,  // [91:153] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -7647,14 +7822,14 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_workdir_proto_init()
-	file_llmos_v1_api_proto_msgTypes[54].OneofWrappers = []any{}
+	file_llmos_v1_api_proto_msgTypes[56].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   84,
+			NumMessages:   86,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

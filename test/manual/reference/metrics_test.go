@@ -15,6 +15,7 @@ import (
 var metricLabels = map[string]string{
 	"code":    "The class of the HTTP status: " + codeList(gateway.StatusClasses[:]) + ". The value `left` means that the client disconnected before the response was complete.",
 	"device":  "The ID of the GPU.",
+	"failure": "The failure that the step would survive: the loss of a `node`, or of a `machine` with all its nodes.",
 	"health":  "The GPU's problem: `failed`, `gone` (no longer detected), `stale` (the driver is not responding) or `blocked` (in use outside llmos, or being partitioned).",
 	"job":     "The ID of the llmos job. See [The job label](#the-job-label).",
 	"job_id":  "The ID of the llmos job. Use this label in Prometheus queries.",
