@@ -243,6 +243,8 @@ func (a *applier) pruneJobCheckpoints(job *pb.Job, named []*pb.ResumePoint) *pb.
 	over := state.PrunableSteps(job, newest, steps)
 	if job.Spec.GetCheckpoint().GetMemoryEveryMs() > 0 && a.txn.Supports(stateversion.MemoryCheckpoints) {
 		over = state.PrunableAmong(named, newest, steps)
+	} else if len(named) > 0 && a.txn.Supports(stateversion.NamedPrunes) {
+		over = slices.DeleteFunc(over, func(s state.SavedStep) bool { return !slices.ContainsFunc(named, s.Is) })
 	}
 	if a.txn.Supports(stateversion.DurableContent) {
 		over = state.WithoutLastReplicatedStep(job, steps, over)

@@ -19,8 +19,12 @@ func init() {
 	commandBuilders["unsave"] = func(_ *scenario, w scriptLine) *pb.Command {
 		return &pb.Command{Op: &pb.Command_LoseCheckpoint{LoseCheckpoint: &pb.LoseCheckpoint{NodeId: w.arg(0), Checkpoint: parseCheckpoint(w), Reason: w.set["reason"]}}}
 	}
-	commandBuilders["prune"] = func(_ *scenario, w scriptLine) *pb.Command {
-		return &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: &pb.PruneCheckpoints{JobId: w.arg(0)}}}
+	commandBuilders["prune"] = func(_ *scenario, w scriptLine) *pb.Command { // prune JOB steps=STEP,... of attempt 1
+		prune := &pb.PruneCheckpoints{JobId: w.arg(0)}
+		for _, step := range splitList(w.set["steps"]) {
+			prune.Steps = append(prune.Steps, &pb.ResumePoint{Epoch: 1, Step: w.parseNumber("", 0, step)})
+		}
+		return &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: prune}}
 	}
 	commandBuilders["upload"] = func(_ *scenario, w scriptLine) *pb.Command { // upload STORE TASK STEP error=
 		c := parseCheckpoint(w)

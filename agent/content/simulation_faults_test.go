@@ -29,6 +29,8 @@ var faultKinds = []faultKind{
 	{"destroy-host", (*simulation).destroyHost},
 	{"partition-node", (*simulation).partitionNode},
 	{"cut-links", (*simulation).cutNetworkLinks},
+	{"slow-links", func(w *simulation, _ *simNode) func() { w.faults.slowLinks++; return func() { w.faults.slowLinks-- } }},
+	{"fill-disk", func(_ *simulation, n *simNode) func() { n.fullDisk++; return func() { n.fullDisk-- } }},
 	{"lose-leader", (*simulation).loseLeader},
 	{"flip-bit", (*simulation).corruptStoredContent},
 	{"drain-node", (*simulation).drainNode},
@@ -47,6 +49,7 @@ type faultState struct {
 	interval        time.Duration
 	active          []activeFault
 	cutNetworkLinks map[string]int
+	slowLinks       int
 	drains          map[string]int
 	backups         []*state.State
 	connectedAt     time.Duration // the last time at which a running agent had no session
@@ -62,6 +65,9 @@ type activeFault struct {
 func (w *simulation) chooseFaults() {
 	w.faults = faultState{interval: pickRandom(w, 5*time.Second, 15*time.Second, 40*time.Second), cutNetworkLinks: map[string]int{}, drains: map[string]int{}}
 	w.faults.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(kind faultKind) bool { return kind.name != "fail-task" && w.oneIn(3) })
+	if w.oneIn(3) { // this fault never heals
+		pickRandom(w, w.nodes...).fullDisk++
+	}
 }
 
 func (w *simulation) injectFaults() {

@@ -40,7 +40,7 @@ func (a *simAgent) queueFetch(ctx context.Context, request content.FetchRequest)
 func (n *simNode) advanceFetches() {
 	for _, f := range slices.Clone(n.fetches) {
 		if f.ctx.Err() == nil {
-			if !n.w.happensAboutEvery(time.Second) {
+			if !n.w.happensAboutEvery(n.w.meanFetchDuration()) {
 				continue
 			}
 			err := n.tryFetch(f)
@@ -54,7 +54,18 @@ func (n *simNode) advanceFetches() {
 	}
 }
 
+// meanFetchDuration returns the time to copy a part. Slow links cannot keep up with the saves.
+func (w *simulation) meanFetchDuration() time.Duration {
+	if w.faults.slowLinks > 0 {
+		return 3 * saveInterval
+	}
+	return time.Second
+}
+
 func (n *simNode) tryFetch(f *pendingFetch) error {
+	if f.Background && n.fullDisk > 0 {
+		return chunk.ErrNoSpace
+	}
 	errs := []error{swarm.ErrAllSourcesRejected}
 	for _, source := range f.FallbackSources {
 		from := n.w.nodeByID(source.NodeId)

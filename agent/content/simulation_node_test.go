@@ -29,6 +29,8 @@ type simNode struct {
 	tasks     map[string]*simTask
 	seenIndex uint64
 	destroyed bool
+	machine   string
+	fullDisk  int // number of faults that leave no space for replicas
 	cutOff    int // number of faults that separate the node from the servers
 
 	*simAgent // nil while the agent is down
@@ -58,6 +60,7 @@ type simSession struct {
 func (w *simulation) addNode() {
 	id := fmt.Sprint("n-", len(w.nodes))
 	n := &simNode{w: w, id: id, dir: filepath.Join(w.dir, id), tasks: map[string]*simTask{}}
+	n.machine = fmt.Sprint("machine-", len(w.nodes)/w.agentsPerMachine)
 	w.failOnError(os.MkdirAll(filepath.Join(n.dir, "tmpfs"), 0o755))
 	w.nodes = append(w.nodes, n)
 	n.startAgent()
@@ -128,7 +131,7 @@ func (n *simNode) tick() {
 }
 
 func (n *simNode) nodeProto() *pb.Node {
-	d := &pb.Node{Id: n.id, Name: n.id, Addr: n.id + ":7300", BootId: "boot", CpuMilli: 8000, MemoryBytes: 64 << 30, PortMin: 20000, PortMax: 20099, Strays: n.strays}
+	d := &pb.Node{Id: n.id, Name: n.id, Addr: n.id + ":7300", BootId: n.machine, CpuMilli: 8000, MemoryBytes: 64 << 30, PortMin: 20000, PortMax: 20099, Strays: n.strays}
 	for i := range int32(2) {
 		d.Devices = append(d.Devices, &pb.Device{Id: fmt.Sprintf("%s.%d", n.id, i), Kind: "gpu", Vendor: "scripted", Model: "H100-80GB",
 			MemoryBytes: 80 << 30, Health: pb.DeviceHealth_DEVICE_HEALTH_OK, Index: i})

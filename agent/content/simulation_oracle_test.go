@@ -246,6 +246,25 @@ func (o *durabilityOracle) runDestructiveFault(fault func()) {
 	maps.DeleteFunc(o.artifacts, func(_ string, d chunk.Digest) bool { return !o.hasIntactCopy(d) })
 }
 
+// findUnprotectedJob returns the ID of a job whose newest step has a part on only one machine,
+// although another machine has space for a replica. It returns "" if there is no such job.
+func (o *durabilityOracle) findUnprotectedJob() string {
+	st := o.w.servers.state()
+	isAtRisk := func(part *pb.Checkpoint) bool {
+		machine := o.w.nodeByID(part.NodeIds[0]).machine
+		isElsewhere := func(id string) bool { return o.w.nodeByID(id).machine != machine }
+		canHoldReplica := func(n *simNode) bool { return !n.destroyed && n.fullDisk == 0 && n.machine != machine }
+		return !slices.ContainsFunc(part.NodeIds, isElsewhere) && slices.ContainsFunc(o.w.nodes, canHoldReplica)
+	}
+	for job := range st.Jobs() {
+		newest := state.NewestUsableStep(st.SavedSteps(job.Id))
+		if newest != nil && slices.ContainsFunc(newest.RequiredCheckpoints(), isAtRisk) {
+			return job.Id
+		}
+	}
+	return ""
+}
+
 // checkIdleClusterHasConverged checks a cluster that has been idle and free of faults.
 func (o *durabilityOracle) checkIdleClusterHasConverged() {
 	st := o.w.servers.state()

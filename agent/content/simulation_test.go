@@ -93,12 +93,13 @@ type simulation struct {
 	start time.Time
 	trace []string
 
-	servers *simServers
-	nodes   []*simNode
-	oracle  *durabilityOracle
-	faults  faultState
-	jobs    int              // number of submitted jobs
-	saves   map[string][]int // number of saves of each rank, by attempt
+	servers          *simServers
+	nodes            []*simNode
+	agentsPerMachine int
+	oracle           *durabilityOracle
+	faults           faultState
+	jobs             int              // number of submitted jobs
+	saves            map[string][]int // number of saves of each rank, by attempt
 }
 
 // runSimulation runs one seed and returns its trace.
@@ -111,6 +112,7 @@ func runSimulation(t *testing.T, seed int64) (trace []string) {
 	w := &simulation{seed: seed, rng: rand.New(rand.NewPCG(uint64(seed), 0)), dir: dir, saves: map[string][]int{}}
 	synctest.Test(t, func(t *testing.T) {
 		w.t, w.start = t, time.Now()
+		w.agentsPerMachine = pickRandom(w, 1, 2)
 		w.oracle = newDurabilityOracle(w)
 		w.servers = newSimServers(w)
 		defer func() {
@@ -135,11 +137,11 @@ func (w *simulation) run() {
 	}
 	w.healAllFaults()
 	for idleSince := w.now(); w.now()-idleSince < 2*time.Minute; w.tick() { // replication retries every minute
-		if w.runAdminActions(); w.hasUnfinishedWork() {
+		if w.runAdminActions(); w.hasUnfinishedWork() || w.oracle.findUnprotectedJob() != "" {
 			idleSince = w.now()
 		}
 		if w.now() > faultPhaseDuration+recoveryTimeout {
-			w.failf("the cluster has unfinished jobs after the recovery timeout, want none:\n%s", w.servers.describeJobs())
+			w.failf("the cluster has unfinished jobs or the unprotected job %q after the recovery timeout, want none:\n%s", w.oracle.findUnprotectedJob(), w.servers.describeJobs())
 		}
 	}
 	before := w.servers.state().Index()

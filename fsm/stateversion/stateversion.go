@@ -100,4 +100,6 @@ const (
 )
 
 // State version 9, which is not released yet.
-const ()
+const (
+	NamedPrunes = 9 // PruneCheckpoints.steps also limits the pruning of checkpoints on disk
+)

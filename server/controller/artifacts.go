@@ -78,15 +78,18 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 			byQueue[queue] = eligible.forArtifactsOf(queue)
 		}
 		eligible := byQueue[queue]
-		if countInSorted(v.NodeIds, eligible.sources) > 0 && !eligible.hasEnoughReplicas(v.NodeIds, wanted) {
-			target := pickHolderByHash(v.ManifestSha256, v.NodeIds, eligible.targets)
+		targets := replicaTargets{ids: eligible.targets, node: eligible.node}
+		hasEnough := targets.hasEnoughReplicas(v.NodeIds, wanted)
+		if !hasEnough && countInSorted(v.NodeIds, eligible.sources) > 0 {
+			// All versions of an artifact go to the same node, which then receives only their differences.
+			target := targets.pickNewHolder(v.NodeIds, wanted, c.replication.stalls.stalledNodes(content), targets.searchByName(v.Artifact))
 			h.byNode[target] = append(h.byNode[target], &pb.Holding{Checkpoint: content, Sources: c.readySources(v.NodeIds, target)})
 		}
-		spare := surplusReplicaNodes(v, eligible, wanted)
-		replicated := len(eligible.targets) > 0 && eligible.hasEnoughReplicas(v.NodeIds, wanted)
+		spare := surplusReplicaNodes(v, targets, wanted)
+		replicated := hasEnough && len(eligible.targets) > 0
 		for _, id := range v.NodeIds {
 			// A limited node that is not a target stores an artifact only because one of its queues used it.
-			isSpare := slices.Contains(spare, id) || replicated && !state.NodeAllowsQueue(eligible.limited[id], queue) && countInSorted([]string{id}, eligible.targets) == 0
+			isSpare := slices.Contains(spare, id) || replicated && !state.NodeAllowsQueue(eligible.limited[id], queue) && !targets.contains(id)
 			h.byNode[id] = append(h.byNode[id], &pb.Holding{Checkpoint: content, Held: true, Sources: c.readySources(v.NodeIds, id), Spare: isSpare})
 		}
 	}
@@ -94,19 +97,17 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 }
 
 // surplusReplicaNodes returns the holders of a version in excess of the wanted replica count. The
-// nodes with the lowest rendezvous scores are the surplus.
-func surplusReplicaNodes(v *pb.ArtifactVersion, eligible replicationNodes, wanted int) []string {
-	if countInSorted(v.NodeIds, eligible.targets) <= wanted {
+// holders that stay are chosen like new holders, so they are on different machines if possible.
+func surplusReplicaNodes(v *pb.ArtifactVersion, targets replicaTargets, wanted int) []string {
+	if countInSorted(v.NodeIds, targets.ids) <= wanted {
 		return nil
 	}
-	counted := slices.DeleteFunc(slices.Clone(v.NodeIds), func(id string) bool { return countInSorted([]string{id}, eligible.targets) == 0 })
-	slices.SortFunc(counted, func(a, b string) int {
-		if state.RendezvousScore(v.ManifestSha256, a) > state.RendezvousScore(v.ManifestSha256, b) {
-			return -1
-		}
-		return 1
-	})
-	return counted[wanted:]
+	holders := replicaTargets{ids: targets.counted(v.NodeIds), node: targets.node}
+	var kept []string
+	for range wanted {
+		kept = append(kept, holders.pickNewHolder(kept, wanted, nil, holders.searchByName(v.Artifact)))
+	}
+	return slices.DeleteFunc(holders.ids, func(id string) bool { return slices.Contains(kept, id) })
 }
 
 // taskInputs returns the input artifacts of a task, each with the nodes that can serve the content.

@@ -33,6 +33,7 @@ func TestArtifactIsReplicatedWhenEveryNodeIsLimited(t *testing.T) {
 		x.PutArtifact(&pb.Artifact{Name: "model", Queue: c.queue})
 		x.PutArtifactVersion(&pb.ArtifactVersion{Artifact: "model", Version: 1, ManifestSha256: make([]byte, 32), NodeIds: []string{"a"}})
 		st := x.Commit()
+		nodes.node = st.Node
 		var got []string
 		for id, holdings := range New(Config{}, st, 0).planArtifactHoldings(nodes) {
 			if !holdings[0].Spare {

@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// This file plans the storage tiers of a job that saves checkpoints in memory. A plan selects the
-// steps to keep in memory, to write to disk and to delete, and the nodes that hold each replica.
-// Planning is stateless, so every leader derives the same plan from the same state.
+// This file plans the storage of a job's checkpoints. A plan selects the steps to keep in memory, to
+// keep on disk and to delete, the one step to replicate, and the nodes that hold each replica.
+// Planning is a pure function of tierPlanInput.
 
 const (
 	// defaultDiskIntervalMS is the default interval at which an in-memory checkpoint is written to
@@ -30,12 +30,24 @@ type tierPlanInput struct {
 	Steps        []state.SavedStep // newest first
 	NowMS        int64
 	ReplicaCount int      // desired number of holders per checkpoint
-	GangNodes    []string // IDs of the nodes that run the job
+	GangNodes    []string // IDs of the nodes of the newest attempt, even if the attempt has ended
+	ActiveNodes  []string // subset of GangNodes that still runs a task of the attempt
 	SpareNodes   []string // IDs of the nodes that run the job's warm spares
 	Sources      []string // IDs of the reachable nodes, sorted
 	Targets      []string // subset of Sources that is not drained; only replicas on these nodes count
 	Departing    []string // subset of Sources whose hosts are about to shut down
 	Node         func(id string) *pb.Node
+	Copying      *pb.ResumePoint // tierPlan.Copying of the previous plan; may be nil
+	Stalls       *replicaStalls
+}
+
+func (in *tierPlanInput) replicaTargets() replicaTargets {
+	return replicaTargets{ids: in.Targets, node: in.Node}
+}
+
+// savesInMemory reports whether the job uses the memory tier.
+func (in *tierPlanInput) savesInMemory() bool {
+	return in.Job.GetSpec().GetCheckpoint().GetMemoryEveryMs() > 0
 }
 
 // tierAssignment specifies the storage tier and the new holders for one rank's checkpoint.
@@ -49,6 +61,7 @@ type tierAssignment struct {
 type tierPlan struct {
 	Assignments []tierAssignment  // one per step and rank
 	Prune       []*pb.ResumePoint // steps to delete
+	Copying     *pb.ResumePoint   // step that the next plan must continue to replicate; may be nil
 	ReplanAfter time.Duration     // delay until the plan expires; 0 means never
 }
 
@@ -70,10 +83,11 @@ type tierPlanner struct {
 	retention map[*state.SavedStep]stepRetention
 	// usable steps whose required checkpoints are all reachable, newest first.
 	usable        []*state.SavedStep
+	copying       *state.SavedStep // see tierPlan.Copying
 	replanAfterMS int64
 }
 
-// planCheckpointTiers computes the storage plan for a job with in-memory checkpoints.
+// planCheckpointTiers computes the storage plan for the checkpoints of a job.
 func planCheckpointTiers(input tierPlanInput) tierPlan {
 	p := &tierPlanner{tierPlanInput: input, retention: map[*state.SavedStep]stepRetention{}}
 	for i := range p.Steps {
@@ -82,10 +96,16 @@ func planCheckpointTiers(input tierPlanInput) tierPlan {
 		}
 	}
 	idle := p.isJobIdle()
-	p.retainNewestSteps(idle)
-	p.retainDiskSteps(idle)
-	p.retainReplicatedStep(idle)
+	if p.savesInMemory() {
+		p.retainNewestSteps(idle)
+		p.retainDiskSteps(idle)
+	} else {
+		p.retainByPolicy()
+		p.retainAmendedParts()
+	}
+	safe := p.retainReplicatedStep()
 	p.retainUnconfirmedSteps(idle)
+	p.replicateOneStep(safe, idle)
 	p.evacuateRetainedSteps()
 	return p.buildPlan()
 }
@@ -111,15 +131,62 @@ func (p *tierPlanner) deadlinePassed(ms int64) bool {
 	return ms <= p.NowMS
 }
 
-// retainStep adds the flags in f to the retention of s. A nil step is ignored.
+// retainStep adds the flags in f to the retention of s. A nil step is ignored. A job without the
+// memory tier retains every step on disk.
 func (p *tierPlanner) retainStep(s *state.SavedStep, f stepRetention) {
-	if s != nil {
-		p.retention[s] = p.retention[s].union(f)
+	if s == nil {
+		return
 	}
+	if !p.savesInMemory() {
+		f = stepRetention{disk: true, replicate: f.replicate}
+	}
+	p.retention[s] = p.retention[s].union(f)
 }
 
 func (r stepRetention) union(other stepRetention) stepRetention {
 	return stepRetention{memory: r.memory || other.memory, disk: r.disk || other.disk, replicate: r.replicate || other.replicate, prefetch: r.prefetch || other.prefetch}
+}
+
+// retainByPolicy retains the steps that the retention policy of a job without the memory tier keeps,
+// and the step that the next attempt would resume from.
+func (p *tierPlanner) retainByPolicy() {
+	prunable := state.PrunableSteps(p.Job, p.Attempt, p.Steps)
+	for i := range p.Steps {
+		at := p.Steps[i].ResumePoint()
+		if !slices.ContainsFunc(prunable, func(s state.SavedStep) bool { return s.Is(at) }) {
+			p.retainStep(&p.Steps[i], stepRetention{disk: true})
+		}
+	}
+	if len(p.usable) > 0 {
+		p.retainStep(p.usable[0], stepRetention{disk: true})
+	}
+}
+
+// retainAmendedParts retains a rank's newest replicated part after the rank has replaced that part,
+// until a successor is replicated. The peer would otherwise delete the files and fetch them again.
+func (p *tierPlanner) retainAmendedParts() {
+	for i := range p.Steps {
+		if s := &p.Steps[i]; s.Superseded && slices.ContainsFunc(s.Ranks, p.isBaseOfPendingReplica) {
+			p.retainStep(s, stepRetention{disk: true})
+		}
+	}
+}
+
+// isBaseOfPendingReplica reports whether a part is replicated, and its rank has later parts of which
+// none is replicated.
+func (p *tierPlanner) isBaseOfPendingReplica(base *pb.Checkpoint) bool {
+	hasSuccessor := false
+	for _, s := range p.usable {
+		part := s.PartOfRank(base.Rank)
+		if part == nil || part.Epoch != base.Epoch || part.Revision <= base.Revision {
+			continue
+		}
+		if p.hasEnoughReplicas(part) {
+			return false
+		}
+		hasSuccessor = true
+	}
+	return hasSuccessor && p.hasEnoughReplicas(base)
 }
 
 // retainNewestSteps retains the step that the next attempt would resume from, the step that the
@@ -129,7 +196,6 @@ func (p *tierPlanner) retainNewestSteps(idle bool) {
 	for i := 0; i < min(len(p.Steps), state.RetainedPartialSteps) && !p.Steps[i].Usable; i++ {
 		p.retainStep(&p.Steps[i], here)
 	}
-	here.replicate = idle
 	p.retainStep(state.NewestUsableStep(p.Steps), here)
 	p.retainStep(state.StepInUse(p.Attempt, p.Steps), here)
 	if len(p.usable) > 0 {
@@ -145,7 +211,7 @@ func (p *tierPlanner) retainDiskSteps(idle bool) {
 	var kept *state.SavedStep
 	for i := range p.Steps {
 		if s := &p.Steps[i]; left > 0 && s.Usable && isStepOnDisk(s) && (!s.Superseded || kept == nil || kept.Step != s.Step) {
-			p.retainStep(s, stepRetention{disk: true, replicate: true})
+			p.retainStep(s, stepRetention{disk: true})
 			kept = s
 			left--
 		}
@@ -156,29 +222,70 @@ func (p *tierPlanner) retainDiskSteps(idle bool) {
 	// Allow some slack, so that a checkpoint saved slightly early does not delay the disk write by
 	// a whole interval.
 	intervalMS, slack := cmp.Or(spec.GetCheckpointEveryMs(), defaultDiskIntervalMS), spec.GetCheckpoint().GetMemoryEveryMs()
-	_, next := p.lastAndNextStep(isStepOnDisk, intervalMS-slack/2, intervalMS+slack)
-	p.retainStep(next, stepRetention{disk: true, replicate: true})
+	next := p.nextDueStep(isStepOnDisk, intervalMS-slack/2, intervalMS+slack)
+	p.retainStep(next, stepRetention{disk: true})
 }
 
-// retainReplicatedStep retains the newest fully replicated step until a newer step is fully
-// replicated, and selects the next step to replicate.
-func (p *tierPlanner) retainReplicatedStep(idle bool) {
-	// If the job saves more often than configured, replicating steps at least half an interval
-	// apart keeps the gap within one interval.
-	intervalMS := p.Job.GetSpec().GetCheckpoint().GetMemoryEveryMs()
-	safe, next := p.lastAndNextStep(func(s *state.SavedStep) bool { return allNeededParts(s, p.hasEnoughReplicas) }, intervalMS/2, intervalMS)
-	if safe != nil && !p.retention[safe].disk {
+// retainReplicatedStep retains and returns the newest fully replicated step, which may be nil.
+func (p *tierPlanner) retainReplicatedStep() *state.SavedStep {
+	at := slices.IndexFunc(p.usable, p.isReplicated)
+	if at < 0 {
+		return nil
+	}
+	safe := p.usable[at]
+	if !p.retention[safe].disk {
 		p.retainStep(safe, stepRetention{memory: true})
 	}
-	if safe == nil && next == nil && len(p.usable) > 0 { // replicate the first step immediately
-		next = p.usable[len(p.usable)-1]
+	return safe
+}
+
+// replicateOneStep selects the step whose parts all nodes copy. Nodes that copied different steps
+// would never complete any step on a slow link. safe is the newest replicated step, and may be nil.
+func (p *tierPlanner) replicateOneStep(safe *state.SavedStep, idle bool) {
+	if p.copying = p.selectStepToCopy(safe, idle); p.copying != nil {
+		p.retainStep(p.copying, stepRetention{memory: !idle && !isStepOnDisk(p.copying), replicate: true})
+		return
 	}
-	if next != nil && !idle {
-		p.retainStep(next, stepRetention{memory: !isStepOnDisk(next), replicate: true})
+	// The remaining work uses idle bandwidth, and yields to the next save.
+	for i := range p.Steps {
+		s := &p.Steps[i]
+		canBeResumed := s.Usable || !s.Superseded
+		if p.retention[s].disk && canBeResumed && slices.ContainsFunc(s.Ranks, p.needsReplica) {
+			p.retainStep(s, stepRetention{replicate: true})
+			return
+		}
 	}
-	if next == nil && !idle { // prefetch only if no replication needs the bandwidth
+	if !idle {
 		p.retainStep(safe, stepRetention{prefetch: true})
 	}
+}
+
+// selectStepToCopy returns the step that must be replicated next, or nil. The step of the previous
+// plan stays selected until it is replicated, however fast new steps arrive. An idle job saves no
+// more steps, so its newest step is selected immediately.
+func (p *tierPlanner) selectStepToCopy(safe *state.SavedStep, idle bool) *state.SavedStep {
+	isOutdated := false
+	for _, s := range p.usable {
+		isOutdated = isOutdated || s == safe
+		isUseful := !isOutdated || p.retention[s].disk
+		if s.Is(p.Copying) && !idle && isUseful && !p.isReplicated(s) {
+			return s
+		}
+	}
+	newestOnDisk := slices.IndexFunc(p.usable, func(s *state.SavedStep) bool { return p.retention[s].disk })
+	if newestOnDisk >= 0 && !p.isReplicated(p.usable[newestOnDisk]) {
+		return p.usable[newestOnDisk]
+	}
+	if len(p.usable) == 0 || p.usable[0] == safe {
+		return nil
+	}
+	// If the job saves more often than configured, replicating steps at least half an interval
+	// apart keeps the gap within one interval. The first step is replicated immediately.
+	intervalMS := p.Job.GetSpec().GetCheckpoint().GetMemoryEveryMs()
+	if safe == nil || p.nextDueStep(p.isReplicated, intervalMS/2, intervalMS) != nil {
+		return p.usable[0]
+	}
+	return nil
 }
 
 // retainUnconfirmedSteps retains steps that the other rules miss because they count only connected
@@ -187,7 +294,7 @@ func (p *tierPlanner) retainReplicatedStep(idle bool) {
 func (p *tierPlanner) retainUnconfirmedSteps(idle bool) {
 	last := state.LastReplicatedStep(p.Steps, p.ReplicaCount)
 	isConnecting := func(id string) bool {
-		return countInSorted([]string{id}, p.Sources) == 0 && p.Node(id).GetState() == pb.NodeState_NODE_STATE_READY
+		return !containsSorted(p.Sources, id) && p.Node(id).GetState() == pb.NodeState_NODE_STATE_READY
 	}
 	for i := range p.Steps {
 		s := &p.Steps[i]
@@ -203,8 +310,8 @@ func (p *tierPlanner) retainUnconfirmedSteps(idle bool) {
 	}
 }
 
-// evacuateRetainedSteps replicates the retained steps that have a part on a departing node, whether
-// or not they are due or complete. A part on that node's disk needs a replica on disk.
+// evacuateRetainedSteps replicates all retained steps that have a part on a node that is leaving,
+// whether or not they are due or complete. A part on that node's disk needs a replica on disk.
 func (p *tierPlanner) evacuateRetainedSteps() {
 	for i := range p.Steps {
 		s := &p.Steps[i]
@@ -212,11 +319,22 @@ func (p *tierPlanner) evacuateRetainedSteps() {
 			continue
 		}
 		for _, part := range s.Ranks {
-			if n := countInSorted(part.NodeIds, p.Departing); n > 0 {
-				p.retainStep(s, stepRetention{replicate: true, disk: n > countInSorted(part.MemoryNodeIds, p.Departing)})
+			for _, id := range part.NodeIds {
+				if p.isLeaving(id) {
+					p.retainStep(s, stepRetention{replicate: true, disk: !slices.Contains(part.MemoryNodeIds, id)})
+				}
 			}
 		}
 	}
+}
+
+// isLeaving reports whether a node is departing, or is drained and no longer runs the job. A drained
+// node that runs the job can do so for days, so its steps are replicated one at a time.
+func (p *tierPlanner) isLeaving(id string) bool {
+	if containsSorted(p.Targets, id) || !containsSorted(p.Sources, id) {
+		return false
+	}
+	return containsSorted(p.Departing, id) || !slices.Contains(p.ActiveNodes, id)
 }
 
 // prefetchTargets returns the gang and spare nodes that lack a checkpoint from which every rank
@@ -229,7 +347,7 @@ func (p *tierPlanner) prefetchTargets(s *state.SavedStep, part *pb.Checkpoint) [
 		return nil
 	}
 	ids := slices.DeleteFunc(slices.Concat(p.GangNodes, p.SpareNodes), func(id string) bool {
-		return slices.Contains(part.NodeIds, id) || countInSorted([]string{id}, p.Targets) == 0
+		return slices.Contains(part.NodeIds, id) || !containsSorted(p.Targets, id)
 	})
 	slices.Sort(ids)
 	if ids = slices.Compact(ids); len(ids)+len(part.NodeIds) > state.MaxCheckpointHolders {
@@ -238,29 +356,33 @@ func (p *tierPlanner) prefetchTargets(s *state.SavedStep, part *pb.Checkpoint) [
 	return ids
 }
 
-// lastAndNextStep returns the newest usable step that satisfies done, and the step to process next.
-// next is the oldest step saved at least gapMS after last, or the newest step once lateMS have
-// elapsed. Choosing the oldest step keeps the choice stable during the transfer, however fast new
-// steps arrive.
-func (p *tierPlanner) lastAndNextStep(done func(*state.SavedStep) bool, gapMS, lateMS int64) (last, next *state.SavedStep) {
-	newer, since := p.usable, p.Job.StartedMs
+// nextDueStep returns the step to process after the newest usable step that satisfies done, or nil.
+// The result is the oldest step saved at least gapMS later, or the newest step once lateMS have
+// elapsed. Choosing the oldest step keeps the choice stable, however fast new steps arrive.
+func (p *tierPlanner) nextDueStep(done func(*state.SavedStep) bool, gapMS, lateMS int64) *state.SavedStep {
+	newer := p.usable
+	since := p.Job.StartedMs
 	if at := slices.IndexFunc(p.usable, done); at >= 0 {
-		last, newer, since = p.usable[at], p.usable[:at], p.usable[at].RegisteredMS()
+		newer = p.usable[:at]
+		since = p.usable[at].RegisteredMS()
 	}
 	for _, s := range slices.Backward(newer) {
 		if s.RegisteredMS() >= since+gapMS {
-			return last, s
+			return s
 		}
 	}
 	if len(newer) > 0 && p.deadlinePassed(since+lateMS) {
-		return last, newer[0]
+		return newer[0]
 	}
-	return last, nil
+	return nil
 }
 
 func (p *tierPlanner) buildPlan() tierPlan {
 	out := tierPlan{ReplanAfter: time.Duration(p.replanAfterMS) * time.Millisecond}
-	var near *replicaRing
+	if p.copying != nil {
+		out.Copying = p.copying.ResumePoint()
+	}
+	var ring *replicaRing
 	byPart := map[*pb.Checkpoint]stepRetention{} // recovery points can share a part
 	for i := range p.Steps {
 		for _, part := range p.Steps[i].Ranks {
@@ -278,12 +400,15 @@ func (p *tierPlanner) buildPlan() tierPlan {
 				continue
 			}
 			delete(byPart, part)
-			o := tierAssignment{Part: part, Tier: f.tier()}
-			if f.replicate && p.isPartReachable(part) && !p.hasEnoughReplicas(part) {
-				if near == nil {
-					near = newReplicaRing(p.tierPlanInput)
+			o := tierAssignment{Part: part}
+			if p.savesInMemory() {
+				o.Tier = f.tier()
+			}
+			if f.replicate && p.needsReplica(part) {
+				if ring == nil {
+					ring = newReplicaRing(p.tierPlanInput)
 				}
-				if id := near.pickTarget(part); id != "" {
+				if id := ring.pickTarget(part, p.Stalls.stalledNodes(part)); id != "" {
 					o.NewHolders = []string{id}
 				}
 			} else if f.prefetch {
@@ -319,8 +444,16 @@ func (p *tierPlanner) isPartReachable(part *pb.Checkpoint) bool {
 	return countInSorted(part.NodeIds, p.Sources) > 0
 }
 
-// hasEnoughReplicas reports whether a checkpoint has the desired number of replicas, or a replica
-// on every eligible node.
 func (p *tierPlanner) hasEnoughReplicas(part *pb.Checkpoint) bool {
-	return countInSorted(part.NodeIds, p.Targets) >= min(p.ReplicaCount, len(p.Targets))
+	return p.replicaTargets().hasEnoughReplicas(part.NodeIds, p.ReplicaCount)
+}
+
+// needsReplica reports whether a checkpoint lacks a replica and can be copied.
+func (p *tierPlanner) needsReplica(part *pb.Checkpoint) bool {
+	return part.Fault == "" && p.isPartReachable(part) && !p.hasEnoughReplicas(part)
+}
+
+// isReplicated reports whether every required checkpoint of a step has enough replicas.
+func (p *tierPlanner) isReplicated(s *state.SavedStep) bool {
+	return allNeededParts(s, p.hasEnoughReplicas)
 }

@@ -21,7 +21,7 @@ func newTierSimulation() *tierSimulation {
 	nodes := []string{"a", "b", "c"}
 	spec := &pb.JobSpec{CheckpointEveryMs: 600_000, Checkpoint: &pb.CheckpointSpec{MemoryEveryMs: 30_000, Keep: 2}}
 	return &tierSimulation{tierPlanInput: tierPlanInput{Job: &pb.Job{Id: "j-1", Epoch: 1, Spec: spec}, Attempt: &pb.Attempt{Epoch: 1, State: pb.AttemptState_ATTEMPT_STATE_LIVE},
-		ReplicaCount: 2, GangNodes: nodes[:2], Sources: nodes, Targets: nodes, Node: func(string) *pb.Node { return nil }}}
+		ReplicaCount: 2, Stalls: &replicaStalls{}, GangNodes: nodes[:2], ActiveNodes: nodes[:2], Sources: nodes, Targets: nodes, Node: func(string) *pb.Node { return nil }}}
 }
 
 // saveCheckpoint registers a checkpoint whose training step is the current time in seconds.
@@ -34,6 +34,7 @@ func (w *tierSimulation) saveCheckpoint() {
 // to peers complete only if copies is true.
 func (w *tierSimulation) applyPlan(copies bool) tierPlan {
 	plan := planCheckpointTiers(w.tierPlanInput)
+	w.Copying = plan.Copying
 	for i, o := range plan.Assignments {
 		part := o.Part
 		for _, id := range o.NewHolders {
@@ -204,10 +205,10 @@ func TestCheckpointReplicationPrefersPeerInOtherRack(t *testing.T) {
 // name is its rack.
 func checkpointPeers(gang, others string) (out []string) {
 	all := slices.Sorted(slices.Values(strings.Fields(gang + " " + others)))
-	p := newReplicaRing(tierPlanInput{Job: &pb.Job{Id: "j-1"}, GangNodes: strings.Fields(gang), Targets: all,
+	p := newReplicaRing(tierPlanInput{Job: &pb.Job{Id: "j-1"}, ReplicaCount: 2, GangNodes: strings.Fields(gang), Targets: all,
 		Node: func(id string) *pb.Node { return &pb.Node{Labels: map[string]string{"rack": id[:1]}} }})
 	for _, id := range strings.Fields(gang) {
-		out = append(out, p.pickTarget(&pb.Checkpoint{NodeIds: []string{id}}))
+		out = append(out, p.pickTarget(&pb.Checkpoint{NodeIds: []string{id}}, nil))
 	}
 	return out
 }

@@ -8,63 +8,93 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// replicaRing chooses the nodes that hold replicas of in-memory checkpoints. The gang's nodes form
-// a ring ordered by rack, and each node replicates to the node one rack further on. Each node
-// therefore always receives from the same peer, and has that peer's previous step as a delta base.
+// replicaRing chooses the peers, which are the nodes that hold the replicas of a job's checkpoints.
+// The gang's nodes form a ring ordered by rack and machine, and each node replicates to the node one
+// rack or one machine further on. A rank keeps its peer, so the peer already has the files of the
+// previous step and receives only the new bytes.
 type replicaRing struct {
+	targets     replicaTargets
+	wanted      int            // desired number of holders per checkpoint
 	ring        []string       // IDs of the gang's nodes that can hold a replica
 	ringIndex   map[string]int // position in ring by node ID
 	shift       int
-	candidates  []string // IDs of all nodes that can hold a replica
-	startOffset int      // per-job offset into candidates, which spreads jobs across nodes
-	multiRack   bool     // the candidates span more than one rack
-	rackOf      func(id string) string
+	startOffset int  // per-job offset into the targets, which spreads jobs across nodes
+	multiRack   bool // the targets span more than one rack
+	// IDs of the targets that hold any part of a rank, starting with those of the newest part.
+	holdersByRank map[int32][]string
 }
 
-func newReplicaRing(s tierPlanInput) *replicaRing {
-	p := &replicaRing{candidates: s.Targets, ringIndex: map[string]int{}, shift: 1, rackOf: func(id string) string { return s.Node(id).GetLabels()["rack"] }}
-	p.multiRack = slices.ContainsFunc(s.Targets, func(id string) bool { return p.rackOf(id) != p.rackOf(s.Targets[0]) })
-	p.startOffset = int(state.RendezvousScore([]byte(s.Job.Id), "") % uint64(max(len(s.Targets), 1)))
-	p.ring = slices.DeleteFunc(slices.Clone(s.GangNodes), func(id string) bool { return countInSorted([]string{id}, s.Targets) == 0 })
-	slices.SortFunc(p.ring, func(a, b string) int { return cmp.Or(cmp.Compare(p.rackOf(a), p.rackOf(b)), cmp.Compare(a, b)) })
-	p.ring = slices.Compact(p.ring)
+func newReplicaRing(input tierPlanInput) *replicaRing {
+	r := &replicaRing{targets: input.replicaTargets(), wanted: input.ReplicaCount, ringIndex: map[string]int{}, holdersByRank: map[int32][]string{}}
+	r.multiRack = slices.ContainsFunc(input.Targets, func(id string) bool { return r.rackOf(id) != r.rackOf(input.Targets[0]) })
+	r.startOffset = int(state.RendezvousScore([]byte(input.Job.Id), "") % uint64(max(len(input.Targets), 1)))
+	r.ring = r.targets.counted(input.GangNodes)
+	slices.SortFunc(r.ring, func(a, b string) int {
+		return cmp.Or(cmp.Compare(r.rackOf(a), r.rackOf(b)), cmp.Compare(r.targets.machineOf(a), r.targets.machineOf(b)), cmp.Compare(a, b))
+	})
+	r.ring = slices.Compact(r.ring)
+	for i, id := range r.ring {
+		r.ringIndex[id] = i
+	}
+	r.shift = cmp.Or(largestDomain(r.ring, r.rackOf), largestDomain(r.ring, r.targets.machineOf), 1)
+	for _, part := range distinctParts(input.Steps) {
+		r.holdersByRank[part.Rank] = append(r.holdersByRank[part.Rank], r.targets.counted(part.NodeIds)...)
+	}
+	return r
+}
+
+func (r *replicaRing) rackOf(id string) string { return r.targets.node(id).GetLabels()["rack"] }
+
+// largestDomain returns the highest number of nodes that share a domain, or 0 if all nodes do.
+func largestDomain(nodes []string, domainOf func(id string) string) (largest int) {
 	sizes := map[string]int{}
-	for i, id := range p.ring {
-		p.ringIndex[id] = i
-		sizes[p.rackOf(id)]++
-		p.shift = max(p.shift, sizes[p.rackOf(id)])
+	for _, id := range nodes {
+		domain := domainOf(id)
+		sizes[domain]++
+		largest = max(largest, sizes[domain])
 	}
 	if len(sizes) < 2 {
-		p.shift = 1
+		return 0
 	}
-	return p
+	return largest
 }
 
 // pickTarget returns the node for an additional replica of a checkpoint, or "" if no node is
-// available. It prefers a node in another rack, and then a node of the gang, where a restarted rank
-// can read the replica locally.
-func (r *replicaRing) pickTarget(part *pb.Checkpoint) string {
+// available. Among the nodes that pickNewHolder allows, it prefers a node in another rack.
+func (r *replicaRing) pickTarget(part *pb.Checkpoint, stalled []string) string {
+	isInOtherRack := func(id string) bool {
+		return !slices.ContainsFunc(part.NodeIds, func(holder string) bool { return r.rackOf(holder) == r.rackOf(id) })
+	}
+	return r.targets.pickNewHolder(part.NodeIds, r.wanted, stalled, func(fits func(string) bool) string {
+		if r.multiRack {
+			if id := r.findPeer(part, func(id string) bool { return isInOtherRack(id) && fits(id) }); id != "" {
+				return id
+			}
+		}
+		return r.findPeer(part, fits)
+	})
+}
+
+// findPeer returns a node that satisfies fits, or "". A node that holds another part of the same
+// rank overrides the ring's order, so the peer stays the same when the gang or the cluster changes.
+func (r *replicaRing) findPeer(part *pb.Checkpoint, fits func(string) bool) string {
 	at := int(part.Rank)
 	for _, id := range part.NodeIds {
-		if i, curr := r.ringIndex[id]; curr {
+		if i, inRing := r.ringIndex[id]; inRing {
 			at = i
 			break
 		}
 	}
-	other := func(id string) bool { return !slices.Contains(part.NodeIds, id) }
-	apart := func(id string) bool {
-		return !slices.ContainsFunc(part.NodeIds, func(holder string) bool { return r.rackOf(holder) == r.rackOf(id) })
+	next := r.nextMatchingNode(at, fits)
+	holders := r.holdersByRank[part.Rank]
+	if i := slices.IndexFunc(holders, fits); i >= 0 && !slices.Contains(holders, next) {
+		return holders[i]
 	}
-	if r.multiRack {
-		if id := r.nextMatchingNode(at, apart); id != "" {
-			return id
-		}
-	}
-	return r.nextMatchingNode(at, other)
+	return next
 }
 
 // nextMatchingNode returns the next node that satisfies fits for ring position at. It searches the
-// gang's ring first and then all candidates.
+// gang's ring first, where a restarted rank can read the replica locally, and then all targets.
 func (r *replicaRing) nextMatchingNode(at int, fits func(string) bool) string {
 	for i := range r.ring {
 		if id := r.ring[(at+r.shift+i)%len(r.ring)]; fits(id) {
@@ -72,14 +102,14 @@ func (r *replicaRing) nextMatchingNode(at int, fits func(string) bool) string {
 		}
 	}
 	n := 0
-	for _, id := range r.candidates {
+	for _, id := range r.targets.ids {
 		if fits(id) {
 			n++
 		}
 	}
 	// Spread the replicas from one rack over the nodes of other racks.
 	skip := (r.startOffset + at) % max(n, 1)
-	for _, id := range r.candidates {
+	for _, id := range r.targets.ids {
 		if fits(id) {
 			if skip == 0 {
 				return id

@@ -1,46 +1,111 @@
 package controller
 
 import (
-	"cmp"
 	"slices"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
-// pickCheckpointReplicaTarget returns the node that should store an additional on-disk replica of a
-// checkpoint. It returns "" if there are enough replicas, or no source or target is available. Gang
-// nodes are preferred, because a restarted gang can read the replica locally. Rendezvous hashing
-// keeps the choice stable until the chosen node or the gang changes.
-func pickCheckpointReplicaTarget(part *pb.Checkpoint, sources, targets, gang []string, wanted int) (target string) {
-	if part.Fault != "" || countInSorted(part.NodeIds, sources) == 0 || countInSorted(part.NodeIds, targets) >= min(wanted, len(targets)) {
-		return ""
-	}
-	near := slices.DeleteFunc(slices.Clone(targets), func(id string) bool { return !slices.Contains(gang, id) })
-	return cmp.Or(pickHolderByHash(part.ManifestSha256, part.NodeIds, near), pickHolderByHash(part.ManifestSha256, part.NodeIds, targets))
+// replicaTargets holds the nodes that can store a replica of some content. Its methods decide
+// whether a checkpoint or an artifact version needs another replica, and which nodes qualify.
+type replicaTargets struct {
+	ids  []string // sorted; only replicas on these nodes count
+	node func(id string) *pb.Node
 }
 
-// pickHolderByHash returns the node with the highest rendezvous score for digest among the nodes
-// that are not holders yet.
-func pickHolderByHash(digest []byte, holders, nodes []string) (target string) {
-	best := uint64(0)
-	for _, id := range nodes {
-		if slices.Contains(holders, id) {
-			continue
-		}
-		if rank := state.RendezvousScore(digest, id); target == "" || rank > best {
-			target, best = id, rank
+// nodeSearch returns the most preferred node that satisfies fits, or "".
+type nodeSearch func(fits func(id string) bool) string
+
+func (t replicaTargets) contains(id string) bool { return containsSorted(t.ids, id) }
+
+func (t replicaTargets) machineOf(id string) string { return state.MachineID(id, t.node(id)) }
+
+// machinesOf returns the distinct machines of the nodes.
+func (t replicaTargets) machinesOf(ids []string) (machines []string) {
+	for _, id := range ids {
+		if machine := t.machineOf(id); !slices.Contains(machines, machine) {
+			machines = append(machines, machine)
 		}
 	}
-	return target
+	return machines
+}
+
+// counted returns the holders whose replicas count.
+func (t replicaTargets) counted(holders []string) []string {
+	return slices.DeleteFunc(slices.Clone(holders), func(id string) bool { return !t.contains(id) })
+}
+
+// outside returns a function that reports whether a node is on none of the machines.
+func (t replicaTargets) outside(machines []string) func(id string) bool {
+	return func(id string) bool { return !slices.Contains(machines, t.machineOf(id)) }
+}
+
+// hasEnoughReplicas reports whether the holders include wanted nodes on as many machines. If the
+// targets have fewer nodes or machines, the holders must include all of those.
+func (t replicaTargets) hasEnoughReplicas(holders []string, wanted int) bool {
+	counted := t.counted(holders)
+	if len(counted) < min(wanted, len(t.ids)) {
+		return false
+	}
+	machines := t.machinesOf(counted)
+	if len(machines) >= wanted || len(holders) >= state.MaxCheckpointHolders {
+		return true
+	}
+	return !slices.ContainsFunc(t.ids, t.outside(machines))
+}
+
+// pickNewHolder returns the node for another replica of content that lacks replicas, or "". The
+// node shares a holder's machine only if no other machine qualifies. stalled lists the nodes that
+// have failed to fetch the content, oldest failure first. Those nodes are the last choice.
+func (t replicaTargets) pickNewHolder(holders []string, wanted int, stalled []string, search nodeSearch) string {
+	counted := t.counted(holders)
+	rules := []func(id string) bool{
+		t.outside(t.machinesOf(holders)),
+		t.outside(t.machinesOf(counted)),
+	}
+	if len(counted) < wanted {
+		rules = append(rules, func(string) bool { return true })
+	}
+	for retried := range len(stalled) + 1 {
+		excluded := slices.Concat(holders, stalled[retried:])
+		for _, allows := range rules {
+			fits := func(id string) bool { return !slices.Contains(excluded, id) && allows(id) }
+			if id := search(fits); id != "" {
+				return id
+			}
+		}
+	}
+	return ""
+}
+
+// searchByName prefers the targets with the highest rendezvous scores for a name.
+func (t replicaTargets) searchByName(name string) nodeSearch {
+	key := []byte(name)
+	return func(fits func(id string) bool) (best string) {
+		var bestScore uint64
+		for _, id := range t.ids {
+			score := state.RendezvousScore(key, id)
+			if (best == "" || score > bestScore) && fits(id) {
+				best = id
+				bestScore = score
+			}
+		}
+		return best
+	}
 }
 
 // countInSorted returns how many of ids appear in the sorted slice nodes.
 func countInSorted(ids, nodes []string) (n int) {
 	for _, id := range ids {
-		if _, curr := slices.BinarySearch(nodes, id); curr {
+		if containsSorted(nodes, id) {
 			n++
 		}
 	}
 	return n
+}
+
+func containsSorted(nodes []string, id string) bool {
+	_, found := slices.BinarySearch(nodes, id)
+	return found
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // replicationLoop decides which nodes hold replicas of each checkpoint and artifact. The decision
-// depends only on the state and the connected nodes, so every leader reaches the same result. Each
+// depends on the state, the connected nodes, and soft state that a new leader can do without. Each
 // agent receives its complete list of holdings, like its list of assignments.
 //
 // An agent deletes content that it has reported but that is missing from its holdings. Holdings
@@ -28,6 +28,8 @@ type replicationLoop struct {
 	retentionByNode map[string][]*pb.TreeRetention
 	sendPending     bool // some agents may need updated holdings
 
+	copying   map[string]*pb.ResumePoint // step that is being replicated, by job ID
+	stalls    replicaStalls
 	artifacts artifactHoldingsCache
 	departing map[string]bool // IDs of the nodes with a departure; see departure.go
 }
@@ -35,7 +37,7 @@ type replicationLoop struct {
 const (
 	replicationInterval  = 100 * time.Millisecond
 	maxPrunesPerProposal = 64 // jobs pruned per proposal
-	maxDeferredPrunes    = 2  // surplus steps kept while the newest step is still being replicated
+	maxDeferredPrunes    = 2  // see canPruneNow
 )
 
 // nextPlanTime returns the time at which the replication plan must be recomputed, or 0 if no
@@ -163,6 +165,14 @@ func (c *Controller) planReplication() {
 	k.stale, k.sendPending, k.computedFrom, k.notBefore = false, true, c.st, c.now+replicationInterval
 	k.holdingsByNode, k.replanAt = map[string][]*pb.Holding{}, 0
 	k.retentionByNode = nil
+	for _, series := range k.stalls.detectStalls(c.now) {
+		delete(k.copying, series.jobID) // the next peer starts with the newest step
+		if series.artifact != "" {
+			k.artifacts = artifactHoldingsCache{}
+		}
+	}
+	wasCopying := k.copying
+	k.copying = map[string]*pb.ResumePoint{}
 	eligible := c.listReplicationNodes()
 	forTrees := c.treeReplicationNodes(eligible)
 	// unordered: each node has a separate list.
@@ -176,28 +186,25 @@ func (c *Controller) planReplication() {
 			continue
 		}
 		last = one.JobId
-		steps, wanted, gang := c.st.SavedSteps(last), state.CheckpointReplicaCount(c.st.Job(last)), c.activeNodeIDs(c.st.Job(last))
-		prune, due := &pb.PruneCheckpoints{JobId: last}, false
+		j := c.st.Job(last)
+		steps := c.st.SavedSteps(last)
+		active := c.activeNodeIDs(j)
 		eligible := eligible
 		if slices.ContainsFunc(steps, func(s state.SavedStep) bool { return s.Ranks[0].Tree != nil }) {
 			eligible = forTrees
-			c.addTreeRetention(c.st.Job(last), steps, gang)
+			c.addTreeRetention(j, steps, active)
 		}
-		eligible = eligible.forQueue(state.JobQueue(c.st.Job(last).GetSpec()))
-		if j := c.st.Job(last); j.GetSpec().GetCheckpoint().GetMemoryEveryMs() > 0 {
-			prune.Steps = c.applyTierPlan(tierPlanInput{Job: j, Attempt: c.st.Attempt(last, j.Epoch), Steps: steps, NowMS: c.wallClockMS(),
-				ReplicaCount: wanted, GangNodes: gang, SpareNodes: c.spareNodeIDs(j), Sources: eligible.sources, Targets: eligible.targets, Departing: eligible.departing, Node: c.st.Node})
-			due = len(prune.Steps) > 0
-		} else {
-			for _, part := range distinctParts(steps) {
-				c.addCheckpointHoldings(part, pb.Tier_TIER_UNSPECIFIED, pickCheckpointReplicaTarget(part, eligible.sources, eligible.targets, gang, wanted))
-			}
-			due = c.shouldPruneCheckpoints(last, steps, eligible)
-		}
-		if len(prunes) < maxPrunesPerProposal && due && !c.isAwaitingAdoption(steps, wanted) {
-			prunes = append(prunes, &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: prune}})
+		eligible = eligible.forQueue(state.JobQueue(j.GetSpec()))
+		input := tierPlanInput{Job: j, Attempt: c.st.Attempt(last, j.Epoch), Steps: steps, NowMS: c.wallClockMS(),
+			ReplicaCount: state.CheckpointReplicaCount(j), GangNodes: c.attemptNodeIDs(j), ActiveNodes: active, SpareNodes: c.spareNodeIDs(j),
+			Sources: eligible.sources, Targets: eligible.targets, Departing: eligible.departing, Node: eligible.node,
+			Copying: wasCopying[last], Stalls: &k.stalls}
+		surplus := c.applyTierPlan(input)
+		if len(prunes) < maxPrunesPerProposal && c.canPruneNow(&input, surplus) {
+			prunes = append(prunes, &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: &pb.PruneCheckpoints{JobId: last, Steps: surplus}}})
 		}
 	}
+	k.replanAt = earliestAfter(c.now, k.replanAt, k.stalls.trackAssignments(k.holdingsByNode, c.now))
 	if len(prunes) > 0 && k.canPropose(c, true) {
 		c.propose(k, prunes)
 	}
@@ -254,10 +261,11 @@ func (c *Controller) isAwaitingAdoption(steps []state.SavedStep, wanted int) boo
 
 // replicationNodes lists the nodes that can currently take part in replication, sorted by ID.
 type replicationNodes struct {
-	sources   []string            // ready nodes with a live session
-	targets   []string            // subset of sources that is not drained; only replicas on these nodes count
-	departing []string            // subset of sources whose hosts are about to shut down
-	limited   map[string]*pb.Node // the sources that are limited to queues, by ID
+	sources   []string                 // ready nodes with a live session
+	targets   []string                 // subset of sources that is not drained; only replicas on these nodes count
+	departing []string                 // subset of sources whose hosts are about to shut down
+	limited   map[string]*pb.Node      // the sources that are limited to queues, by ID
+	node      func(id string) *pb.Node // faster than State.Node
 }
 
 // forQueue removes the targets that must not store the data of a queue.
@@ -280,7 +288,10 @@ func (n replicationNodes) forArtifactsOf(queue string) replicationNodes {
 
 func (c *Controller) listReplicationNodes() (eligible replicationNodes) {
 	eligible.limited = map[string]*pb.Node{}
+	byID := map[string]*pb.Node{}
+	eligible.node = func(id string) *pb.Node { return byID[id] }
 	for n := range c.st.Nodes() {
+		byID[n.Id] = n
 		if s := c.sessions[n.Id]; n.State == pb.NodeState_NODE_STATE_READY && s != nil && s.phase == phaseLive {
 			eligible.sources = append(eligible.sources, n.Id)
 			if len(n.Queues) > 0 {
@@ -296,10 +307,12 @@ func (c *Controller) listReplicationNodes() (eligible replicationNodes) {
 	return eligible
 }
 
-// hasEnoughReplicas reports whether the holders in nodeIDs include wanted target nodes, or every
-// target node if there are fewer.
-func (n replicationNodes) hasEnoughReplicas(nodeIDs []string, wanted int) bool {
-	return countInSorted(nodeIDs, n.targets) >= min(wanted, len(n.targets))
+// attemptNodeIDs returns the node ID of each task in a job's newest attempt.
+func (c *Controller) attemptNodeIDs(j *pb.Job) (ids []string) {
+	for t := range c.st.JobTasks(j.GetId(), j.GetEpoch()) {
+		ids = append(ids, t.NodeId)
+	}
+	return ids
 }
 
 // activeNodeIDs returns the node ID of each live task in a job's newest attempt.
@@ -320,12 +333,15 @@ func (c *Controller) spareNodeIDs(gang *pb.Job) (ids []string) {
 	return ids
 }
 
-// applyTierPlan adds the holdings for a job with in-memory checkpoints to the replication plan, and
+// applyTierPlan adds the holdings for a job's checkpoints to the replication plan, and
 // returns the steps to prune.
 func (c *Controller) applyTierPlan(input tierPlanInput) []*pb.ResumePoint {
 	plan, k := planCheckpointTiers(input), &c.replication
 	for _, o := range plan.Assignments {
 		c.addCheckpointHoldings(o.Part, o.Tier, o.NewHolders...)
+	}
+	if plan.Copying != nil {
+		k.copying[input.Job.Id] = plan.Copying
 	}
 	if at := c.now + plan.ReplanAfter; plan.ReplanAfter > 0 && (k.replanAt == 0 || at < k.replanAt) {
 		k.replanAt = at
@@ -338,30 +354,22 @@ func (c *Controller) applyTierPlan(input tierPlanInput) []*pb.ResumePoint {
 func (c *Controller) addCheckpointHoldings(part *pb.Checkpoint, tier pb.Tier, targets ...string) {
 	k := &c.replication
 	for _, target := range targets {
-		if target != "" {
-			k.holdingsByNode[target] = append(k.holdingsByNode[target], &pb.Holding{Checkpoint: part, Sources: c.checkpointSources(part, target), Tier: tier})
-		}
+		k.holdingsByNode[target] = append(k.holdingsByNode[target], &pb.Holding{Checkpoint: part, Sources: c.checkpointSources(part, target), Tier: tier})
 	}
 	for _, id := range part.NodeIds {
 		k.holdingsByNode[id] = append(k.holdingsByNode[id], &pb.Holding{Checkpoint: part, Held: true, Sources: c.checkpointSources(part, id), Tier: tier})
 	}
 }
 
-// shouldPruneCheckpoints reports whether a job's surplus steps should be deleted now. Up to
-// maxDeferredPrunes surplus steps are kept until the newest usable step is fully replicated, which
-// gives running transfers time to finish.
-func (c *Controller) shouldPruneCheckpoints(jobID string, steps []state.SavedStep, eligible replicationNodes) bool {
-	j := c.st.Job(jobID)
-	over := state.PrunableSteps(j, c.st.Attempt(jobID, j.GetEpoch()), steps)
-	expendable := state.WithoutLastReplicatedStep(j, steps, over)
-	if c.st.Supports(stateversion.DurableContent) {
-		over = expendable // the state machine keeps the last replicated step
+// canPruneNow reports whether a job has surplus steps that should be deleted now.
+func (c *Controller) canPruneNow(input *tierPlanInput, surplus []*pb.ResumePoint) bool {
+	if len(surplus) == 0 || c.isAwaitingAdoption(input.Steps, input.ReplicaCount) {
+		return false
 	}
-	good := state.NewestUsableStep(steps)
-	if len(over) == 0 || len(over) > maxDeferredPrunes || good == nil {
-		return len(over) > 0
+	if input.savesInMemory() || c.st.Supports(stateversion.NamedPrunes) {
+		return true
 	}
-	return len(over) == len(expendable) && allNeededParts(good, func(part *pb.Checkpoint) bool {
-		return eligible.hasEnoughReplicas(part.NodeIds, state.CheckpointReplicaCount(j)) && countInSorted(part.NodeIds, eligible.sources) > 0
-	})
+	// The state machine would delete all prunable steps, including those that the plan retains.
+	prunable := state.PrunableSteps(input.Job, input.Attempt, input.Steps)
+	return len(surplus) == len(prunable) || len(prunable) > maxDeferredPrunes
 }

@@ -51,6 +51,7 @@ func (c *Controller) handleTransfers(ev TransfersReceived) {
 	m := &c.transfers
 	list := ev.Transfers.GetTransfers()
 	list = list[:min(len(list), maxTransfersPerNode)]
+	c.replication.stalls.recordTransfers(s.node, m.byNode[s.node], list, c.now)
 	var orders []SourceAssignment
 	for _, before := range m.byNode[s.node] {
 		same := func(d []byte) bool { return bytes.Equal(d, before.ContentSha256) }

@@ -3000,7 +3000,8 @@ func (x *LoseCheckpoint) GetReason() string {
 type PruneCheckpoints struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
-	// For a job with in-memory checkpoints, the steps to delete.
+	// The steps to delete. A job without in-memory checkpoints loses only steps that its retention
+	// policy does not keep. It loses all of those if the list is empty, or before state version 9.
 	Steps         []*ResumePoint `protobuf:"bytes,810,rep,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
