@@ -102,4 +102,5 @@ const (
 // State version 9, which is not released yet.
 const (
 	KeeperRanks = 9 // Attempt.keeper_ranks and Node.restore_support
+	NamedPrunes = 9 // PruneCheckpoints.steps also limits the pruning of checkpoints on disk
 )
