@@ -11,13 +11,16 @@ import (
 	"net/url"
 	"os"
 	"path"
-	"path/filepath"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
 	"llmos/transport/objstore"
 )
 
@@ -28,21 +31,23 @@ import (
 const (
 	maxRedirects        = 10
 	dialTimeout         = 10 * time.Second
+	idleConnTimeout     = time.Minute
 	maxBucketObjects    = 1_000_000
 	defaultDownloadName = "download" // used if the URL has no file name
 )
 
 // downloadRequest describes a download and its limits.
 type downloadRequest struct {
-	URL      string
-	SHA256   []byte // expected checksum of a single file; empty skips the check
-	maxBytes int64  // limit on the total size of all files
+	URL    string
+	SHA256 []byte // expected checksum of a single file; empty skips the check
 	// Also reject this host's addresses, so that the caller cannot reach local services.
 	externalOnly bool
 	// onProgress, if not nil, is called with the bytes downloaded and the total size, which is 0 if
 	// unknown.
 	onProgress func(bytes, total int64)
-	retrier    *retrier // nil selects the default timing
+	retrier    *retrier
+	streams    streamSlots   // shared by all files of the import
+	dest       *chunk.Import // receives the files; nil while the URL is only resolved
 
 	hubEndpoint, hubToken string // for an hf:// URL; both are optional
 	// transport, if not nil, replaces the transport that externalOnly selects.
@@ -51,14 +56,19 @@ type downloadRequest struct {
 	explainStatus func(*http.Response) error
 }
 
-// download downloads r.URL into destDir and returns the name of the new file or directory. Errors
+// into returns a copy of r that downloads into dest.
+func (r downloadRequest) into(dest *chunk.Import) downloadRequest {
+	r.dest = dest
+	r.streams = make(streamSlots, maxImportStreams)
+	return r
+}
+
+// download downloads r.URL into dest and returns the name of the new file or directory. Errors
 // that the user can fix wrap a *fault.Error.
-func download(ctx context.Context, r downloadRequest, destDir string) (name string, err error) {
-	if r.retrier == nil {
-		r.retrier = newRetrier()
-	}
+func (r downloadRequest) download(ctx context.Context, dest *chunk.Import) (name string, err error) {
+	r = r.into(dest)
 	if objstore.IsExternalAddress(r.URL) {
-		return r.downloadS3(ctx, destDir)
+		return r.withS3Key(func(s s3Import, key string) (string, error) { return s.downloadKey(ctx, key) })
 	}
 	u, err := url.Parse(r.URL)
 	if err != nil || u.Host == "" {
@@ -68,7 +78,7 @@ func download(ctx context.Context, r downloadRequest, destDir string) (name stri
 		return "", invalidArgumentError("a SHA-256 checksum must be %d bytes long, not %d", sha256.Size, len(r.SHA256))
 	}
 	if u.Scheme == "http" || u.Scheme == "https" {
-		return r.downloadHTTP(ctx, u, destDir)
+		return r.downloadHTTP(ctx, u)
 	}
 	return "", invalidArgumentError("cannot download %s: unsupported URL scheme %s", redactURL(r.URL), u.Scheme).Hint("use an http, https, s3 or hf URL")
 }
@@ -126,25 +136,20 @@ func selectTransport(externalOnly bool) http.RoundTripper {
 }
 
 // downloadHTTP downloads one file over HTTP and returns its name.
-func (r downloadRequest) downloadHTTP(ctx context.Context, u *url.URL, destDir string) (string, error) {
+func (r downloadRequest) downloadHTTP(ctx context.Context, u *url.URL) (string, error) {
 	name := path.Base(u.Path)
 	if name == "." || name == "/" || name == ".." {
 		name = defaultDownloadName
 	}
-	out, err := os.OpenFile(filepath.Join(destDir, name), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644)
-	if err != nil {
-		return "", err
-	}
-	defer out.Close()
-	file := &fileDownload{out: out, maxBytes: r.maxBytes, open: r.openHTTPRange, onProgress: r.onProgress}
-	if err := file.run(ctx, r.retrier); err != nil {
+	file := &fileDownload{request: r, path: name, maxBytes: noSizeLimit, open: r.openHTTPRange, onProgress: r.onProgress}
+	if err := file.run(ctx); err != nil {
 		return "", fmt.Errorf("cannot download %s: %w", redactURL(r.URL), err)
 	}
 	if len(r.SHA256) == 0 {
 		return name, nil
 	}
 	sum := sha256.New()
-	if _, err := io.Copy(sum, io.NewSectionReader(out, 0, file.have)); err != nil {
+	if err := hashFile(sum, r.dest.Path(name)); err != nil {
 		return "", err
 	}
 	if got := sum.Sum(nil); string(got) != string(r.SHA256) {
@@ -153,15 +158,30 @@ func (r downloadRequest) downloadHTTP(ctx context.Context, u *url.URL, destDir s
 	return name, nil
 }
 
-// openHTTPRange requests the file starting at offset from. If the file no longer matches validator,
-// the response starts at offset 0.
-func (r downloadRequest) openHTTPRange(ctx context.Context, from int64, validator string) (*rangeResponse, error) {
+// hashFile writes the data of a file to sum.
+func hashFile(sum io.Writer, name string) error {
+	f, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	_, err = io.Copy(sum, f)
+	return err
+}
+
+// openHTTPRange requests a range of the file. If the file no longer matches validator, the response
+// is the whole file.
+func (r downloadRequest) openHTTPRange(ctx context.Context, want byteRange, validator string) (*rangeResponse, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, r.URL, nil)
 	if err != nil {
 		return nil, err
 	}
-	if from > 0 {
-		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", from))
+	if !want.isWholeFile() {
+		header := fmt.Sprintf("bytes=%d-", want.from)
+		if want.to != unknownSize {
+			header += strconv.FormatInt(want.to-1, 10)
+		}
+		req.Header.Set("Range", header)
 		req.Header.Set("If-Range", validator)
 	}
 	resp, err := r.send(req)
@@ -170,8 +190,10 @@ func (r downloadRequest) openHTTPRange(ctx context.Context, from int64, validato
 	}
 	switch status := resp.StatusCode; {
 	case status == http.StatusOK: // the whole file, even if a range was requested
-		return wholeResponse(resp.Body, resp.ContentLength, ifRangeValidator(resp.Header)), nil
-	case status == http.StatusPartialContent && from == 0:
+		p := wholeResponse(resp.Body, resp.ContentLength, ifRangeValidator(resp.Header))
+		p.origin = r.httpOrigin(resp)
+		return p, nil
+	case status == http.StatusPartialContent && want.isWholeFile():
 		return partialResponse(resp.Body, resp.Header.Get("Content-Range"), ifRangeValidator(resp.Header))
 	case status == http.StatusPartialContent && !contradictsValidator(resp.Header, validator):
 		return partialResponse(resp.Body, resp.Header.Get("Content-Range"), validator)
@@ -181,12 +203,23 @@ func (r downloadRequest) openHTTPRange(ctx context.Context, from int64, validato
 	switch contentRange := resp.Header.Get("Content-Range"); {
 	case objstore.IsTransientStatus(resp.StatusCode):
 		return nil, retryableError{err, retryAfter(resp.Header)}
-	case from == 0:
+	case want.isWholeFile():
 		return nil, err
-	case resp.StatusCode == http.StatusRequestedRangeNotSatisfiable && contentRange == fmt.Sprintf("bytes */%d", from) && !contradictsValidator(resp.Header, validator):
+	case resp.StatusCode == http.StatusRequestedRangeNotSatisfiable && contentRange == fmt.Sprintf("bytes */%d", want.from) && !contradictsValidator(resp.Header, validator):
 		return nil, errPastEnd
 	}
 	return nil, fmt.Errorf("%w: the status is %s", errBadRange, resp.Status)
+}
+
+// httpOrigin identifies the file in a response, or returns "" if the response has no strong ETag. An
+// ETag is unique only for one resource, so the origin includes the target of any redirects. The
+// target's query is omitted, because it often holds a signature that changes with each request.
+func (r downloadRequest) httpOrigin(resp *http.Response) string {
+	tag := resp.Header.Get("ETag")
+	if tag == "" || strings.HasPrefix(tag, "W/") {
+		return ""
+	}
+	return fmt.Sprintf("http %q %q %q", r.URL, redactURL(resp.Request.URL.String()), tag)
 }
 
 // send sends a request, and classifies the errors that are the same for every kind of request.
@@ -211,23 +244,46 @@ func (r downloadRequest) send(req *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// downloadInParallel calls downloadFile for each of count files, and reports the combined progress.
-// The first error stops all downloads.
-func (r downloadRequest) downloadInParallel(ctx context.Context, count int, totalBytes int64, downloadFile func(ctx context.Context, i int, onProgress func(have, total int64)) error) error {
+// planDownload takes the files that earlier imports have stored, and makes room for the others. It
+// returns the indices of the files to download, and the size of the reused files.
+func (r downloadRequest) planDownload(ctx context.Context, files []chunk.ImportFile) (missing []int, reusedBytes int64, err error) {
+	reused, err := r.dest.Reuse(ctx, files)
+	if err != nil {
+		return nil, 0, describeNoSpace(err)
+	}
+	missingBytes := int64(0)
+	for i, f := range files {
+		if reused[i] {
+			reusedBytes += f.Size
+			continue
+		}
+		missing = append(missing, i)
+		missingBytes = min(missingBytes+min(f.Size, noSizeLimit-1), noSizeLimit)
+	}
+	return missing, reusedBytes, describeNoSpace(r.dest.MakeRoom(missingBytes))
+}
+
+// downloadFiles calls downloadFile for each of the files that the store cannot supply, and reports
+// the combined progress. The first error stops all downloads.
+func (r downloadRequest) downloadFiles(ctx context.Context, files []chunk.ImportFile, totalBytes int64, downloadFile func(ctx context.Context, i int, onProgress func(have, total int64)) error) error {
+	missing, downloaded, err := r.planDownload(ctx, files)
+	if err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var mu sync.Mutex
 	var next atomic.Int64
 	var workers sync.WaitGroup
-	downloaded := int64(0)
-	for range min(maxConcurrentObjects, count) {
+	for range min(maxConcurrentObjects, len(missing)) {
 		workers.Go(func() {
-			for i := int(next.Add(1)) - 1; i < count && ctx.Err() == nil; i = int(next.Add(1)) - 1 {
+			for i := int(next.Add(1)) - 1; i < len(missing) && ctx.Err() == nil; i = int(next.Add(1)) - 1 {
 				last := int64(0)
-				err := downloadFile(ctx, i, func(have, _ int64) {
+				err := downloadFile(ctx, missing[i], func(have, _ int64) {
 					mu.Lock()
 					defer mu.Unlock()
-					downloaded, last = downloaded+have-last, have
+					downloaded += have - last
+					last = have
 					if r.onProgress != nil {
 						r.onProgress(downloaded, totalBytes)
 					}
@@ -242,23 +298,16 @@ func (r downloadRequest) downloadInParallel(ctx context.Context, count int, tota
 	return context.Cause(ctx)
 }
 
-func tooLargeError(size, limit int64) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "the download is at least %d bytes, but the node has space for only %d bytes", size, limit).
-		Hint("to free space, delete unused artifacts with llmos data rm")
+func isNoSpaceError(err error) bool {
+	return errors.Is(err, chunk.ErrNoSpace) || errors.Is(err, syscall.ENOSPC)
 }
 
-// progressReader is an io.Reader that reports the number of bytes read.
-type progressReader struct {
-	r                io.Reader
-	bytesRead, total int64
-	onProgress       func(bytes, total int64)
-}
-
-func (r *progressReader) Read(b []byte) (int, error) {
-	n, err := r.r.Read(b)
-	r.bytesRead += int64(n)
-	if r.onProgress != nil && n > 0 {
-		r.onProgress(r.bytesRead, r.total)
+// describeNoSpace converts the error of a full disk to a fault, so that the client tries another
+// node. Other errors are returned unchanged.
+func describeNoSpace(err error) error {
+	if !isNoSpaceError(err) {
+		return err
 	}
-	return n, err
+	return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "the download does not fit on the node: %v", err).
+		Hint("to free space, delete unused artifacts with llmos data rm")
 }

@@ -191,7 +191,7 @@ func importFiles(parent, address string, retrier *retrier) (map[string]string, e
 	if err != nil {
 		return nil, err
 	}
-	if _, err := download(context.Background(), downloadRequest{URL: address, maxBytes: 1 << 20, retrier: retrier}, dir); err != nil {
+	if _, err := downloadToDir(context.Background(), downloadRequest{URL: address, retrier: retrier}, dir); err != nil {
 		return nil, err
 	}
 	files := map[string]string{}

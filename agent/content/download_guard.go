@@ -64,11 +64,15 @@ func newGuardedTransport(check func(netip.Addr) error, proxy func(*http.Request)
 		}
 		return check(to.Addr())
 	}
-	return &guardedTransport{check: check, proxy: proxy, lookup: net.DefaultResolver.LookupNetIP,
-		direct: &http.Transport{DisableCompression: true,
-			DialContext: (&net.Dialer{Timeout: dialTimeout, Control: checkDial}).DialContext},
-		proxied: &http.Transport{DisableCompression: true,
-			DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, Proxy: proxy}}
+	direct := newPooledTransport(&net.Dialer{Timeout: dialTimeout, Control: checkDial})
+	proxied := newPooledTransport(&net.Dialer{Timeout: dialTimeout})
+	proxied.Proxy = proxy
+	return &guardedTransport{check: check, proxy: proxy, lookup: net.DefaultResolver.LookupNetIP, direct: direct, proxied: proxied}
+}
+
+// newPooledTransport returns an HTTP/1.1 transport, so that each stream has its own connection.
+func newPooledTransport(dialer *net.Dialer) *http.Transport {
+	return &http.Transport{DisableCompression: true, DialContext: dialer.DialContext, MaxIdleConnsPerHost: maxImportStreams, IdleConnTimeout: idleConnTimeout}
 }
 
 // RoundTrip implements http.RoundTripper for requests without a body.

@@ -12,14 +12,14 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
-	"path/filepath"
+	"path"
 	"strings"
 
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
 	"llmos/transport/objstore"
 )
 
@@ -49,6 +49,14 @@ type hubFile struct {
 	LFS        *struct{ OID string } // SHA-256 of the content; nil if git stores the content
 }
 
+// origin identifies the file's data by the checksum that downloadFile verifies.
+func (f hubFile) origin() string {
+	if f.LFS != nil {
+		return "sha256 " + f.LFS.OID
+	}
+	return "git " + f.OID
+}
+
 // hubImport is a download from one repository.
 type hubImport struct {
 	downloadRequest
@@ -75,15 +83,34 @@ func (r downloadRequest) resolveHub(ctx context.Context, operatorEndpoint string
 			return nil, h.describeError("", h.notAHubError())
 		}
 	}
-	c.download = func(ctx context.Context, destDir string) (string, error) {
-		if c.bytes > h.maxBytes {
-			return "", h.describeError("", tooLargeError(c.bytes, h.maxBytes))
-		}
-		return h.repo.Name, h.downloadInParallel(ctx, len(files), c.bytes, func(ctx context.Context, i int, onProgress func(have, total int64)) error {
-			return h.describeError(files[i].Path, h.downloadFile(ctx, selection.commit, files[i], filepath.Join(destDir, h.repo.Name), onProgress))
-		})
+	c.download = func(ctx context.Context, dest *chunk.Import) (string, error) {
+		into := *h
+		into.downloadRequest = h.into(dest)
+		return h.repo.Name, into.downloadSelection(ctx, selection, c.bytes)
 	}
 	return c, nil
+}
+
+// downloadSelection downloads the selected files into a directory that is named after the repository.
+func (h *hubImport) downloadSelection(ctx context.Context, s hubSelection, totalBytes int64) error {
+	files := make([]chunk.ImportFile, len(s.files))
+	for i, f := range s.files {
+		files[i] = chunk.ImportFile{Path: path.Join(h.repo.Name, f.Path), Size: f.Size, Origin: f.origin()}
+	}
+	err := h.downloadFiles(ctx, files, totalBytes, func(ctx context.Context, i int, onProgress func(have, total int64)) error {
+		if err := h.downloadFile(ctx, s.commit, s.files[i], files[i].Path, onProgress); err != nil {
+			return hubFileError{err, s.files[i].Path}
+		}
+		return nil
+	})
+	failed, _ := errors.AsType[hubFileError](err)
+	return h.describeError(failed.path, cmp.Or(failed.error, err))
+}
+
+// hubFileError is the error of one file's download.
+type hubFileError struct {
+	error
+	path string
 }
 
 func (r downloadRequest) newHubImport(operatorEndpoint string) (*hubImport, error) {
@@ -268,22 +295,13 @@ func isSafeHubPath(path string) bool {
 	return true
 }
 
-// downloadFile downloads one file into dir, and verifies the checksum in the listing.
-func (h *hubImport) downloadFile(ctx context.Context, commit string, f hubFile, dir string, onProgress func(have, total int64)) error {
-	to := filepath.Join(dir, f.Path)
-	if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
-		return err
-	}
-	out, err := os.OpenFile(to, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644)
-	if err != nil {
-		return err
-	}
-	defer out.Close()
+// downloadFile downloads one file to the path to, and verifies the checksum in the listing.
+func (h *hubImport) downloadFile(ctx context.Context, commit string, f hubFile, to string, onProgress func(have, total int64)) error {
 	r := h.downloadRequest
 	r.URL = fmt.Sprintf("%s/%s/resolve/%s/%s", h.endpoint, h.repo.Path(), commit, (&url.URL{Path: f.Path}).EscapedPath())
-	file := &fileDownload{out: out, maxBytes: f.Size, open: r.openHTTPRange, onProgress: onProgress}
+	file := &fileDownload{request: r, path: to, listed: true, maxBytes: f.Size, open: r.openHTTPRange, onProgress: onProgress}
 	const hint = "run the command again; if the error persists, the hub has a corrupt copy"
-	if err := file.run(ctx, h.retrier); fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NO_CAPACITY {
+	if err := file.run(ctx); errors.Is(err, errLargerThanListed) {
 		return invalidArgumentError("the file is larger than the %d bytes that the hub lists", f.Size).Hint(hint)
 	} else if err != nil {
 		return err
@@ -294,7 +312,7 @@ func (h *hubImport) downloadFile(ctx context.Context, commit string, f hubFile, 
 	} else {
 		fmt.Fprintf(sum, "blob %d\x00", f.Size)
 	}
-	if _, err := io.Copy(sum, io.NewSectionReader(out, 0, file.have)); err != nil {
+	if err := hashFile(sum, h.dest.Path(to)); err != nil {
 		return err
 	}
 	if got := hex.EncodeToString(sum.Sum(nil)); got != want {

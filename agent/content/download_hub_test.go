@@ -15,6 +15,7 @@ import (
 
 	"llmos/proto/fault"
 	"llmos/test/rig/mockhub"
+	"llmos/transport/chunk"
 )
 
 func TestOnlyCopiesOfWeightsAreOmitted(t *testing.T) {
@@ -92,11 +93,11 @@ func TestHubImportHandlesFaults(t *testing.T) {
 	}
 	var delays []time.Duration
 	fetch := func() error {
-		r := downloadRequest{URL: "hf://datasets/acme/rows@refs/pr/1", maxBytes: 100, retrier: instantRetrier()}
+		r := downloadRequest{URL: "hf://datasets/acme/rows@refs/pr/1", retrier: instantRetrier()}
 		r.retrier.sleep = func(_ context.Context, d time.Duration) error { delays = append(delays, d); return nil }
 		c, err := r.resolveHub(t.Context(), hub.URL)
 		if err == nil {
-			_, err = c.download(t.Context(), t.TempDir())
+			_, err = c.download(t.Context(), newImportStore(t, 0).BeginImport(t.TempDir(), "", chunk.Uploader{}))
 		}
 		return err
 	}

@@ -10,13 +10,13 @@ import (
 	"net/url"
 	"os"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
 	"llmos/transport/objstore"
 )
 
@@ -30,11 +30,6 @@ type s3Import struct {
 	downloadRequest
 	address objstore.ExternalAddress
 	bucket  *objstore.ExternalBucket
-}
-
-// downloadS3 downloads the objects at an s3:// address.
-func (r downloadRequest) downloadS3(ctx context.Context, destDir string) (string, error) {
-	return r.withS3Key(func(s s3Import, key string) (string, error) { return s.downloadKey(ctx, key, destDir) })
 }
 
 // withS3Key opens the bucket of an s3:// address, and calls use with the address's key. The key is
@@ -104,8 +99,8 @@ func (r downloadRequest) resolveS3(ctx context.Context) (*remoteContent, error) 
 		c.bytes = t.totalBytes
 		return fmt.Sprintf("%s%.200s with listing %x", importsource.VerifiedPrefix, strings.ToValidUTF8(s.address.String(), "?"), sum.Sum(nil)[:16]), nil
 	})
-	c.download = func(ctx context.Context, destDir string) (string, error) {
-		name, err := r.downloadS3(ctx, destDir)
+	c.download = func(ctx context.Context, dest *chunk.Import) (string, error) {
+		name, err := r.download(ctx, dest)
 		if err != nil {
 			return "", err
 		}
@@ -120,8 +115,8 @@ func (r downloadRequest) resolveS3(ctx context.Context) (*remoteContent, error) 
 
 // downloadKey downloads all objects under a prefix into a directory named after the prefix's last
 // component. If there are none, or the listing is denied, it downloads the single object with that
-// key. The name is empty if downloadKey has created nothing in destDir.
-func (s s3Import) downloadKey(ctx context.Context, key, destDir string) (name string, err error) {
+// key. The name is empty if downloadKey has created nothing in s.dest.
+func (s s3Import) downloadKey(ctx context.Context, key string) (name string, err error) {
 	name = path.Base(key)
 	if name == "." || name == "/" || name == ".." {
 		name = s.address.Bucket
@@ -132,11 +127,10 @@ func (s s3Import) downloadKey(ctx context.Context, key, destDir string) (name st
 	}
 	t, listErr := s.listTree(ctx, prefix)
 	isEmpty := len(t.files) == 0 && len(t.dirs) == 0
-	to := filepath.Join(destDir, name)
 	switch {
 	case isEmpty && key != prefix && (listErr == nil || errors.Is(listErr, objstore.ErrForbidden)):
-		if err := s.downloadObject(ctx, key, nil, to, s.onProgress); err != nil {
-			_ = os.Remove(to)
+		if err := s.downloadObject(ctx, key, nil, name, s.onProgress); err != nil {
+			_ = os.Remove(s.dest.Path(name))
 			return "", singleObjectError(listErr, err)
 		}
 		return name, nil
@@ -156,7 +150,7 @@ func (s s3Import) downloadKey(ctx context.Context, key, destDir string) (name st
 			return "", invalidArgumentError("the S3 address is ambiguous: %q is an object, and other objects have the prefix %q", key, prefix).Hint("to import the objects under the prefix, end the address with /")
 		}
 	}
-	if err := s.downloadObjectTree(ctx, t, to); err != nil {
+	if err := s.downloadObjectTree(ctx, t, name); err != nil {
 		return name, err
 	}
 	// S3 has no snapshots, so only a second listing shows that the objects belong together.
@@ -228,9 +222,8 @@ func (s s3Import) listTree(ctx context.Context, prefix string) (*objectTree, err
 	objects := 0
 	err := s.list(ctx, prefix, func(k objstore.BucketObject) bool {
 		invalid = t.addKey(k)
-		if objects++; t.totalBytes > s.maxBytes {
-			invalid = tooLargeError(t.totalBytes, s.maxBytes)
-		} else if len(t.files) > maxBucketObjects || objects-len(t.files) > maxBucketObjects {
+		objects++
+		if len(t.files) > maxBucketObjects || objects-len(t.files) > maxBucketObjects {
 			invalid = invalidArgumentError("%s contains more than %d objects, which is the limit for one import", s.address, maxBucketObjects).Hint("use a longer prefix")
 		}
 		return invalid == nil
@@ -311,20 +304,28 @@ func (t *objectTree) checkNameConflicts() error {
 	return nil
 }
 
-// downloadObjectTree downloads the objects of t into destDir in parallel.
-func (s s3Import) downloadObjectTree(ctx context.Context, t *objectTree, destDir string) error {
-	if err := os.MkdirAll(destDir, 0o755); err != nil {
-		return err
-	}
+// downloadObjectTree downloads the objects of t into the directory name in parallel.
+func (s s3Import) downloadObjectTree(ctx context.Context, t *objectTree, name string) error {
 	for dir := range t.dirs {
-		if err := os.MkdirAll(filepath.Join(destDir, dir), 0o755); err != nil {
+		if err := os.MkdirAll(s.dest.Path(path.Join(name, dir)), 0o755); err != nil {
 			return err
 		}
 	}
-	return s.downloadInParallel(ctx, len(t.files), t.totalBytes, func(ctx context.Context, i int, onProgress func(have, total int64)) error {
-		k := t.files[i]
-		return s.downloadObject(ctx, k.Name, &k, filepath.Join(destDir, strings.TrimPrefix(k.Name, t.prefix)), onProgress)
+	files := make([]chunk.ImportFile, len(t.files))
+	for i, k := range t.files {
+		files[i] = chunk.ImportFile{Path: path.Join(name, strings.TrimPrefix(k.Name, t.prefix)), Size: k.Bytes, Origin: s.objectOrigin(k.Name, k.ETag)}
+	}
+	return s.downloadFiles(ctx, files, t.totalBytes, func(ctx context.Context, i int, onProgress func(have, total int64)) error {
+		return s.downloadObject(ctx, t.files[i].Name, &t.files[i], files[i].Path, onProgress)
 	})
+}
+
+// objectOrigin identifies one version of an object, or returns "" if the object has no ETag.
+func (s s3Import) objectOrigin(key, etag string) string {
+	if etag == "" {
+		return ""
+	}
+	return fmt.Sprintf("s3 %s %q", s.address.ObjectID(key), etag)
 }
 
 // describeError adds the address or a hint to the error of an import.
@@ -347,16 +348,15 @@ func (s s3Import) describeError(err error) error {
 // downloadObject downloads one object to the new file to. If listed is not nil, the object must be
 // that version. Otherwise the download restarts when the object is replaced.
 func (s s3Import) downloadObject(ctx context.Context, key string, listed *objstore.BucketObject, to string, onProgress func(have, total int64)) error {
-	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
-	if err != nil {
-		return fmt.Errorf("cannot create a file for object %q: %w", key, err)
+	file := &fileDownload{request: s.downloadRequest, path: to, listed: listed != nil, maxBytes: noSizeLimit, onProgress: onProgress}
+	if listed != nil {
+		file.maxBytes = min(listed.Bytes, noSizeLimit)
 	}
-	file := &fileDownload{out: out, maxBytes: s.maxBytes, onProgress: onProgress}
-	file.open = func(ctx context.Context, from int64, etag string) (*rangeResponse, error) {
+	file.open = func(ctx context.Context, want byteRange, etag string) (*rangeResponse, error) {
 		if listed != nil {
 			etag = cmp.Or(listed.ETag, etag)
 		}
-		resp, err := s.bucket.Get(ctx, key, from, etag)
+		resp, err := s.bucket.Get(ctx, key, want.from, want.to, etag)
 		switch {
 		case listed != nil && errors.Is(err, objstore.ErrNotFound):
 			return nil, sourceChangedError(key, "deleted")
@@ -370,7 +370,9 @@ func (s s3Import) downloadObject(ctx context.Context, key string, listed *objsto
 			if resp.Length == unknownSize && listed != nil {
 				resp.Length = listed.Bytes
 			}
-			return wholeResponse(resp.Body, resp.Length, cmp.Or(resp.ETag, etag)), nil
+			p := wholeResponse(resp.Body, resp.Length, cmp.Or(resp.ETag, etag))
+			p.origin = s.objectOrigin(key, resp.ETag)
+			return p, nil
 		}
 		p, err := partialResponse(resp.Body, resp.ContentRange, cmp.Or(resp.ETag, etag))
 		if err == nil && p.total == unknownSize && listed != nil {
@@ -378,11 +380,14 @@ func (s s3Import) downloadObject(ctx context.Context, key string, listed *objsto
 		}
 		return p, err
 	}
-	err = file.run(ctx, s.retrier)
+	err := file.run(ctx)
+	if listed != nil && errors.Is(err, errLargerThanListed) {
+		err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "object %q has more than the %d bytes that the listing reported", key, listed.Bytes).Hint("run the command again")
+	}
 	if err == nil && listed != nil && file.have != listed.Bytes {
 		err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "object %q has %d bytes, but the listing reported %d bytes", key, file.have, listed.Bytes).Hint("run the command again")
 	}
-	if err = cmp.Or(err, out.Close()); err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
+	if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
 		return fmt.Errorf("object %q: %w", key, err)
 	}
 	return err

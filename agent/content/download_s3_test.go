@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"llmos/proto/fault"
+	"llmos/transport/chunk"
 )
 
 // bucketWithFilter serves a faultySource, except for the requests that filter responds to. It returns
@@ -44,7 +45,7 @@ func TestSingleS3ObjectNeedsNoListPermission(t *testing.T) {
 	source := newFaultySource(modelObjects(), injectedFault{})
 	address := bucketWithFilter(t, source, denyBucketRequests)
 	resolve := func(key string) (*remoteContent, error) {
-		return downloadRequest{URL: address(key), maxBytes: 1 << 20, retrier: instantRetrier()}.resolveS3(t.Context())
+		return downloadRequest{URL: address(key), retrier: instantRetrier()}.resolveS3(t.Context())
 	}
 	if got, err := importFiles(t.TempDir(), address("model/a"), instantRetrier()); err != nil || got["a"] != testFileContent {
 		t.Errorf("importFiles() without list permission = %v, %v; want the whole file a", got, err)
@@ -54,7 +55,7 @@ func TestSingleS3ObjectNeedsNoListPermission(t *testing.T) {
 		t.Fatalf("resolving the S3 job input returned %+v, %v; want %d bytes", input, err, len(testFileContent))
 	}
 	dir := t.TempDir()
-	name, err := input.download(t.Context(), dir)
+	name, err := input.download(t.Context(), newImportStore(t, 0).BeginImport(dir, "", chunk.Uploader{}))
 	if got, _ := os.ReadFile(filepath.Join(dir, name)); err != nil || string(got) != testFileContent {
 		t.Errorf("the downloaded S3 job input is %q (error %v), want %q", got, err, testFileContent)
 	}

@@ -14,11 +14,12 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/fakes3"
+	"llmos/transport/chunk"
 	"llmos/transport/objstore"
 )
 
 // TestHTTPImportResumesAndEnforcesChecksumAndLimits downloads a file through redirects and over a
-// connection that breaks, and checks that the checksum and the limits are enforced.
+// connection that breaks, and checks that the checksum and the address limits are enforced.
 func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 	data := strings.Repeat("0123456789", 10_000)
 	corruptErr := false
@@ -47,7 +48,7 @@ func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 	dir := t.TempDir()
 	sum := sha256.Sum256([]byte(data))
 	last := int64(0)
-	name, err := download(t.Context(), downloadRequest{retrier: instantRetrier(), URL: server.URL + "/file.bin", SHA256: sum[:], maxBytes: 1 << 20, onProgress: func(n, _ int64) { last = n }}, dir)
+	name, err := downloadToDir(t.Context(), downloadRequest{retrier: instantRetrier(), URL: server.URL + "/file.bin", SHA256: sum[:], onProgress: func(n, _ int64) { last = n }}, dir)
 	if err != nil || name != "file.bin" || last != int64(len(data)) {
 		t.Fatalf("download() = %q after %d bytes of progress, %v; want file.bin after %d bytes", name, last, err, len(data))
 	}
@@ -59,14 +60,13 @@ func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 		kind    pb.ErrorKind
 		says    string
 	}{
-		{downloadRequest{URL: server.URL + "/moved", SHA256: make([]byte, 32), maxBytes: 1 << 20}, pb.ErrorKind_ERROR_KIND_INVALID, "the SHA-256 checksum of"},
-		{downloadRequest{URL: server.URL + "/file.bin", maxBytes: 100}, pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "space for only 100"},
-		{downloadRequest{URL: server.URL + "/nothing", maxBytes: 100}, pb.ErrorKind_ERROR_KIND_INVALID, "the server responded with 404"},
-		{downloadRequest{URL: server.URL + "/file.bin", maxBytes: 1 << 20, externalOnly: true}, pb.ErrorKind_ERROR_KIND_DENIED, "127.0.0.1 is an address of the node itself"},
+		{downloadRequest{URL: server.URL + "/moved", SHA256: make([]byte, 32)}, pb.ErrorKind_ERROR_KIND_INVALID, "the SHA-256 checksum of"},
+		{downloadRequest{URL: server.URL + "/nothing"}, pb.ErrorKind_ERROR_KIND_INVALID, "the server responded with 404"},
+		{downloadRequest{URL: server.URL + "/file.bin", externalOnly: true}, pb.ErrorKind_ERROR_KIND_DENIED, "127.0.0.1 is an address of the node itself"},
 		{downloadRequest{URL: "ftp://host/x"}, pb.ErrorKind_ERROR_KIND_INVALID, "unsupported URL scheme ftp"},
 		{downloadRequest{URL: "here"}, pb.ErrorKind_ERROR_KIND_INVALID, "invalid URL"},
 	} {
-		_, err := download(t.Context(), bad.request, t.TempDir())
+		_, err := downloadToDir(t.Context(), bad.request, t.TempDir())
 		if fault.Kind(err) != bad.kind || !strings.Contains(err.Error(), bad.says) {
 			t.Errorf("download(%s) returned %v, want an error of kind %v that contains %q", bad.request.URL, err, bad.kind, bad.says)
 		}
@@ -106,7 +106,7 @@ func TestS3ImportFetchesPrefixOrSingleObject(t *testing.T) {
 	}
 	for path, want := range map[string]map[string]string{"model": {"model/a": "one", "model/b/c": "three"}, "alone.txt": {"alone.txt": "two"}} {
 		dir := t.TempDir()
-		name, err := download(t.Context(), downloadRequest{URL: at(path), maxBytes: 100}, dir)
+		name, err := downloadToDir(t.Context(), downloadRequest{URL: at(path)}, dir)
 		if err != nil || name != path {
 			t.Errorf("download(%s) = %q, %v; want the same name", path, name, err)
 		}
@@ -116,10 +116,10 @@ func TestS3ImportFetchesPrefixOrSingleObject(t *testing.T) {
 			}
 		}
 	}
-	if _, err := download(t.Context(), downloadRequest{URL: at("nothing"), maxBytes: 100}, t.TempDir()); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID {
+	if _, err := downloadToDir(t.Context(), downloadRequest{URL: at("nothing")}, t.TempDir()); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID {
 		t.Errorf("download() of a missing prefix returned %v, want an invalid-input error", err)
 	}
-	if _, err := download(t.Context(), downloadRequest{URL: at("model"), maxBytes: 4}, t.TempDir()); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NO_CAPACITY {
+	if _, err := (downloadRequest{URL: at("model"), retrier: instantRetrier()}).download(t.Context(), newImportStore(t, 4).BeginImport(t.TempDir(), "", chunk.Uploader{})); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NO_CAPACITY {
 		t.Errorf("download() above the size limit returned %v, want a no-capacity error", err)
 	}
 }
@@ -138,7 +138,7 @@ func TestS3ImportHandlesUnusualObjectKeys(t *testing.T) {
 		return strings.TrimSuffix(place, "some/prefix") + path + "?" + query
 	}
 	dir := t.TempDir()
-	name, err := download(t.Context(), downloadRequest{URL: at(location, "set%20one"), maxBytes: 100}, dir)
+	name, err := downloadToDir(t.Context(), downloadRequest{URL: at(location, "set%20one")}, dir)
 	if err != nil || name != "set one" {
 		t.Fatalf("download() = %q, %v; want \"set one\"", name, err)
 	}
@@ -154,7 +154,7 @@ func TestS3ImportHandlesUnusualObjectKeys(t *testing.T) {
 	for key, says := range map[string]string{"a//b": `cannot import object "set/a//b"`, "../b": `cannot import object "set/../b"`, "file/below": `cannot import object "set/file" as a file, because other objects have the prefix`,
 		"f/": `object "set/f/" has a directory name, but contains 1 bytes`, strings.Repeat("n", 256): "which is not a valid file name"} {
 		dir := t.TempDir()
-		_, err := download(t.Context(), downloadRequest{URL: at(fakes3.NewBucketWithObjects(t, map[string]string{"set/file": "x", "set/" + key: "y"}), "set"), maxBytes: 100}, dir)
+		_, err := downloadToDir(t.Context(), downloadRequest{URL: at(fakes3.NewBucketWithObjects(t, map[string]string{"set/file": "x", "set/" + key: "y"}), "set")}, dir)
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID || !strings.Contains(err.Error(), says) {
 			t.Errorf("download() with the object key %q returned %v, want an invalid-input error that contains %q", key, err, says)
 		}
@@ -207,7 +207,7 @@ func TestDownloadResumesOnlyIfFileIsUnchanged(t *testing.T) {
 				http.ServeContent(w, r, "", changed, strings.NewReader(text)) // ServeContent implements If-Range.
 			}))
 			dir := t.TempDir()
-			_, err := download(t.Context(), downloadRequest{retrier: instantRetrier(), URL: server.URL + "/f", maxBytes: 1 << 20}, dir)
+			_, err := downloadToDir(t.Context(), downloadRequest{retrier: instantRetrier(), URL: server.URL + "/f"}, dir)
 			server.Close()
 			if got, rerr := os.ReadFile(filepath.Join(dir, "f")); err != nil || rerr != nil || string(got) != text || asked != c.from {
 				t.Errorf("%s: download() wrote %d of %d bytes with Range %q (error %v), want all bytes with Range %q",

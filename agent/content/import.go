@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
 	"llmos/proto/ctxtime"
@@ -16,6 +15,7 @@ import (
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/clienttransfer"
 	"llmos/transport/objstore"
 )
 
@@ -35,13 +35,13 @@ type remoteContent struct {
 	bytes     int64
 	ggufFile  string           // see FetchProgress.gguf_file
 	selection *pb.HubSelection // nil unless the content is on a hub
-	// download creates a file or directory in destDir, and returns its name.
-	download func(ctx context.Context, destDir string) (name string, err error)
+	// download creates a file or directory in dest, and returns its name.
+	download func(ctx context.Context, dest *chunk.Import) (name string, err error)
 }
 
 // FetchContent downloads a URL into the store, so that the user can create an artifact version from
-// the content. Only the imports of job inputs share downloads. Every other call downloads all bytes
-// into a new directory.
+// the content. Only the imports of job inputs share downloads. Every call reuses the files that
+// earlier imports of the queue have stored.
 func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerStreamingServer[pb.FetchProgress]) error {
 	ctx := stream.Context()
 	if err := requireTransferServer(ctx); err != nil {
@@ -53,7 +53,7 @@ func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerSt
 	}
 	var progress atomic.Pointer[importProgress] // replaced if the call joins a shared download
 	progress.Store(&importProgress{})
-	remote, err := resolveImport(ctx, req, downloadRequest{URL: req.GetUrl(), SHA256: req.GetSha256(), maxBytes: usableDiskBytes(s.manager.dir), externalOnly: req.GetOutside(),
+	remote, err := resolveImport(ctx, req, downloadRequest{URL: req.GetUrl(), SHA256: req.GetSha256(), externalOnly: req.GetOutside(),
 		hubEndpoint: req.GetHubEndpoint(), hubToken: string(req.GetHubToken()), retrier: newRetrier(), onProgress: func(bytes, total int64) { progress.Load().set(bytes, total) }})
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerSt
 		return stream.Send(&pb.FetchProgress{BytesTotal: remote.bytes, Source: remote.source, GgufFile: remote.ggufFile, HubSelection: remote.selection})
 	}
 	var m *chunk.Manifest
-	add := func() (*chunk.Manifest, error) { return s.addRemoteContent(stream, remote) }
+	add := func() (*chunk.Manifest, error) { return s.addRemoteContent(stream, req, remote) }
 	stopReports := reportProgress(stream, &progress)
 	if req.GetAsInput() {
 		// The queue is part of the key, because another queue may lack access to the remote content.
@@ -91,7 +91,7 @@ func resolveImport(ctx context.Context, req *pb.FetchContentRequest, r downloadR
 	case importsource.IsHub(r.URL):
 		return r.resolveHub(ctx, os.Getenv(importsource.EndpointEnv))
 	case !req.GetAsInput():
-		return &remoteContent{download: func(ctx context.Context, dir string) (string, error) { return download(ctx, r, dir) }}, nil
+		return &remoteContent{download: r.download}, nil
 	case objstore.IsExternalAddress(r.URL):
 		return r.resolveS3(ctx)
 	}
@@ -99,7 +99,7 @@ func resolveImport(ctx context.Context, req *pb.FetchContentRequest, r downloadR
 }
 
 // addRemoteContent downloads content into the store. The content stays pinned for uploadRetention.
-func (s *Service) addRemoteContent(stream grpc.ServerStream, remote *remoteContent) (*chunk.Manifest, error) {
+func (s *Service) addRemoteContent(stream grpc.ServerStream, req *pb.FetchContentRequest, remote *remoteContent) (*chunk.Manifest, error) {
 	done, err := s.admitTransfer(stream)
 	if err != nil {
 		return nil, err
@@ -110,16 +110,16 @@ func (s *Service) addRemoteContent(stream grpc.ServerStream, remote *remoteConte
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	name, err := remote.download(stream.Context(), dir)
+	queue := req.GetAsQueue()
+	if req.GetUploader() == nil { // a server of an earlier release does not tell what the user may read
+		queue = ""
+	}
+	dest := s.manager.Store.BeginImport(dir, queue, clienttransfer.UploaderFromProto(req.GetUploader()))
+	name, err := remote.download(stream.Context(), dest)
 	if err != nil {
 		return nil, err
 	}
-	root, err := os.OpenRoot(dir)
-	if err != nil {
-		return nil, err
-	}
-	defer root.Close()
-	m, err := s.manager.Store.Add(stream.Context(), chunk.Source{Root: root, Path: name, OwnerUID: -1})
+	m, err := dest.Commit(stream.Context(), name)
 	if err != nil {
 		return nil, s.toAPIError(err)
 	}
@@ -147,15 +147,6 @@ func reportProgress(stream grpc.ServerStreamingServer[pb.FetchProgress], progres
 		}
 	})
 	return func() { cancel(); sender.Wait() }
-}
-
-// usableDiskBytes returns 90% of the free space on the file system of dir.
-func usableDiskBytes(dir string) int64 {
-	var st unix.Statfs_t
-	if unix.Statfs(dir, &st) != nil {
-		return 0
-	}
-	return int64(st.Bavail) * st.Bsize / 10 * 9
 }
 
 // removePartialDownloads removes the unfinished downloads of a previous agent process.

@@ -147,7 +147,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 	if !state.IsQueueWithin(queue, scope) {
 		queue = scope // the data belongs to another queue than the one in which the caller acts
 	}
-	if n := nodeWithNewestVersion(st, known); req.Incremental && n != nil && state.NodeAllowsQueue(n, queue) && s.hasDiskSpace(n, req.SizeBytes) {
+	if n := nodeWithNewestVersion(st, known, req); req.Incremental && n != nil && state.NodeAllowsQueue(n, queue) && s.hasDiskSpace(n, req.SizeBytes) {
 		return &pb.PreparePushResponse{NodeId: n.Id, NodeName: n.Name}, nil
 	}
 	best, maxFreeBytes, rank := (*pb.Node)(nil), int64(0), uint64(0)
@@ -165,13 +165,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 				continue
 			}
 		}
-		r := state.RendezvousScore(req.ManifestSha256, n.Id) >> 1
-		if n.Unreached == "" { // other nodes fetch from an outbound-only node through a server
-			r |= 1 << 63
-		}
-		if slices.Contains(req.AvoidNodeIds, n.Id) {
-			r = 0
-		}
+		r := rankUploadNode(req, n)
 		if best == nil || r > rank {
 			best, rank = n, r
 		}
@@ -192,14 +186,32 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 }
 
 // nodeWithNewestVersion returns a ready, undrained node that stores the newest version of an
-// artifact, or nil. The artifact may be nil.
-func nodeWithNewestVersion(st *state.State, a *pb.Artifact) *pb.Node {
+// artifact, or nil. The artifact may be nil. The nodes are ranked as for new content, so a repeated
+// import returns to the node that downloaded the files and not to one that copied them.
+func nodeWithNewestVersion(st *state.State, a *pb.Artifact, req *pb.PreparePushRequest) (best *pb.Node) {
 	for _, id := range st.ArtifactVersion(a.GetName(), a.GetNewest()).GetNodeIds() {
-		if n := st.Node(id); n.GetState() == pb.NodeState_NODE_STATE_READY && n.Drain == nil {
-			return n
+		n := st.Node(id)
+		inService := n.GetState() == pb.NodeState_NODE_STATE_READY && n.Drain == nil
+		if !inService || slices.Contains(req.AvoidNodeIds, id) {
+			continue
+		}
+		if best == nil || rankUploadNode(req, n) > rankUploadNode(req, best) {
+			best = n
 		}
 	}
-	return nil
+	return best
+}
+
+// rankUploadNode returns the preference for a node as the receiver of req's content.
+func rankUploadNode(req *pb.PreparePushRequest, n *pb.Node) uint64 {
+	if slices.Contains(req.AvoidNodeIds, n.Id) {
+		return 0
+	}
+	rank := state.RendezvousScore(req.ManifestSha256, n.Id) >> 1
+	if n.Unreached == "" { // other nodes fetch from an outbound-only node through a server
+		rank |= 1 << 63
+	}
+	return rank
 }
 
 // hasDiskSpace reports whether a node has the given free space, or has not reported its free space.

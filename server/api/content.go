@@ -42,14 +42,17 @@ func (s *clusterService) SendContent(caller grpc.BidiStreamingServer[pb.SendCont
 func (s *clusterService) FetchContent(req *pb.FetchContentRequest, caller grpc.ServerStreamingServer[pb.FetchProgress]) error {
 	ctx, cancel := s.cancelOnShutdown(caller.Context())
 	defer cancel()
-	agent, node, err := s.agentClientByName(s.b.LocalState(), req.GetNodeId())
+	st := s.b.LocalState()
+	agent, node, err := s.agentClientByName(st, req.GetNodeId())
 	if err != nil {
 		return err
 	}
 	if err := s.authorizeImport(ctx, req, node); err != nil {
 		return err
 	}
-	req.Outside, req.UploaderId = !isClusterOperator(ctx), uploaderID(ctx)
+	req.Outside = !isClusterOperator(ctx)
+	req.Uploader = describeUploader(ctx, st, node.Id, nil)
+	req.UploaderId = req.Uploader.Id
 	stream, err := agent.FetchContent(ctx, req)
 	if err != nil {
 		return fault.Crossed(err, false)

@@ -18,10 +18,14 @@ import (
 // needs the right to submit jobs, because a job of the queue could read the secret anyway.
 func (s *clusterService) authorizeImport(ctx context.Context, req *pb.FetchContentRequest, node *pb.Node) (err error) {
 	req.HubToken = nil
-	if req.AsInput {
-		if req.AsQueue, err = auth.ResolveActingQueue(ctx, req.AsQueue, access.UseData); err != nil {
-			return err
-		}
+	queue, err := auth.ResolveActingQueue(ctx, req.AsQueue, access.UseData)
+	switch {
+	case req.AsInput && err != nil:
+		return err
+	case req.Secret == "" && err != nil:
+		req.AsQueue = "" // the import needs no queue, but then reuses no files
+	case req.AsInput || req.Secret == "":
+		req.AsQueue = queue
 	}
 	if req.Secret == "" {
 		return nil

@@ -28,7 +28,11 @@ func (s *Store) Add(ctx context.Context, src Source) (*Manifest, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	return s.addListedFiles(ctx, &addOperation{store: s, src: src, manifest: m})
+	a := &addOperation{store: s, src: src, manifest: m}
+	if src.imported != nil {
+		a.moveFromDir = src.imported.dir
+	}
+	return s.addListedFiles(ctx, a)
 }
 
 // addPacked adds a directory as packs (tar archives), for a tree that a manifest cannot list.
@@ -214,14 +218,16 @@ func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, erro
 		return nil, unsupportedSourceError("%s is not owned by the task's user", shown)
 	}
 	from, out := in, in
-	if name := filepath.Join(a.dir, dataFileName(i)); !a.mayHardLink(i) || hardLinkOpenFile(in, name) != nil {
+	name := filepath.Join(a.dir, dataFileName(i))
+	inPlace := a.moveFromDir != "" || a.mayHardLink(i) && hardLinkOpenFile(in, name) == nil
+	if !inPlace {
 		if out, err = os.OpenFile(name, os.O_RDWR, 0); err != nil {
 			return nil, fmt.Errorf("cannot store %s: %w", e.Path, err)
 		}
 		defer out.Close()
-	}
-	if a.moveFromDir != "" || !growing && cloneFile(out, in) == nil {
-		from = out
+		if !growing && cloneFile(out, in) == nil {
+			from = out
+		}
 	}
 	e.spans = codec.DetectLayout(from, e.Size)
 	sums, err := copyAndHashChunks(ctx, from, out, e.spans)
@@ -354,7 +360,9 @@ func (a *addOperation) deduplicateFiles(ctx context.Context, root *os.Root) erro
 	m := a.manifest
 	files := map[Sum]int{} // entry index by hash of the file's first chunk
 	for i, e := range m.Entries {
-		if _, linked := a.linked[i]; e.Size > 0 && !linked && !a.mayHardLink(i) {
+		_, inEarlierTree := a.linked[i]
+		isLink := inEarlierTree || a.mayHardLink(i) || a.src.isStoredFile(e.Path)
+		if e.Size > 0 && !isLink {
 			files[m.sums[m.chunksOf(i).From]] = i
 		}
 	}

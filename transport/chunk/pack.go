@@ -143,7 +143,10 @@ func (p *packWriter) writeEntry(ctx context.Context, at, dstPath string) error {
 		return sourceReadError(dstPath, err)
 	}
 	defer in.Close()
-	return p.writeFile(in, dstPath)
+	if err := p.writeFile(in, dstPath); err != nil || p.src.imported == nil {
+		return err
+	}
+	return os.Remove(p.src.imported.Path(at)) // the disk then holds the data only once
 }
 
 // writeFile writes the header and data of one regular file.
@@ -160,7 +163,7 @@ func (p *packWriter) writeFile(in *os.File, dstPath string) error {
 			return err
 		}
 	}
-	if err := p.writeHeader(&tar.Header{Typeflag: tar.TypeReg, Name: dstPath, Mode: int64(info.Mode().Perm()), Size: info.Size()}); err != nil {
+	if err := p.writeHeader(&tar.Header{Typeflag: tar.TypeReg, Name: dstPath, Mode: int64(p.src.fileMode(info)), Size: info.Size()}); err != nil {
 		return err
 	}
 	n, err := io.CopyBuffer(struct{ io.Writer }{p.tar}, struct{ io.Reader }{io.LimitReader(in, info.Size())}, p.buf)

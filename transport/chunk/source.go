@@ -46,6 +46,8 @@ type Source struct {
 	Verify func() error
 	// OnCopied, if set, is called with the size of each file after the file has been read.
 	OnCopied func(bytes int64)
+
+	imported *Import // set if the files belong to an import, so that Add may move or delete them
 }
 
 func unsupportedSourceError(format string, args ...any) error {
@@ -101,7 +103,7 @@ func (src *Source) appendEntries(m *Manifest, name, dstPath string, depth int) e
 		return unsupportedSourceError("%s is not a regular file or a directory", dstPath)
 	}
 	if !info.IsDir() {
-		m.Entries = append(m.Entries, Entry{Path: dstPath, Mode: info.Mode().Perm(), Size: info.Size(), diskBytes: allocatedBytes(info)})
+		m.Entries = append(m.Entries, Entry{Path: dstPath, Mode: src.fileMode(info), Size: info.Size(), diskBytes: allocatedBytes(info)})
 		return nil
 	}
 	m.Entries = append(m.Entries, Entry{Path: dstPath, Dir: true, Mode: info.Mode().Perm()})

@@ -100,7 +100,7 @@ func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.Send
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid upload request: the manifest is %d bytes long and its digest is %d bytes long", start.GetManifestBytes(),
 			len(start.GetManifestSha256()))
 	}
-	by := uploaderFromProto(start.GetUploader())
+	by := UploaderFromProto(start.GetUploader())
 	var m *chunk.Manifest
 	if by.CanRead(d) { // for other callers, the response must not reveal what the store has
 		m, _ = store.Manifest(d)
@@ -137,9 +137,9 @@ func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.Send
 	return m, store.Pin(d)
 }
 
-// uploaderFromProto converts the server's description of the caller. A server of an earlier release
+// UploaderFromProto converts the server's description of the caller. A server of an earlier release
 // sends no description, so the upload is unrestricted and belongs to chunk.UnknownUploader.
-func uploaderFromProto(from *pb.ContentUploader) chunk.Uploader {
+func UploaderFromProto(from *pb.ContentUploader) chunk.Uploader {
 	if from == nil {
 		return chunk.Uploader{ID: chunk.UnknownUploader, ReadsAll: true}
 	}

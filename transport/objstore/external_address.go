@@ -1,6 +1,7 @@
 package objstore
 
 import (
+	"fmt"
 	"net/url"
 	"strconv"
 	"strings"
@@ -19,6 +20,12 @@ type ExternalAddress struct {
 	Anonymous bool   // send requests without this host's credentials
 
 	endpoint, region string
+}
+
+// ObjectID identifies the object with the given key in the address's bucket, together with the
+// service and the kind of access.
+func (a ExternalAddress) ObjectID(key string) string {
+	return fmt.Sprintf("%q %q %q %t", a.endpoint, a.Bucket, key, a.Anonymous)
 }
 
 // IsExternalAddress reports whether address has the scheme s3.

@@ -77,12 +77,16 @@ func (b *ExternalBucket) Stat(ctx context.Context, key string) (BucketObject, er
 	return BucketObject{key, max(info.Size, 0), bareETag(info.ETag), info.LastModified}, b.wrapError("read object "+key, err)
 }
 
-// Get requests an object starting at byte offset from. The service may send a different range. If
-// etag is not empty and does not match the object, Get returns ErrReplaced.
-func (b *ExternalBucket) Get(ctx context.Context, key string, from int64, etag string) (*ObjectResponse, error) {
+// Get requests the bytes [from, to) of an object. A negative to selects the rest of the object. The
+// service may send a different range. If etag is not empty and does not match the object, Get
+// returns ErrReplaced.
+func (b *ExternalBucket) Get(ctx context.Context, key string, from, to int64, etag string) (*ObjectResponse, error) {
 	var opts minio.GetObjectOptions
 	var err error
-	if from > 0 {
+	switch {
+	case to >= 0:
+		err = opts.SetRange(from, to-1)
+	case from > 0:
 		err = opts.SetRange(from, 0)
 	}
 	if etag != "" {

@@ -39,8 +39,8 @@ func TestAnonymousBucketAccessDoesNotSendHostCredentials(t *testing.T) {
 		signed bool
 		get    func() error
 	}{
-		{false, func() error { _, err := public.Get(t.Context(), "data", 0, ""); return err }},
-		{true, func() error { _, err := private.Get(t.Context(), "data", 0, ""); return err }},
+		{false, func() error { _, err := public.Get(t.Context(), "data", 0, -1, ""); return err }},
+		{true, func() error { _, err := private.Get(t.Context(), "data", 0, -1, ""); return err }},
 		{true, func() error { _, err := own.Get(t.Context(), "file", 0, -1); return err }},
 	} {
 		authorization = "nothing was asked"

@@ -67,9 +67,10 @@ func describeOmittedFiles(url string, reported *pb.FetchProgress) string {
 // fails or cannot reach the source, another node is tried. Equal requests select the same nodes in the
 // same order, so that they can share a download. queue is the queue of a new artifact, or "".
 func (a *app) fetchOnNode(ctx context.Context, s *session, artifact, queue string, fetch *pb.FetchContentRequest, attempts int, bar *transferProgressBar, use func(*pb.FetchProgress) error) error {
-	key := sha256.Sum256([]byte(fetch.Url))
+	key := importPlacementKey(fetch.Url)
 	choose := &pb.PreparePushRequest{Name: artifact, AsQueue: fetch.AsQueue, Queue: queue, ManifestSha256: key[:]}
 	for attempt := 1; ; attempt++ {
+		choose.Incremental = attempt == 1 // a node with the newest version can skip unchanged files
 		to, err := s.PreparePush(ctx, choose)
 		if err != nil {
 			return err
@@ -87,6 +88,15 @@ func (a *app) fetchOnNode(ctx context.Context, s *session, artifact, queue strin
 		a.eprintf("the import failed on node %s; retrying: %s\n", sanitizeLine(to.NodeName), sanitizeLine(fault.From(err).Fault.Message))
 		choose.AvoidNodeIds = append(choose.AvoidNodeIds, to.NodeId)
 	}
+}
+
+// importPlacementKey returns the value by which the server selects a node for an import. All revisions
+// and parts of a repository have the same key, because they share files.
+func importPlacementKey(url string) [sha256.Size]byte {
+	if repo, err := importsource.ParseRepo(url); err == nil {
+		url = importsource.Repo{Dataset: repo.Dataset, Org: repo.Org, Name: repo.Name}.String()
+	}
+	return sha256.Sum256([]byte(url))
 }
 
 // receiveFetchResult runs fetch, shows its progress, and returns the last message.

@@ -3202,7 +3202,7 @@ type FetchContentRequest struct {
 	Outside bool `protobuf:"varint,365,opt,name=outside,proto3" json:"outside,omitempty"`
 	// Set by the server, which discards the client's value. See ContentUploader.id.
 	UploaderId string `protobuf:"bytes,940,opt,name=uploader_id,json=uploaderId,proto3" json:"uploader_id,omitempty"`
-	// Queue on whose behalf the request is made. Used only with secret or as_input.
+	// Queue on whose behalf the request is made. The node reuses only files that this queue imported.
 	AsQueue string `protobuf:"bytes,970,opt,name=as_queue,json=asQueue,proto3" json:"as_queue,omitempty"`
 	// Base URL of the hub for an hf URL. Empty selects the agent's HF_ENDPOINT, or else Hugging Face.
 	HubEndpoint string `protobuf:"bytes,971,opt,name=hub_endpoint,json=hubEndpoint,proto3" json:"hub_endpoint,omitempty"`
@@ -3215,7 +3215,10 @@ type FetchContentRequest struct {
 	// one queue share a download.
 	AsInput bool `protobuf:"varint,974,opt,name=as_input,json=asInput,proto3" json:"as_input,omitempty"`
 	// With as_input, report only the source and the size, and download no files.
-	ResolveOnly   bool `protobuf:"varint,975,opt,name=resolve_only,json=resolveOnly,proto3" json:"resolve_only,omitempty"`
+	ResolveOnly bool `protobuf:"varint,975,opt,name=resolve_only,json=resolveOnly,proto3" json:"resolve_only,omitempty"`
+	// Set by the server, which discards the client's value. The node reuses only files of content that
+	// the caller may read.
+	Uploader      *ContentUploader `protobuf:"bytes,976,opt,name=uploader,proto3" json:"uploader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3325,6 +3328,13 @@ func (x *FetchContentRequest) GetResolveOnly() bool {
 		return x.ResolveOnly
 	}
 	return false
+}
+
+func (x *FetchContentRequest) GetUploader() *ContentUploader {
+	if x != nil {
+		return x.Uploader
+	}
+	return nil
 }
 
 // FetchProgress reports the progress of a FetchContent download.
@@ -3821,7 +3831,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04part\"8\n" +
 	"\fContentFiles\x12\x12\n" +
 	"\x04sums\x18\x01 \x03(\fR\x04sums\x12\x14\n" +
-	"\x05sizes\x18\x02 \x03(\x03R\x05sizes\"\xd2\x02\n" +
+	"\x05sizes\x18\x02 \x03(\x03R\x05sizes\"\x8a\x03\n" +
 	"\x13FetchContentRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x16\n" +
@@ -3834,7 +3844,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x06secret\x18\xcc\a \x01(\tR\x06secret\x12\"\n" +
 	"\thub_token\x18\xcd\a \x01(\fB\x04\xc0\x8c\x19\x01R\bhubToken\x12\x1a\n" +
 	"\bas_input\x18\xce\a \x01(\bR\aasInput\x12\"\n" +
-	"\fresolve_only\x18\xcf\a \x01(\bR\vresolveOnly\"\x91\x02\n" +
+	"\fresolve_only\x18\xcf\a \x01(\bR\vresolveOnly\x126\n" +
+	"\buploader\x18\xd0\a \x01(\v2\x19.llmos.v1.ContentUploaderR\buploader\"\x91\x02\n" +
 	"\rFetchProgress\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vbytes_total\x18\x02 \x01(\x03R\n" +
@@ -3974,13 +3985,14 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	34, // 34: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
 	36, // 35: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
 	41, // 36: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	37, // 37: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	44, // 38: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	32, // 37: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
+	37, // 38: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	44, // 39: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
