@@ -231,7 +231,7 @@ func (p *packedFileCopier) copyTo(ctx context.Context, to string, e originEntry,
 	}
 	defer out.Close()
 	for at := e.offset; at < end && ctx.Err() == nil; {
-		i := m.chunkIndexAt(e.file, at)
+		i := m.ChunkAt(e.file, at)
 		if err := p.load(i); err != nil {
 			return err
 		}
