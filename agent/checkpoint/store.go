@@ -14,14 +14,14 @@ import (
 	"sort"
 	"sync"
 
+	"llmos/proto/limits"
 	"llmos/transport"
 	"llmos/transport/chunk"
 )
 
 const (
-	refsDirName      = "refs" // subdirectory of the store with one file per Ref
-	maxRefFileBytes  = 64 << 10
-	diskReserveBytes = 256 << 20 // disk space that the store leaves free
+	refsDirName     = "refs" // subdirectory of the store with one file per Ref
+	maxRefFileBytes = 64 << 10
 )
 
 // Store is a chunk store with an index of Refs. Each Ref pins its content. A Store is safe for
@@ -44,7 +44,7 @@ type storedRef struct {
 // OpenStore opens the store in dir, creating it if necessary, and cleans up after interrupted
 // writes. Unreferenced content is kept until its space is needed.
 func OpenStore(dir string) (*Store, error) {
-	content, err := chunk.OpenStore(dir, chunk.Limits{Reserve: diskReserveBytes})
+	content, err := chunk.OpenStore(dir, chunk.Limits{Reserve: limits.StoreReserveBytes})
 	if err != nil {
 		return nil, err
 	}

@@ -25,9 +25,9 @@ const (
 // TreePlan is a tree to store.
 type TreePlan struct {
 	Index    *savetree.Index
-	Stored   *savetree.Index // set by AddTree: Index without the files that other ranks keep
-	Lost     []string        // set by AddTree: the entries whose data no longer exists
-	Primary  savetree.Entry  // the entry that the part is named after
+	Stored   *savetree.Index  // set by AddTree: Index without the files that other ranks keep
+	Lost     []savetree.Entry // set by AddTree: the entries whose data no longer exists
+	Primary  savetree.Entry   // the entry that the part is named after
 	Saves    []TreeSave
 	Saved    time.Time // the latest change; zero if the plan only removes entries
 	Explicit bool      // the task marked the primary entry as finished

@@ -43,7 +43,7 @@ func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *Tr
 			return nil, fmt.Errorf("%w: the node no longer has the stored version of %s", ErrChanged, e.Path)
 		default: // the other ranks' files of the entry must not return without these
 			p.remove(savetree.Removal{Path: e.Path, Before: e.Files[0].Changed})
-			p.Lost = append(p.Lost, e.Path)
+			p.Lost = append(p.Lost, e)
 		}
 	}
 	p.Stored = new(*p.Index)

@@ -182,6 +182,13 @@ func (t *TreeTracker) Commit(p *TreePlan, content Digest) {
 			files[f.Path] = t.Files[f.Path]
 		}
 	}
+	for _, e := range p.Lost {
+		if e.Inherited { // the next scan must not take the entry for a new save
+			for _, f := range e.Files {
+				t.Foreign[f.Path] = t.Files[f.Path].ID
+			}
+		}
+	}
 	t.Amendments++
 	slices.SortFunc(p.accepted, func(a, b *treeItem) int { return compareWritten(a.Entry, b.Entry) })
 	for _, it := range p.accepted {

@@ -64,10 +64,11 @@ type Manager struct {
 	now          func() time.Time
 	viewFiles    func(chunk.Root) chunk.Root // if set, converts the times of task files to the clock of now
 
-	sources       *chunkSources
-	restoreLimits restoreLimits
-	canMount      atomic.Bool // tasks can have on-demand files
-	environments  *environmentCopies
+	sources        *chunkSources
+	restoreLimits  restoreLimits
+	availableBytes func() int64 // see chunk.Store.AvailableBytes
+	canMount       atomic.Bool  // tasks can have on-demand files
+	environments   *environmentCopies
 
 	repairMu sync.Mutex // orders the report of a damaged copy before the report of its repair
 
@@ -114,6 +115,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 		diskOnlyJobs: map[string]bool{}, pins: map[checkpoint.Digest]int{}, retry: map[checkpoint.Digest]fetchBackoff{},
 		wakeFetch: make(chan struct{}, 1), wakeFlush: make(chan struct{}, 1)}
 	v.restoreLimits = defaultRestoreLimits
+	v.availableBytes = store.AvailableBytes
 	v.sources = &chunkSources{locate: fetcher.locate, openLocal: tiers.Open, onCorrupt: reporter.ReportCorrupt, timeout: chunkReadTimeout}
 	v.sources.pool.dial = func(ctx context.Context, source swarm.Source, ticket *pb.SignedTicket) (peerConn, error) {
 		return exchange.OpenReader(ctx, source, ticket)

@@ -172,7 +172,7 @@ func (mgr *Manager) stageWhatFits(ctx context.Context, a *pb.Assignment, tree *s
 	}
 	need := tree.sizeOf(func(savetree.File) bool { return true })
 	nextSave := 2 * tree.sizeOf(func(f savetree.File) bool { return tree.plan.Likely[f.Path] }) // in the directory and in the store
-	spare := mgr.Store.AvailableBytes() + mgr.Store.SharedCopyBytes(restoreScope(a)) - need - nextSave
+	spare := mgr.availableBytes() + mgr.Store.SharedCopyBytes(restoreScope(a)) - need - nextSave
 	hasAllParts := !slices.ContainsFunc(tree.parts, func(p *resumePart) bool { return !mgr.tiers.Has(p.digest) })
 	if (!hasAllParts || spare < 0) && !tree.wholeParts && mgr.canMountFor(a) {
 		tree.onDemand = map[string]bool{}
@@ -195,24 +195,24 @@ func (mgr *Manager) stageWhatFits(ctx context.Context, a *pb.Assignment, tree *s
 	if len(tree.omitted) == 0 && noSpace != nil {
 		return noSpace
 	}
-	mgr.reportOmittedSaves(a, tree.omitted, need)
+	if len(tree.omitted) > 0 {
+		mgr.reportRejected(taskKey(a), "directory", fmt.Sprintf("node %s has no space for all %s of retained saves and cannot fetch them on demand, "+
+			"so llmos restored only the latest and the best saves, and omitted %s", mgr.site.NodeName, humanize.CompactBytes(need), nameEntries(tree.omitted)))
+	}
 	return mgr.stageMerged(ctx, a, tree, dir)
 }
 
-func (mgr *Manager) reportOmittedSaves(a *pb.Assignment, omitted []savetree.Entry, need int64) {
+// nameEntries lists the first few entries for a message.
+func nameEntries(entries []savetree.Entry) string {
 	const maxNames = 3
-	if len(omitted) == 0 {
-		return
-	}
 	var names []string
-	for _, e := range omitted[:min(len(omitted), maxNames)] {
+	for _, e := range entries[:min(len(entries), maxNames)] {
 		names = append(names, e.Path)
 	}
-	if len(omitted) > maxNames {
-		names = append(names, fmt.Sprintf("and %d more", len(omitted)-maxNames))
+	if len(entries) > maxNames {
+		names = append(names, fmt.Sprintf("and %d more", len(entries)-maxNames))
 	}
-	mgr.reportRejected(taskKey(a), "directory", fmt.Sprintf("node %s has no space for all %s of retained saves and cannot fetch them on demand, "+
-		"so llmos restored only the latest and the best saves, and omitted %s", mgr.site.NodeName, humanize.CompactBytes(need), strings.Join(names, ", ")))
+	return strings.Join(names, ", ")
 }
 
 // selectStored returns the files of m with the given sorted paths.

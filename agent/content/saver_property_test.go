@@ -63,7 +63,7 @@ type savingScript struct {
 
 type scriptKilled struct{}
 
-func failOnError(t *rapid.T, err error) {
+func failOnError(t testingT, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}

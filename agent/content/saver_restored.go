@@ -3,7 +3,6 @@ package content
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
@@ -85,10 +84,8 @@ func (sv *CheckpointSaver) fetchKeptFiles(copier checkpoint.TreeCopier, plan *ch
 
 // reportLostSaves tells the user which older saves a new part omits.
 func (sv *CheckpointSaver) reportLostSaves(plan *checkpoint.TreePlan) {
-	const maxNames = 3
 	if len(plan.Lost) > 0 {
-		names := strings.Join(plan.Lost[:min(len(plan.Lost), maxNames)], ", ")
-		sv.reportOnce("directory", "no reachable node has an intact copy of "+names+", so later checkpoints omit those older saves")
+		sv.reportOnce("directory", "no reachable node has an intact copy of "+nameEntries(plan.Lost)+", so later checkpoints omit those older saves")
 	}
 }
 

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"pgregory.net/rapid"
 
 	"llmos/agent/exec"
 	"llmos/agent/ondemand"
@@ -27,6 +26,14 @@ import (
 
 // This file runs one job on real Managers and the real state machine, without goroutines and on a fake
 // clock. Each rank has a node of its own.
+
+// testingT is a *testing.T or a *rapid.T.
+type testingT interface {
+	Context() context.Context
+	Fatal(args ...any)
+	Fatalf(format string, args ...any)
+	Helper()
+}
 
 // fakeClock is the time of the test. Scripts set the modification times themselves, but only the kernel
 // can set a change time, so the clock remembers the renames.
@@ -80,14 +87,15 @@ func (r clockedRoot) withFakeTimes(info fs.FileInfo, err error) (fs.FileInfo, er
 
 // treeCluster is a cluster with one job.
 type treeCluster struct {
-	t            *rapid.T
+	t            testingT
 	dir          string
 	clock        *fakeClock
 	machine      *fsm.FSM
 	nodes        map[string]*Manager
 	job          string
-	workdir      string // the directory that all ranks and attempts share; empty if each task has its own
-	onDemand     bool   // the nodes serve all files that they can from a mount
+	workdir      string         // the directory that all ranks and attempts share; empty if each task has its own
+	onDemand     bool           // the nodes serve all files that they can from a mount
+	configure    func(*Manager) // changes each new node; may be nil
 	mounts       []ondemand.Mount
 	fetchedBytes atomic.Int64
 	unreachable  map[string]bool // by node ID
@@ -105,7 +113,7 @@ type treeTask struct {
 	env        []string
 }
 
-func newTreeCluster(t *rapid.T, dir string) *treeCluster {
+func newTreeCluster(t testingT, dir string) *treeCluster {
 	c := &treeCluster{t: t, dir: dir, machine: fsm.New(), nodes: map[string]*Manager{},
 		clock: &fakeClock{now: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC), renamed: map[uint64]time.Time{}}}
 	c.mustApply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: fsm.StateVersion}}}})
@@ -143,6 +151,9 @@ func (c *treeCluster) addNode() (nodeID string) {
 		manager.canMount.Store(true)
 	}
 	manager.Store.Reserve = 0
+	if c.configure != nil {
+		c.configure(manager)
+	}
 	manager.now = func() time.Time { return c.clock.now }
 	manager.viewFiles = func(root chunk.Root) chunk.Root { return clockedRoot{root, c.clock} }
 	c.nodes[id] = manager
@@ -237,12 +248,14 @@ func (c *treeCluster) startAttempt() {
 		c.tasks = append(c.tasks, c.stageTask(st, task))
 	}
 	for _, task := range c.tasks {
+		report := &pb.TaskReport{TaskId: task.assignment.Task.Id, Epoch: gang.Epoch, State: pb.TaskState_TASK_STATE_RUNNING}
+		c.mustApply(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: task.assignment.Task.NodeId, Reports: []*pb.TaskReport{report}}}})
 		task.startSaver(c.t)
 	}
 	c.clock.now = c.clock.now.Add(time.Minute)
 }
 
-func (c *treeCluster) stageTask(st *state.State, task *pb.Task) *treeTask {
+func (c *treeCluster) buildAssignment(st *state.State, task *pb.Task) *pb.Assignment {
 	job, attempt := st.Job(task.JobId), st.Attempt(task.JobId, task.Epoch)
 	a := &pb.Assignment{Task: task, Role: job.Spec.Roles[0], Attempt: attempt, Checkpoint: job.Spec.Checkpoint, CheckpointRevisions: true}
 	holding := func(part *pb.Checkpoint) *pb.Holding {
@@ -254,6 +267,11 @@ func (c *treeCluster) stageTask(st *state.State, task *pb.Task) *treeTask {
 			a.ResumeParts = append(a.ResumeParts, holding(part))
 		}
 	}
+	return a
+}
+
+func (c *treeCluster) stageTask(st *state.State, task *pb.Task) *treeTask {
+	a := c.buildAssignment(st, task)
 	manager := c.nodes[task.NodeId]
 	failOnError(c.t, manager.site.MakeTaskDir(task.Id))
 	var spec exec.Spec
@@ -265,7 +283,7 @@ func (c *treeCluster) stageTask(st *state.State, task *pb.Task) *treeTask {
 	return &treeTask{manager: manager, assignment: a, restored: manager.ServeRestoreMount(a), env: spec.Env, files: &clockedDir{t: c.t, clock: c.clock, dir: dir, open: map[string]*os.File{}}}
 }
 
-func (task *treeTask) startSaver(t *rapid.T) {
+func (task *treeTask) startSaver(t testingT) {
 	task.saver = task.manager.newCheckpointSaver(t.Context(), task.assignment, nil)
 	task.saver.openDirs()
 	task.saver.restoreFromStoredRefs()
@@ -332,7 +350,7 @@ func (c *treeCluster) close() {
 }
 
 // restartAgent replaces the saver and the server of the task's reads.
-func (task *treeTask) restartAgent(t *rapid.T) {
+func (task *treeTask) restartAgent(t testingT) {
 	task.saver.close()
 	task.restored.Close()
 	task.restored = task.manager.ServeRestoreMount(task.assignment)

@@ -35,6 +35,7 @@ type oracleSave struct {
 // oracleRun runs a generated script on a cluster and on the oracle.
 type oracleRun struct {
 	*treeCluster
+	t      *rapid.T
 	style  saverStyle
 	keep   int
 	oracle *clockedDir
@@ -363,7 +364,7 @@ func TestRestoredDirectoryEqualsSharedDirectory(t *testing.T) {
 		dir, err := os.MkdirTemp(base, "")
 		failOnError(t, err)
 		defer os.RemoveAll(dir)
-		r := &oracleRun{treeCluster: newTreeCluster(t, dir), style: drawSaverStyle(t), keep: rapid.IntRange(1, 3).Draw(t, "keep"), saves: map[int]*oracleSave{}}
+		r := &oracleRun{treeCluster: newTreeCluster(t, dir), t: t, style: drawSaverStyle(t), keep: rapid.IntRange(1, 3).Draw(t, "keep"), saves: map[int]*oracleSave{}}
 		r.onDemand = rapid.Bool().Draw(t, "on demand") && canMount
 		defer r.close()
 		r.oracle = &clockedDir{t: t, clock: r.clock, dir: filepath.Join(dir, "oracle"), open: map[string]*os.File{}}

@@ -209,7 +209,7 @@ func (s saverStyle) deletePhase(n int) barrierPhase {
 
 // clockedDir performs file operations and gives the files the times of a fake clock.
 type clockedDir struct {
-	t       *rapid.T
+	t       testingT
 	clock   *fakeClock
 	dir     string
 	open    map[string]*os.File
@@ -302,7 +302,7 @@ func (d *clockedDir) closeOpenFiles() {
 }
 
 // readTree returns the content of each file and the target of each link below dir, without logs.
-func readTree(t *rapid.T, dir string) map[string]string {
+func readTree(t testingT, dir string) map[string]string {
 	files := map[string]string{}
 	failOnError(t, fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
 		switch {

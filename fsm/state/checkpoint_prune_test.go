@@ -16,7 +16,7 @@ func TestCheckpointUsedForResumeIsNotPrunedUntilAttemptEnds(t *testing.T) {
 	} {
 		attempt := &pb.Attempt{Epoch: 2, State: attemptState, Resume: steps[1].ResumePoint()}
 		var got []int64
-		for _, s := range PrunableSteps(job, attempt, steps) {
+		for _, s := range PrunableSteps(job, NeededResumePoint(oneAttempt{New(), attempt}, job, steps), steps) {
 			got = append(got, s.Step)
 		}
 		if !slices.Equal(got, want) {
@@ -24,3 +24,10 @@ func TestCheckpointUsedForResumeIsNotPrunedUntilAttemptEnds(t *testing.T) {
 		}
 	}
 }
+
+type oneAttempt struct {
+	*State
+	attempt *pb.Attempt
+}
+
+func (s oneAttempt) Attempt(string, uint64) *pb.Attempt { return s.attempt }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -66,14 +67,10 @@ func WithoutLastReplicatedStep(job *pb.Job, steps, prunable []SavedStep) []Saved
 
 // PrunableSteps returns the steps that a job's retention policy does not keep: usable steps beyond
 // the configured number, and unusable steps that are older than a usable step or exceed
-// RetainedPartialSteps. The step that the newest attempt resumed from is kept until that attempt
-// ends. steps must be sorted newest first.
-func PrunableSteps(job *pb.Job, newest *pb.Attempt, steps []SavedStep) (out []SavedStep) {
+// RetainedPartialSteps. The step resume, which may be nil, is kept; see NeededResumePoint. steps must
+// be sorted newest first.
+func PrunableSteps(job *pb.Job, resume *pb.ResumePoint, steps []SavedStep) (out []SavedStep) {
 	keep := CheckpointsToKeep(job)
-	resume := newest.GetResume()
-	if newest.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDED {
-		resume = nil
-	}
 	good, partial := 0, 0
 	for _, s := range steps {
 		var keeps bool
@@ -92,6 +89,43 @@ func PrunableSteps(job *pb.Job, newest *pb.Attempt, steps []SavedStep) (out []Sa
 		}
 	}
 	return out
+}
+
+// ResumeReader is the part of a State or Txn that NeededResumePoint reads.
+type ResumeReader interface {
+	Attempt(jobID string, epoch uint64) *pb.Attempt
+	Task(id string) *pb.Task
+	Node(id string) *pb.Node
+	Supports(version uint32) bool
+}
+
+// NeededResumePoint returns the step that a job's newest attempt resumed from, or nil if the attempt no
+// longer needs the step. A tree is needed until the attempt has a usable step of its own, and for as long
+// as a task may fetch files of the tree on demand.
+func NeededResumePoint(r ResumeReader, job *pb.Job, steps []SavedStep) *pb.ResumePoint {
+	attempt := r.Attempt(job.GetId(), job.GetEpoch())
+	if attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDED {
+		return nil
+	}
+	resumed := findStep(steps, attempt.GetResume())
+	if resumed == nil || resumed.Leader == nil || !r.Supports(stateversion.KeeperRanks) || StepInUse(attempt, steps) != nil {
+		return attempt.GetResume()
+	}
+	for rank := range attempt.WorldSize {
+		task := r.Task(TaskID(job.Id, job.Epoch, rank))
+		if task.GetState() == pb.TaskState_TASK_STATE_ASSIGNED {
+			return attempt.Resume
+		}
+		if r.Node(task.GetNodeId()).GetRestoreSupport() != pb.RestoreSupport_RESTORE_SUPPORT_ON_DEMAND {
+			continue
+		}
+		isRemote := func(part *pb.Checkpoint) bool { return !slices.Contains(part.NodeIds, task.NodeId) }
+		others := resumed.OtherPartsForRank(job.Spec.GetCheckpoint(), rank, attempt.WorldSize)
+		if isRemote(resumed.CheckpointForRank(rank)) || slices.ContainsFunc(others, isRemote) {
+			return attempt.Resume
+		}
+	}
+	return nil
 }
 
 // PrunableAmong returns the steps in named that are still safe to delete. The leader names the

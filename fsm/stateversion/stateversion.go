@@ -101,6 +101,8 @@ const (
 
 // State version 9, which is not released yet.
 const (
-	KeeperRanks = 9 // Attempt.keeper_ranks and Node.restore_support
+	// KeeperRanks adds Attempt.keeper_ranks and Node.restore_support, and prunes the tree that a live attempt
+	// resumed from once no task can need it.
+	KeeperRanks = 9
 	NamedPrunes = 9 // PruneCheckpoints.steps also limits the pruning of checkpoints on disk
 )

@@ -122,3 +122,6 @@ const (
 
 // GPUMeterReadings is the maximum number of readings in one ChargeGpuMeters command.
 const GPUMeterReadings = 512
+
+// StoreReserveBytes is the disk space that a node's content store leaves free.
+const StoreReserveBytes = 256 << 20

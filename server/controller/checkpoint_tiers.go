@@ -28,6 +28,7 @@ type tierPlanInput struct {
 	Job          *pb.Job
 	Attempt      *pb.Attempt       // newest attempt; nil if the job has never been placed
 	Steps        []state.SavedStep // newest first
+	NeededResume *pb.ResumePoint   // see state.NeededResumePoint
 	NowMS        int64
 	ReplicaCount int      // desired number of holders per checkpoint
 	GangNodes    []string // IDs of the nodes of the newest attempt, even if the attempt has ended
@@ -150,7 +151,7 @@ func (r stepRetention) union(other stepRetention) stepRetention {
 // retainByPolicy retains the steps that the retention policy of a job without the memory tier keeps,
 // and the step that the next attempt would resume from.
 func (p *tierPlanner) retainByPolicy() {
-	prunable := state.PrunableSteps(p.Job, p.Attempt, p.Steps)
+	prunable := state.PrunableSteps(p.Job, p.NeededResume, p.Steps)
 	for i := range p.Steps {
 		at := p.Steps[i].ResumePoint()
 		if !slices.ContainsFunc(prunable, func(s state.SavedStep) bool { return s.Is(at) }) {

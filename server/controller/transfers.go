@@ -16,8 +16,9 @@ import (
 // transferState holds the downloads that nodes have reported and the resulting fetch chains. A new
 // leader rebuilds the state from the next reports.
 type transferState struct {
-	tracker FetchTracker
-	byNode  map[string][]*pb.Transfer // latest reported downloads by node ID
+	tracker     FetchTracker
+	resumeParts resumePartIndex
+	byNode      map[string][]*pb.Transfer // latest reported downloads by node ID
 }
 
 const (
@@ -127,7 +128,10 @@ func (c *Controller) findWantedContent(node string, digest []byte) *pb.Holding {
 		if state.IsTaskTerminal(t.State) {
 			continue
 		}
-		for _, h := range c.taskContent(t) {
+		if part := c.findResumePart(t, digest); part != nil {
+			return c.resumeHolding(part, node)
+		}
+		for _, h := range c.taskArtifacts(t) {
 			if bytes.Equal(h.GetCheckpoint().GetManifestSha256(), digest) {
 				return h
 			}
@@ -142,6 +146,11 @@ func (c *Controller) taskContent(t *pb.Task) (out []*pb.Holding) {
 	if h, others := c.resumeContent(t, c.st.Job(t.JobId), c.st.Attempt(t.JobId, t.Epoch)); h != nil && h.Stored == nil {
 		out = append(others, h)
 	}
+	return append(out, c.taskArtifacts(t)...)
+}
+
+// taskArtifacts returns a task's inputs and weights.
+func (c *Controller) taskArtifacts(t *pb.Task) (out []*pb.Holding) {
 	for _, in := range c.taskInputs(t, c.st.Job(t.JobId), c.st.Attempt(t.JobId, t.Epoch)) {
 		out = append(out, in.Content)
 	}
@@ -205,7 +214,11 @@ func (c *Controller) sendRoutes(orders []SourceAssignment) {
 		if len(r.Sources) == 0 {
 			r.Fault = &pb.Fault{Kind: pb.ErrorKind_ERROR_KIND_NOT_FOUND, Message: "no reachable node stores this content"}
 		}
-		c.effects = append(c.effects, SendRoute{NodeID: s.node, Session: s.id, Route: r, Bases: c.deltaBases(s.node, digest)})
+		route := SendRoute{NodeID: s.node, Session: s.id, Route: r}
+		if isWhole := len(o.Digest) == hex.EncodedLen(len(digest)); isWhole {
+			route.Bases = c.deltaBases(s.node, digest)
+		}
+		c.effects = append(c.effects, route)
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -37,18 +36,8 @@ func CheckpointWarnings(st *state.State, job *pb.Job, steps []state.SavedStep) (
 	if at := slices.IndexFunc(step.Ranks, func(c *pb.Checkpoint) bool { return c.Tree.Notice != "" }); at >= 0 {
 		warnings = append(warnings, step.Ranks[at].Tree.Notice)
 	}
-	if len(step.OtherPartsForRank(job.Spec.Checkpoint, step.Leader.Rank, step.Leader.WorldSize)) == 0 {
-		return warnings
-	}
-	var need int64
-	for _, c := range step.Ranks { // a node has the tree in its store and in the checkpoint directory
-		need += 2 * int64(state.CheckpointsToKeep(job)) * c.Tree.OtherContent.GetSizeBytes()
-	}
-	for task := range st.JobTasks(job.Id, job.Epoch) {
-		if n := st.Node(task.NodeId); n.GetDiskBytes() > 0 && n.DiskBytes < need {
-			return append(warnings, fmt.Sprintf("a restart needs %s on each node for the checkpoints of all ranks, but the disk of node %s has %s; "+
-				"lower checkpoint.keep, or set checkpoint: {restore: own} if each rank loads only its own files", humanize.CompactBytes(need), n.Name, humanize.CompactBytes(n.DiskBytes)))
-		}
+	if warning := restoreSpaceWarning(st, job, step); warning != "" {
+		warnings = append(warnings, warning)
 	}
 	return warnings
 }

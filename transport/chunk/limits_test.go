@@ -1,0 +1,11 @@
+package chunk
+
+import "testing"
+
+func TestManifestLimitAllowsTheLargestContent(t *testing.T) {
+	// Each file can end with a short chunk.
+	chunks := maxContentBytes/MaxSize + MaxEntries
+	if need := chunks*int64(len(Sum{})) + 2*maxPathTextBytes; need > MaxManifestBytes {
+		t.Errorf("a manifest of %d bytes of content needs %d bytes, want at most MaxManifestBytes (%d)", maxContentBytes, need, MaxManifestBytes)
+	}
+}
