@@ -3,6 +3,7 @@ package controller_test
 import (
 	"crypto/sha256"
 	"fmt"
+	"strconv"
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
@@ -10,7 +11,8 @@ import (
 )
 
 // reportFetches reports a node's downloads as its agent would. Each download is TASK@STEP with its
-// source node; sources that fail follow a "!". The word "whole" precedes the completed downloads.
+// source node; sources that fail follow a "!". A "/" and a number after the download name
+// a selection of files. The word "whole" precedes the completed downloads.
 func (r *testController) reportFetches(words []string) {
 	node, session := r.parseSession(words[0])
 	m := &pb.Transfers{}
@@ -21,12 +23,14 @@ func (r *testController) reportFetches(words []string) {
 			continue
 		}
 		what, from, _ := strings.Cut(word, "=")
+		what, selected, _ := strings.Cut(what, "/")
+		selection, _ := strconv.ParseUint(selected, 10, 64)
 		digest := sha256.Sum256([]byte(what))
 		if complete {
 			m.WholeSha256 = append(m.WholeSha256, digest[:])
 			continue
 		}
-		t := &pb.Transfer{ContentSha256: digest[:], Name: what, TicketWanted: from == ""}
+		t := &pb.Transfer{ContentSha256: digest[:], Name: what, Selection: selection, TicketWanted: from == ""}
 		from, failing, _ := strings.Cut(from, "!")
 		if from != "" {
 			t.SourceIds = strings.Split(from, ",")

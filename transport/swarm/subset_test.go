@@ -110,7 +110,7 @@ func TestReaderReturnsOnlyVerifiedChunks(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(origin.dir, "objects", m.Digest().String(), strconv.Itoa(a)), randomBytes(2<<20, 9), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := reader.ReadChunk(t.Context(), m, m.ChunkAt(a, 0)); !errors.Is(err, swarm.ErrContentUnavailable) {
-		t.Errorf("ReadChunk() of a corrupt chunk returned %v, want ErrContentUnavailable", err)
+	if _, err := reader.ReadChunk(t.Context(), m, m.ChunkAt(a, 0)); !errors.Is(err, chunk.ErrCorrupt) {
+		t.Errorf("ReadChunk() of a corrupt chunk returned %v, want ErrCorrupt", err)
 	}
 }
