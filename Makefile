@@ -151,7 +151,7 @@ check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, st
 	go test ./test
 
 # These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
-BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos %/test/tenants %/test/crossbuild %/test/gpu %/test/laptop %/test/sbatch %/test/pools
+BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos %/test/tenants %/test/crossbuild %/test/gpu %/test/laptop %/test/sbatch %/test/pools %/test/checkpoints
 
 # A pure package starts no goroutines (test/purity_test.go). If its tests start none either, it cannot have a data race.
 PURE       = $(shell sed -n '/^var purePackages/,/^}/s/.*"\(.*\)",/\1/p' test/purity_test.go)
