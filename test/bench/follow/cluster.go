@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"llmos/proto/client"
@@ -154,20 +153,8 @@ func (c *cluster) counters() (total cost) {
 		total.cpu += time.Duration(p.CPUTicks()) * tick
 	}
 	for i := range replicas {
-		_, sent, _ := linkCounters(hostName("agent", 1+i))
+		_, sent, _ := wires.Counters(os.Getpid(), hostName("agent", 1+i))
 		total.bytes += sent
 	}
 	return total
-}
-
-// linkCounters returns the bytes that a network interface has received and sent.
-func linkCounters(name string) (received, sent int64, err error) {
-	text, err := os.ReadFile("/proc/self/net/dev")
-	_, rest, _ := strings.Cut(string(text), name+":")
-	fields := strings.Fields(rest)
-	if len(fields) < 9 {
-		return 0, 0, errors.Join(err, fmt.Errorf("there is no interface %s", name))
-	}
-	_, err = fmt.Sscan(fields[0]+" "+fields[8], &received, &sent)
-	return received, sent, err
 }

@@ -15,6 +15,8 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 	"golang.org/x/sync/errgroup"
+
+	"llmos/test/rig/wires"
 )
 
 // This file has the replica's program, and the two methods with which llmos is compared. Neither method
@@ -37,9 +39,9 @@ func runEngine() error {
 		})
 	}
 	handle("/reload", func(io.Reader) (int64, error) {
-		before, _, err := linkCounters("eth0")
+		before, _, err := wires.Counters(os.Getpid(), "eth0")
 		loadErr := load(servedFile())
-		after, _, _ := linkCounters("eth0")
+		after, _, _ := wires.Counters(os.Getpid(), "eth0")
 		duringPause = after - before
 		return 0, errors.Join(err, loadErr)
 	})

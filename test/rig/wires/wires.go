@@ -105,6 +105,22 @@ func CommandPrefix(host string) []string {
 	return []string{"nsenter", "--net=/run/netns/" + host, "--"}
 }
 
+// Counters returns the bytes that an interface has received and sent, including packet headers. The
+// interface is in the network namespace of the process pid.
+func Counters(pid int, name string) (received, sent int64, err error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/dev", pid))
+	if err != nil {
+		return 0, 0, err
+	}
+	_, rest, _ := strings.Cut(string(text), name+":")
+	fields := strings.Fields(rest)
+	if len(fields) < 9 {
+		return 0, 0, fmt.Errorf("there is no interface %s", name)
+	}
+	_, err = fmt.Sscan(fields[0]+" "+fields[8], &received, &sent)
+	return received, sent, err
+}
+
 // SetRate limits a host's outgoing bandwidth in Mbit/s. Zero removes the limit.
 func (n *Net) SetRate(host string, mbit int) error {
 	if mbit == 0 {
