@@ -273,6 +273,9 @@ bench-recovery: programs ## measure the time from killing a host or a rank to th
 bench-saves: programs ## measure the bytes read and sent for a checkpoint in a directory with 20 older saves
 	@go build -o $(BIN)/saves ./test/bench/saves && test/isolate $(BIN)/saves -bin $(BIN)
 
+bench-datapath: build ## measure and check the network bytes and disk space of sharded checkpoints on each node; needs root (NODES=a,b MIB=n)
+	@go build -o $(BIN)/bench-datapath ./test/bench/datapath && $(BIN)/bench-datapath -bin $(BIN) $(if $(NODES),-nodes $(NODES)) $(if $(MIB),-mib $(MIB))
+
 bench-weights: build ## measure how fast 1 GiB of changed weights reaches replicas, beside a full copy and XOR with zstd; needs root (MIB=n)
 	@go build -o $(BIN)/bench-weights ./test/bench/follow && $(BIN)/bench-weights -bin $(BIN) $(if $(MIB),-mib $(MIB))
 
