@@ -107,6 +107,9 @@ func planCheckpointTiers(input tierPlanInput) tierPlan {
 	safe := p.retainReplicatedStep()
 	p.retainUnconfirmedSteps(idle)
 	p.replicateOneStep(safe, idle)
+	if !p.savesInMemory() {
+		p.retainPartsInTransit()
+	}
 	p.evacuateRetainedSteps()
 	return p.buildPlan()
 }
@@ -168,6 +171,19 @@ func (p *tierPlanner) retainByPolicy() {
 func (p *tierPlanner) retainAmendedParts() {
 	for i := range p.Steps {
 		if s := &p.Steps[i]; s.Superseded && slices.ContainsFunc(s.Ranks, p.isBaseOfPendingReplica) {
+			p.retainStep(s, stepRetention{disk: true})
+		}
+	}
+}
+
+// retainPartsInTransit retains the replaced parts of the step that is being copied. A peer may be fetching
+// such a part. If the part were pruned, the peer would fetch the same files again for the successor.
+func (p *tierPlanner) retainPartsInTransit() {
+	if p.copying == nil {
+		return
+	}
+	for i := range p.Steps {
+		if s := &p.Steps[i]; s.Superseded && s.Epoch == p.copying.Epoch && s.Step == p.copying.Step {
 			p.retainStep(s, stepRetention{disk: true})
 		}
 	}

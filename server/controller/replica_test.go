@@ -100,6 +100,20 @@ func TestAmendedPartIsKeptUntilItsSuccessorIsCopied(t *testing.T) {
 	}
 }
 
+func TestPartAmendedInTransitIsKeptUntilItsSuccessorIsCopied(t *testing.T) {
+	w := newGangSimulation("a b", "")
+	w.save()
+	replaced := w.Steps[0].Ranks[1]
+	w.Steps[0].Ranks[1] = &pb.Checkpoint{Epoch: 1, Step: 1, Rank: 1, Revision: 1, NodeIds: []string{"b"}}
+	w.Steps = append(w.Steps, state.SavedStep{Epoch: 1, Step: 1, Revision: 9, Superseded: true, Ranks: []*pb.Checkpoint{replaced}})
+	w.checkCopies(t, "after the amendment", "1:b 1:a")
+	during := len(w.Steps)
+	w.plan()
+	if during != 2 || len(w.Steps) != 1 {
+		t.Errorf("the job keeps %d steps during the copy and %d afterwards, want 2 and 1", during, len(w.Steps))
+	}
+}
+
 func TestFinalStepIsCopiedFirst(t *testing.T) {
 	w := newGangSimulation("a b", "c d e")
 	w.save()
