@@ -24,6 +24,7 @@ var exitStages = []func(*taskExit, context.Context){
 	(*taskExit).excuseDiskFull,
 	(*taskExit).addFirewallDiagnosis,
 	(*taskExit).saveOutputs,
+	(*taskExit).excuseRestoreFailure, // an output can contain on-demand files
 	(*taskExit).runEpilog,
 }
 
@@ -33,6 +34,8 @@ type taskExit struct {
 	assignment *pb.Assignment
 	saver      *content.CheckpointSaver // nil if the job does not use checkpoints
 	exit       exec.Exit
+
+	hasRestoreFailure bool // the exit already reflects the failure
 }
 
 // runExitStages returns the exit to report for a task.
@@ -61,8 +64,12 @@ func (e *taskExit) excuseEarlierHost(context.Context) {
 // its checkpoint. That includes a task that succeeded, because a script can ignore the error.
 func (e *taskExit) excuseRestoreFailure(context.Context) {
 	failure := e.restored.Failure()
+	if failure == nil || e.hasRestoreFailure {
+		return
+	}
+	e.hasRestoreFailure = true
 	switch {
-	case failure == nil, failure.ServerDied && !e.isBlamed():
+	case failure.ServerDied && !e.isBlamed():
 	case failure.NoIntactCopy:
 		e.exit.State = exec.Stopped
 		e.exit.ResumeFailed = true

@@ -240,7 +240,7 @@ func (a *applier) pruneCheckpoints(c *pb.PruneCheckpoints) *pb.Fault {
 
 func (a *applier) pruneJobCheckpoints(job *pb.Job, named []*pb.ResumePoint) *pb.Fault {
 	newest, steps := a.txn.Attempt(job.Id, job.Epoch), a.txn.SavedSteps(job.Id)
-	over := state.PrunableSteps(job, state.NeededResumePoint(a.txn, job, steps), steps)
+	over := state.PrunableSteps(job, state.ReadRetentionNeeds(a.txn, job, steps), steps)
 	if job.Spec.GetCheckpoint().GetMemoryEveryMs() > 0 && a.txn.Supports(stateversion.MemoryCheckpoints) {
 		over = state.PrunableAmong(named, newest, steps)
 	} else if len(named) > 0 && a.txn.Supports(stateversion.NamedPrunes) {

@@ -40,9 +40,13 @@ func (a *applier) recordsTrees(job *pb.Job, tasks []*pb.TaskPlacement) bool {
 
 // chooseKeeperRanks returns Attempt.keeper_ranks for a placement that resumes from the given step, or
 // from a version in a store. Ranks that may share a directory get no keepers, because only the lowest of
-// those ranks stores parts.
+// those ranks stores parts. Ranks that may restore only their own parts get none, because each part must be
+// complete.
 func (a *applier) chooseKeeperRanks(job *pb.Job, attempt *pb.Attempt, stored *pb.StoredVersion, tasks []*pb.TaskPlacement) (ranks []int32) {
 	if !a.txn.Supports(stateversion.KeeperRanks) || !attempt.CheckpointTrees || attempt.WorldSize < 2 {
+		return nil
+	}
+	if state.MayRestoreOwnPart(job.Spec.GetCheckpoint()) {
 		return nil
 	}
 	mayShareDir := func(role *pb.RoleSpec) bool { return role.Workdir != "" && role.Image == "" }

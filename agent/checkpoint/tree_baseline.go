@@ -3,6 +3,7 @@ package checkpoint
 import (
 	"slices"
 
+	"llmos/transport/chunk"
 	"llmos/transport/savetree"
 )
 
@@ -13,10 +14,10 @@ const maxRestoredFiles = 1_000_000
 
 // Restored describes what a restore has put into the directory.
 type Restored struct {
-	Tree     *savetree.Index // the merged tree; nil if the task resumes from a single entry or from nothing
-	Parts    []Digest        // the content of the merged parts
-	Entry    string          // the name of the single entry that the task resumes from, or ""
-	OtherJob bool            // another job saved the checkpoint
+	Tree     *savetree.Index   // the merged tree; nil if the task resumes from a single entry or from nothing
+	Parts    []*chunk.Manifest // the merged parts
+	Entry    string            // the name of the single entry that the task resumes from, or ""
+	OtherJob bool              // another job saved the checkpoint
 	// The part that this rank stored, if the job has the same ranks as then. It predicts the next saves.
 	Own       *savetree.Index
 	SameRanks bool
@@ -78,6 +79,7 @@ func (t *TreeTracker) inheritTree(dir TreeDir, r Restored, nodes map[string]*tre
 	t.HasKeepers = r.Keepers != nil
 	t.OwesPart = r.Keepers.includes(t.Rank)
 	t.OlderSaves = r.Older
+	t.RestoredRotating = r.Tree.Rotating
 	for _, removal := range r.Tree.Removed {
 		removal.Inherited = true
 		t.Index.Removed = append(t.Index.Removed, removal)
@@ -89,7 +91,7 @@ func (t *TreeTracker) inheritTree(dir TreeDir, r Restored, nodes map[string]*tre
 	for _, e := range r.Omitted {
 		keepsFile := func(f savetree.File) bool { return !f.Mode.IsDir() && !r.Keepers.isElsewhere(f, t.Rank) }
 		if r.Keepers != nil && slices.ContainsFunc(e.Files, keepsFile) { // the other ranks' files must not return without these
-			t.Index.Removed = append(t.Index.Removed, savetree.Removal{Path: e.Path, Before: r.Tree.Recorded, Dropped: true, Step: e.Step, IsShare: true})
+			t.Index.Removed = append(t.Index.Removed, savetree.Removal{Path: e.Path, Before: r.Tree.Recorded, Dropped: true, Step: e.Step, IsShare: true, IsRestored: true})
 		}
 	}
 	if !t.KnowsWriters || r.Own == nil {
@@ -101,6 +103,7 @@ func (t *TreeTracker) inheritTree(dir TreeDir, r Restored, nodes map[string]*tre
 		if stored := t.storedEntry(e.Path); stored != nil {
 			stored.WrittenFiles = e.WrittenFiles
 			stored.WrittenBytes = e.WrittenBytes
+			t.WroteLatestSave = t.WroteLatestSave || bindsRanks(&e) && !slices.Contains(r.Older, e.Path)
 			t.recordSave(&e, t.isPointer(&e, t.Files[e.Path].Text), true)
 		}
 	}
@@ -125,7 +128,7 @@ func (t *TreeTracker) inheritEntry(dir TreeDir, e savetree.Entry, r Restored, no
 			tracked.Elsewhere = r.Keepers.isElsewhere(f, t.Rank)
 			tracked.OnDemand = r.OnDemand[f.Path]
 			if f.Mode.IsRegular() {
-				tracked.Origin = FileOrigin{r.Parts[f.Part], f.Stored}
+				tracked.Origin = originOf(r.Parts[f.Part], f, tracked)
 			}
 		}
 		if e.Kind == savetree.Side && !tracked.OnDemand {
@@ -141,4 +144,15 @@ func (t *TreeTracker) inheritEntry(dir TreeDir, e savetree.Entry, r Restored, no
 	if len(e.Files) > 0 {
 		t.Index.Entries = append(t.Index.Entries, e)
 	}
+}
+
+func originOf(part *chunk.Manifest, f savetree.File, tracked trackedFile) FileOrigin {
+	origin := FileOrigin{Part: part.Digest(), Path: f.Stored}
+	if tracked.Elsewhere || tracked.OnDemand { // the rank never stores the file from the directory
+		return origin
+	}
+	if file, found := part.FindFile(f.Stored); found {
+		origin.Sum = part.FileSum(file)
+	}
+	return origin
 }

@@ -66,24 +66,51 @@ func (t *TreeTracker) keepsShareOf(e *savetree.Entry) bool {
 	return t.HasKeepers && slices.ContainsFunc(e.Files, func(f savetree.File) bool { return !f.Mode.IsDir() && !t.Files[f.Path].Elsewhere })
 }
 
-// isKeptPartDue reports whether a keeper must store a part although it has not saved. Another rank has
-// saved, or could still save after this task has ended. If this rank must save, that save is unusable in
-// any case.
-func (p *treePlanner) isKeptPartDue() bool {
-	hasEnded := p.obs.Task != TaskRunning
-	mustSave := p.PerRank && !p.IsAuxiliary
-	return p.OwesPart && !mustSave && (p.obs.Leader != nil || hasEnded)
+// hasOnlyRestoredFiles reports whether the task has stored nothing of its own.
+func (t *TreeTracker) hasOnlyRestoredFiles() bool {
+	return !slices.ContainsFunc(t.Index.Entries, func(e savetree.Entry) bool { return !e.Inherited })
 }
 
-// PlanKeptPart returns a tree that has only restored files, or nil if the rank owes no part.
-func (t *TreeTracker) PlanKeptPart(now time.Time) *TreePlan {
+// PlanKeptPart returns a tree of only restored files if the gang's recovery points need one from this rank,
+// and otherwise nil. It needs no scan, so a rank whose directory cannot be stored still keeps its files.
+func (t *TreeTracker) PlanKeptPart(dir TreeDir, obs *Observation) *TreePlan {
+	if !t.HasKeepers || t.PerRank && !t.IsAuxiliary { // without a save of this rank, no step is usable
+		return nil
+	}
+	// Another rank can still save after this task has ended. Such a save is unusable if it lacks this rank's shard.
+	mayBeNeeded := obs.Leader != nil || obs.Task != TaskRunning && !t.WroteLatestSave
+	if !mayBeNeeded {
+		return nil
+	}
+	plan := t.PlanOwedPart(obs.Now)
+	if plan == nil && t.Revision > 0 && t.hasOnlyRestoredFiles() {
+		plan = t.planStoredTree(obs.Now)
+	}
+	if plan == nil {
+		return nil
+	}
+	p := &treePlanner{TreeTracker: t, TreeScan: &TreeScan{dir: dir, obs: obs}}
+	p.dropSavesThatLeaderLacks(plan)
+	if !t.OwesPart && len(plan.dropped) == 0 {
+		return nil
+	}
+	return plan
+}
+
+// PlanOwedPart returns a tree of all restored files that the rank keeps, or nil if the rank owes no part.
+func (t *TreeTracker) PlanOwedPart(now time.Time) *TreePlan {
 	if !t.OwesPart {
 		return nil
 	}
+	return t.planStoredTree(now)
+}
+
+// planStoredTree returns a plan without changes.
+func (t *TreeTracker) planStoredTree(now time.Time) *TreePlan {
 	x := t.Index
 	x.Recorded = now.UnixNano()
 	x.Removed = slices.Clone(x.Removed)
-	plan := &TreePlan{Index: &x, Primary: savetree.Entry{Path: x.Name, Step: savetree.NoStep, Inherited: true}}
+	plan := &TreePlan{Index: &x, Primary: savetree.Entry{Path: x.Name, Step: savetree.NoStep, Inherited: true}, dropped: map[string]DroppedEntry{}}
 	if primary := t.storedEntry(x.Primary); primary != nil {
 		plan.Primary = *primary
 	}
@@ -94,29 +121,71 @@ func (t *TreeTracker) PlanKeptPart(now time.Time) *TreePlan {
 	return plan
 }
 
-// FilesToFetch returns the on-demand files that AddTree needs for a plan and that the node lacks, as sorted
-// manifest paths by part.
-func (t *TreeTracker) FilesToFetch(c TreeCopier, p *TreePlan) map[Digest][]string {
+// dropSavesThatLeaderLacks omits the restored saves that the leading rank no longer keeps.
+func (p *treePlanner) dropSavesThatLeaderLacks(plan *TreePlan) {
+	leader, x := p.obs.Leader, plan.Index
+	if leader == nil || len(leader.KeptSteps) == 0 {
+		return
+	}
+	x.Entries = slices.DeleteFunc(slices.Clone(x.Entries), func(e savetree.Entry) bool {
+		isNumbered := e.Kind == savetree.Save && e.Series != e.Path && e.Step != savetree.NoStep
+		if !isNumbered || p.leaderHas(e.Step) || slices.Contains(x.Rotating, e.Series) && p.isInDir(&e) || !p.keepsShareOf(&e) {
+			return false
+		}
+		p.drop(plan, e)
+		return true
+	})
+	if len(plan.dropped) == 0 {
+		return
+	}
+	plan.Saved = leader.Saved // earlier recovery points keep the earlier part
+	if _, isDropped := plan.dropped[x.Primary]; isDropped {
+		x.Primary = x.Name
+	}
+}
+
+func (p *treePlanner) isInDir(e *savetree.Entry) bool { return currentID(p.dir, e.Path) != FileID{} }
+
+// MissingFiles lists the restored files that AddTree needs for a plan, and that neither the store nor the
+// directory has in the restored version.
+type MissingFiles struct {
+	ByPart map[Digest][]string // sorted manifest paths
+	// IsState is true if the next attempt could resume from a save with one of the files.
+	IsState bool
+}
+
+// FilesToFetch returns the files that the node must fetch before AddTree. leader may be nil.
+func (t *TreeTracker) FilesToFetch(c TreeCopier, p *TreePlan, leader *LeaderTree) MissingFiles {
 	bases := openParts{open: c.Open, parts: map[Digest]*chunk.Content{}}
 	defer bases.close()
 	accepted := p.acceptedByPath()
-	missing := map[Digest][]string{}
+	missing := MissingFiles{ByPart: map[Digest][]string{}}
+	hasNewerSave := !p.Primary.Inherited || leader != nil && len(leader.KeptSteps) > 0 && leader.KeptSteps[0] != p.Primary.Step
 	for k := range p.Index.Entries {
 		e := &p.Index.Entries[k]
 		for i, f := range e.Files {
 			tracked := t.Files[f.Path]
-			if !tracked.OnDemand || tracked.Elsewhere || t.isRewritten(e, i, accepted[e.Path]) {
+			if tracked.Origin.Path == "" || tracked.Elsewhere || t.isRewritten(e, i, accepted[e.Path]) {
 				continue
 			}
-			if base, _ := bases.find(f, tracked); base == nil {
-				missing[tracked.Origin.Part] = append(missing[tracked.Origin.Part], tracked.Origin.Path)
+			if base, _ := bases.find(f, tracked); base != nil || tracked.isReadableIn(c.Dir, f.Path) {
+				continue
+			}
+			missing.ByPart[tracked.Origin.Part] = append(missing.ByPart[tracked.Origin.Part], tracked.Origin.Path)
+			if p.isNewPrimary(e) || !hasNewerSave && !slices.Contains(t.OlderSaves, e.Path) {
+				missing.IsState = true
 			}
 		}
 	}
-	for _, names := range missing {
+	for _, names := range missing.ByPart {
 		slices.Sort(names)
 	}
 	return missing
+}
+
+// isNewPrimary reports whether an entry belongs to the task's own save after which the plan is named.
+func (p *TreePlan) isNewPrimary(e *savetree.Entry) bool {
+	return savetree.IsWithin(e.Path, p.Index.Primary) && !p.Primary.Inherited
 }
 
 func (p *TreePlan) acceptedByPath() map[string]*treeItem {

@@ -24,14 +24,15 @@ const (
 
 // TreePlan is a tree to store.
 type TreePlan struct {
-	Index    *savetree.Index
-	Stored   *savetree.Index  // set by AddTree: Index without the files that other ranks keep
-	Lost     []savetree.Entry // set by AddTree: the entries whose data no longer exists
-	Primary  savetree.Entry   // the entry that the part is named after
-	Saves    []TreeSave
-	Saved    time.Time // the latest change; zero if the plan only removes entries
-	Explicit bool      // the task marked the primary entry as finished
-	First    bool      // no earlier save shows which ranks write the primary entry's series
+	Index     *savetree.Index
+	Stored    *savetree.Index  // set by AddTree: Index without the files that other ranks keep
+	Lost      []savetree.Entry // set by AddTree: the entries whose data no longer exists
+	Primary   savetree.Entry   // the entry that the part is named after
+	LostFiles []string         // set by AddTree: the restored files in the primary entry whose data no longer exists
+	Saves     []TreeSave
+	Saved     time.Time // the latest change; zero if the plan only removes entries
+	Explicit  bool      // the task marked the primary entry as finished
+	First     bool      // no earlier save shows which ranks write the primary entry's series
 
 	accepted []*treeItem
 	dropped  map[string]DroppedEntry
@@ -83,9 +84,6 @@ func (t *TreeTracker) Plan(s *TreeScan) (d Decision) {
 	p.holdSideFiles()
 	if p.isTreeDue() {
 		d.Tree = p.buildTree()
-	}
-	if d.Tree == nil && p.isKeptPartDue() {
-		d.Tree = t.PlanKeptPart(s.obs.Now)
 	}
 	return d
 }

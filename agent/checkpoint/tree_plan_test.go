@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"llmos/transport/chunk"
 	"llmos/transport/savetree"
 )
 
@@ -76,7 +77,7 @@ func (d *trackedDir) checkStoredFilesAfter(delay time.Duration, want ...string) 
 // tree.
 func (d *trackedDir) startNextAttempt() {
 	own := d.Index
-	restored := Restored{Tree: savetree.Merge([]*savetree.Index{&own}, 0, 0), Parts: []Digest{{}}, Own: &own, SameRanks: true}
+	restored := Restored{Tree: savetree.Merge([]*savetree.Index{&own}, 0, 0), Parts: []*chunk.Manifest{{}}, Own: &own, SameRanks: true}
 	d.TreeTracker = NewTreeTracker(d.TreeOptions, "out", time.Now())
 	d.failOnError(d.SetBaseline(TreeDir{Root: d.root, Path: "out"}, restored))
 }

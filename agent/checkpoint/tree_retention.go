@@ -26,7 +26,7 @@ func (p *treePlanner) applyRetention(plan *TreePlan) {
 	bySeries := map[string][]savetree.Entry{}
 	for _, e := range x.Entries {
 		isSave := e.Kind == savetree.Save || e.Series == plan.Primary.Series
-		if isSave && e.Series != e.Path && !slices.Contains(x.Rotating, e.Series) {
+		if isSave && e.Series != e.Path && !p.isRotating(x, e.Series) {
 			bySeries[e.Series] = append(bySeries[e.Series], e)
 		}
 	}
@@ -45,14 +45,26 @@ func (p *treePlanner) applyRetention(plan *TreePlan) {
 	}
 	for _, e := range old {
 		if !named[e.Step] && !p.isNeededByLeader(&e) {
-			plan.dropped[e.Path] = p.describeDropped(e)
-			plan.remove(savetree.Removal{Path: e.Path, Before: x.Recorded, Dropped: true, Step: e.Step, IsShare: !e.Inherited || p.keepsShareOf(&e)})
+			p.drop(plan, e)
 		}
 	}
 	x.Entries = slices.DeleteFunc(x.Entries, func(e savetree.Entry) bool {
 		_, dropped := plan.dropped[e.Path]
 		return dropped
 	})
+}
+
+// isRotating reports whether the script deletes from a series itself. Another rank can lead until the rank
+// that deletes has stored its first part.
+func (p *treePlanner) isRotating(x *savetree.Index, series string) bool {
+	return slices.Contains(x.Rotating, series) || x.Leads && slices.Contains(p.RestoredRotating, series)
+}
+
+// drop records that a plan omits an entry.
+func (p *treePlanner) drop(plan *TreePlan, e savetree.Entry) {
+	plan.dropped[e.Path] = p.describeDropped(e)
+	plan.remove(savetree.Removal{Path: e.Path, Before: plan.Index.Recorded, Dropped: true, Step: e.Step,
+		IsShare: !e.Inherited || p.keepsShareOf(&e), IsRestored: e.Inherited})
 }
 
 func (p *treePlanner) describeDropped(e savetree.Entry) DroppedEntry {
@@ -76,6 +88,7 @@ func (t *TreeTracker) undrop(name string) {
 		return
 	}
 	maps.Copy(t.Files, dropped.Files)
+	t.OwesPart = t.OwesPart || t.keepsShareOf(dropped.Restored) && t.hasOnlyRestoredFiles()
 	t.Index.Entries = append(slices.Clip(t.Index.Entries), *dropped.Restored)
 	slices.SortFunc(t.Index.Entries, comparePaths)
 	t.Index.Removed = slices.DeleteFunc(slices.Clone(t.Index.Removed), func(r savetree.Removal) bool { return r.Dropped && r.Path == name })

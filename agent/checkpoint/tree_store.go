@@ -2,6 +2,7 @@ package checkpoint
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"path"
@@ -18,7 +19,13 @@ type TreeCopier struct {
 	OwnerUID int // see Source.Owner
 	// Open opens a part that holds unchanged files, in any store of the node.
 	Open func(Digest) (*chunk.Content, error)
+	// Lost has the restored parts that the node has given up fetching.
+	Lost map[Digest]bool
 }
+
+// ErrDamaged means that a restored file in the directory does not have the checkpoint's data. FilesToFetch
+// now lists the file.
+var ErrDamaged = fmt.Errorf("%w: a restored file differs from the checkpoint", ErrChanged)
 
 // AddTree copies the changed files of a plan into s and links the others. The content is pinned once
 // for the caller. The error may wrap ErrRejected, ErrChanged or ErrNoSpace.
@@ -27,28 +34,68 @@ func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *Tr
 	defer bases.close()
 	accepted := p.acceptedByPath()
 	src := chunk.TreeSource{Root: c.Dir.Root, OwnerUID: c.OwnerUID, Verify: func() error { return t.verifyUnchanged(c.Dir, p) }}
-	entries := p.Index.Entries
-	p.Index.Entries = nil
-	var stored []savetree.Entry
-	for _, e := range entries {
-		files, available := t.listSources(c.Dir, &e, accepted[e.Path], bases, s.InMemory)
-		switch {
-		case available:
-			src.Files = append(src.Files, files...)
-			p.Index.Entries = append(p.Index.Entries, e)
-			if own, found := t.ownShare(e, accepted[e.Path]); found {
-				stored = append(stored, own)
+	var entries, stored []savetree.Entry
+	for _, e := range p.Index.Entries {
+		it := accepted[e.Path]
+		files, missing := t.listSources(c.Dir, &e, it, bases, s.InMemory)
+		for _, name := range missing {
+			origin := t.Files[name].Origin
+			if isRestored := origin.Path != ""; isRestored && !c.Lost[origin.Part] || !isRestored && p.isNewPrimary(&e) {
+				return nil, fmt.Errorf("%w: the node no longer has the stored version of %s", ErrChanged, e.Path)
 			}
-		case savetree.IsWithin(e.Path, p.Index.Primary) && !p.Primary.Inherited:
-			return nil, fmt.Errorf("%w: the node no longer has the stored version of %s", ErrChanged, e.Path)
-		default: // the other ranks' files of the entry must not return without these
+		}
+		if len(missing) > 0 && !p.isNewPrimary(&e) { // the other ranks' files of the entry must not return without these
 			p.remove(savetree.Removal{Path: e.Path, Before: e.Files[0].Changed})
 			p.Lost = append(p.Lost, e)
+			continue
+		}
+		for _, name := range missing { // for example, the shards of ranks that the job no longer has
+			t.updateFile(name, func(f *trackedFile) { f.Elsewhere = true })
+			p.LostFiles = append(p.LostFiles, name)
+		}
+		src.Files = append(src.Files, files...)
+		entries = append(entries, e)
+		if own, found := t.ownShare(e, it); found {
+			stored = append(stored, own)
 		}
 	}
+	p.Index.Entries = entries
 	p.Stored = new(*p.Index)
 	p.Stored.Entries = stored
-	return addWithIndex(ctx, s, src, p.Stored)
+	m, err := addWithIndex(ctx, s, src, p.Stored)
+	if err == nil && t.markDamagedFiles(m, p) {
+		s.Unpin(m.Digest())
+		s.RemoveIfUnpinned(m.Digest())
+		return nil, ErrDamaged
+	}
+	return m, err
+}
+
+func (t *TreeTracker) updateFile(name string, update func(*trackedFile)) {
+	f := t.Files[name]
+	update(&f)
+	t.Files[name] = f
+}
+
+// markDamagedFiles compares the restored files that m is the first part to store with their origins. A power
+// failure can lose the data of a file and keep its size and time.
+func (t *TreeTracker) markDamagedFiles(m *chunk.Manifest, p *TreePlan) (found bool) {
+	accepted := p.acceptedByPath()
+	for k := range p.Index.Entries {
+		e := &p.Index.Entries[k]
+		for i, f := range e.Files {
+			tracked := t.Files[f.Path]
+			isUnverified := tracked.Origin.Sum != [sha256.Size]byte{} && tracked.Content == Digest{} && !tracked.IsDamaged
+			if !isUnverified || t.isRewritten(e, i, accepted[e.Path]) {
+				continue
+			}
+			if file, isStored := m.FindFile(savetree.StoredPath(f.Path)); isStored && m.FileSum(file) != tracked.Origin.Sum {
+				t.updateFile(f.Path, func(f *trackedFile) { f.IsDamaged = true })
+				found = true
+			}
+		}
+	}
+	return found
 }
 
 // openParts opens each part once.
@@ -105,8 +152,8 @@ func addWithIndex(ctx context.Context, s *Store, src chunk.TreeSource, x *savetr
 }
 
 // listSources returns where the data of an entry's files comes from. it is nil if the plan keeps the
-// stored version. available is false if neither a store nor the directory has that version any longer.
-func (t *TreeTracker) listSources(dir TreeDir, e *savetree.Entry, it *treeItem, bases openParts, mayLink bool) (files []chunk.TreeFile, available bool) {
+// stored version. missing has the files of which neither a store nor the directory has that version.
+func (t *TreeTracker) listSources(dir TreeDir, e *savetree.Entry, it *treeItem, bases openParts, mayLink bool) (files []chunk.TreeFile, missing []string) {
 	for i, f := range e.Files {
 		if !f.Mode.IsRegular() || t.isKeptElsewhere(e, i, it) {
 			continue
@@ -121,12 +168,13 @@ func (t *TreeTracker) listSources(dir TreeDir, e *savetree.Entry, it *treeItem, 
 			continue
 		}
 		file.Base, file.BasePath = bases.find(f, tracked)
-		if file.Base == nil && (tracked.OnDemand || !tracked.matches(currentID(dir, f.Path))) {
-			return nil, false
+		if file.Base == nil && !tracked.isReadableIn(dir, f.Path) {
+			missing = append(missing, f.Path)
+			continue
 		}
 		files = append(files, file)
 	}
-	return files, true
+	return files, missing
 }
 
 // isRewritten reports whether file i of an entry differs from the tracked file. it is nil if the plan keeps

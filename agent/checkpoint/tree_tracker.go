@@ -1,6 +1,7 @@
 package checkpoint
 
 import (
+	"crypto/sha256"
 	"encoding/gob"
 	"io"
 	"maps"
@@ -53,6 +54,8 @@ type trackerState struct {
 	HasOnDemandFiles bool
 	HasKeepers       bool     // each restored file is stored by one rank; see Keepers
 	OwesPart         bool     // the rank is a keeper, and has not stored a part yet
+	WroteLatestSave  bool     // the rank wrote a shard of the restored save, in an attempt with the same ranks
+	RestoredRotating []string // the series from which any rank of the restored tree deletes
 	OlderSaves       []string // the restored saves, except the latest, that the directory still has
 }
 
@@ -66,13 +69,20 @@ type trackedFile struct {
 	// The remaining fields describe a restored file.
 	Origin    FileOrigin // zero if the file in the directory differs from the checkpoint
 	OnDemand  bool       // reading the file in the directory would fetch it
-	Elsewhere bool       // another rank keeps the file
+	IsDamaged bool       // the data in the directory differs from the origin, although the ID is the same
+	Elsewhere bool       // another rank keeps the file, or the file is lost
+}
+
+// isReadableIn reports whether the directory has the tracked version of the file on this node.
+func (f trackedFile) isReadableIn(dir TreeDir, name string) bool {
+	return !f.OnDemand && !f.IsDamaged && f.matches(currentID(dir, name))
 }
 
 // FileOrigin locates a restored file in the checkpoint from which the task resumed.
 type FileOrigin struct {
 	Part Digest
-	Path string // in the manifest of Part
+	Path string            // in the manifest of Part
+	Sum  [sha256.Size]byte // see chunk.Manifest.FileSum
 }
 
 // matches reports whether a file with the given ID is unchanged.

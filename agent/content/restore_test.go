@@ -27,16 +27,7 @@ type shardedJob struct {
 
 // startShardedJob runs three saves of four ranks, and crashes the job.
 func startShardedJob(t *testing.T, onDemand bool) shardedJob {
-	dir := fastTempDir(t)
-	if onDemand && !canMountOnDemand(dir) {
-		t.Skip("needs root, FUSE and overlays")
-	}
-	j := shardedJob{newTreeCluster(t, dir), t}
-	t.Cleanup(j.close)
-	j.onDemand = onDemand
-	j.unreachable = map[string]bool{}
-	j.submitJob(4, &pb.CheckpointSpec{Path: "out"}, nil)
-	j.startAttempt()
+	j := newShardedJob(t, onDemand, 4, outSpec())
 	for step := 1; step <= 3; step++ {
 		j.save(step, 0, 1, 2, 3)
 	}
@@ -132,7 +123,7 @@ func TestFewerRanksKeepAllRestoredShards(t *testing.T) {
 			j.submitJob(2, &pb.CheckpointSpec{Path: "out"}, &pb.ResumeSpec{Job: j.job})
 			j.startAttempt()
 			j.save(4, 0) // rank 1 never saves, but keeps the shards 1 and 3
-			j.checkNewestParts(4, 5, 6)
+			j.checkNewestParts(4, 5, 4)
 			j.crash()
 			j.startAttempt()
 			j.checkFiles(j.tasks[0].files.dir, shardsOf(4, 2, 3), shardsOf(1, 4))
@@ -150,7 +141,7 @@ func TestSaveIsUnusableUntilEveryKeeperHasStoredItsFiles(t *testing.T) {
 	j.tasks = all
 	j.checkNewestParts(3, 3, 3, 3, 3)
 	j.endAttempt(exec.Exit{State: exec.Stopped, Code: 143}) // rank 1 has not heard of the save
-	j.checkNewestParts(4, 5, 6)
+	j.checkNewestParts(4, 5, 4)
 }
 
 func TestSaveThatReturnsToTheTreeKeepsItsKeepers(t *testing.T) {

@@ -73,9 +73,13 @@ func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 		}
 	}
 	mgr.site.MarkPrepared(a.GetTask().GetId())
-	if err := tracker.SetBaseline(mgr.treeDir(d.root, d.dir), restored); errors.Is(err, checkpoint.ErrTooManyFiles) {
+	err = tracker.SetBaseline(mgr.treeDir(d.root, d.dir), restored)
+	if errors.Is(err, checkpoint.ErrTooManyFiles) {
 		mgr.reportFallback(taskKey(a), err.Error())
 		return nil
+	}
+	if err != nil && restored.Keepers != nil { // the rank would never store the files that it keeps
+		return restoreError(a, err)
 	}
 	return mgr.saveBaseline(a.GetTask().GetId(), tracker) // the saver reports a directory that it cannot list
 }
@@ -160,7 +164,7 @@ func describeRestored(a *pb.Assignment, tree *stagedTree, isLasting bool) checkp
 		r.OnDemand = tree.onDemand
 	}
 	for i, part := range tree.parts {
-		r.Parts = append(r.Parts, part.digest)
+		r.Parts = append(r.Parts, tree.manifests[i])
 		keepers.PartRanks = append(keepers.PartRanks, part.checkpoint().GetRank())
 		if tree.indexes[i].Rank == a.GetTask().GetRank() {
 			r.Own = tree.indexes[i]

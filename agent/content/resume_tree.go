@@ -38,11 +38,12 @@ var defaultRestoreLimits = restoreLimits{tree: 4 << 20, file: 64 << 10}
 
 // stagedTree is the checkpoint directory from which a task resumes.
 type stagedTree struct {
-	parts   []*resumePart // sorted by rank
-	indexes []*savetree.Index
-	main    int             // position of the part that LLMOS_RESUME comes from
-	merged  *savetree.Index // the files in the task's resume directory
-	plan    *checkpoint.RestorePlan
+	parts     []*resumePart // sorted by rank
+	manifests []*chunk.Manifest
+	indexes   []*savetree.Index
+	main      int             // position of the part that LLMOS_RESUME comes from
+	merged    *savetree.Index // the files in the task's resume directory
+	plan      *checkpoint.RestorePlan
 
 	wholeParts bool             // the node fetches each part completely
 	onDemand   map[string]bool  // the paths of the files that the mount serves
@@ -120,6 +121,7 @@ func (mgr *Manager) stageResumeTree(ctx context.Context, a *pb.Assignment, main 
 // release all have the files that the ranks had inherited, and the node should fetch those only once.
 func (mgr *Manager) readIndexes(ctx context.Context, tree *stagedTree) error {
 	tree.indexes = make([]*savetree.Index, len(tree.parts))
+	tree.manifests = make([]*chunk.Manifest, len(tree.parts))
 	read := func(ctx context.Context, i int) (err error) {
 		part := tree.parts[i]
 		if tree.wholeParts {
@@ -127,7 +129,9 @@ func (mgr *Manager) readIndexes(ctx context.Context, tree *stagedTree) error {
 				return err
 			}
 		}
-		tree.indexes[i], err = readIndex(ctx, part.source)
+		if tree.manifests[i], err = part.source.Manifest(ctx); err == nil {
+			tree.indexes[i], err = readIndex(ctx, part.source, tree.manifests[i])
+		}
 		return part.explainReadError(err)
 	}
 	if err := read(ctx, tree.main); err != nil {
@@ -146,11 +150,7 @@ func (mgr *Manager) readIndexes(ctx context.Context, tree *stagedTree) error {
 	return reads.Wait()
 }
 
-func readIndex(ctx context.Context, source *chunkSource) (*savetree.Index, error) {
-	m, err := source.Manifest(ctx)
-	if err != nil {
-		return nil, err
-	}
+func readIndex(ctx context.Context, source *chunkSource, m *chunk.Manifest) (*savetree.Index, error) {
 	file, err := savetree.IndexFile(m)
 	if err != nil {
 		return nil, err

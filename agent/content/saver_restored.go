@@ -1,102 +1,144 @@
 package content
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"llmos/agent/checkpoint"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/savetree"
 )
 
 // This file contains the CheckpointSaver logic for the files that a task has restored.
 
-// keptFilesTimeout is how long a new save waits for older saves that no holder provides.
-const keptFilesTimeout = 5 * time.Minute
+const (
+	// keptFilesTimeout is how long a new save waits for older saves that the node cannot fetch.
+	keptFilesTimeout = 5 * time.Minute
+	// maxFinalFetches limits the tries after the task has ended, when no later scan can try again.
+	maxFinalFetches = 3
+)
 
-// errKeptFilesUnreachable means that the next scan must try again to store a part.
-var errKeptFilesUnreachable = errors.New("cannot fetch the older saves that this rank keeps")
+// errKeptFilesUnavailable means that the next scan must try again to store a part.
+var errKeptFilesUnavailable = errors.New("cannot fetch the restored files that this rank keeps")
 
-// fetchKeptFiles fetches the on-demand files that a plan includes. It returns nil if the files are lost, or
-// if the new save must not wait any longer. AddTree then omits the saves that have those files.
-func (sv *CheckpointSaver) fetchKeptFiles(copier checkpoint.TreeCopier, plan *checkpoint.TreePlan, ended bool) (release func(), err error) {
+// keptFilesFetch is the outcome of fetching the restored files of a plan.
+type keptFilesFetch struct {
+	mu     sync.Mutex
+	pinned []checkpoint.Digest
+	failed map[checkpoint.Digest]bool // the parts whose files are still missing
+	err    error                      // a failure that a later try may not have
+}
+
+// fetchKeptFiles fetches the restored files that a plan includes and the node lacks. The caller must unpin
+// the parts, even after an error. Without an error, AddTree must omit the files of the failed parts. They
+// are lost, or they belong to older saves for which the new save must not wait any longer.
+func (sv *CheckpointSaver) fetchKeptFiles(copier checkpoint.TreeCopier, plan *checkpoint.TreePlan, ended bool) (*keptFilesFetch, error) {
 	r, mgr := sv.tree, sv.manager
-	missing := r.FilesToFetch(copier, plan)
-	if len(missing) == 0 {
-		return func() {}, nil
+	leader, _ := mgr.leaderTree(sv.baseKey)
+	f := &keptFilesFetch{}
+	var missing checkpoint.MissingFiles
+	for try := 1; try == 1 || ended && f.err != nil && try <= maxFinalFetches; try++ {
+		missing = r.FilesToFetch(copier, plan, leader)
+		sv.fetchRestoredParts(f, missing.ByPart)
 	}
-	holdings := resumeHoldings(r.assignment)
-	var mu sync.Mutex
-	var pinned []checkpoint.Digest
-	fetch := func(d checkpoint.Digest, names []string) error {
-		part, err := mgr.newResumePart(holdings[d])
-		if err != nil {
-			return err
+	if f.err == nil {
+		r.unavailableSince = time.Time{}
+		return f, nil
+	}
+	if sv.ctx.Err() != nil {
+		return f, f.err
+	}
+	if r.unavailableSince.IsZero() {
+		r.unavailableSince = mgr.now()
+	}
+	if !missing.IsState && (ended || mgr.now().Sub(r.unavailableSince) > keptFilesTimeout) {
+		return f, nil
+	}
+	return f, fmt.Errorf("%w: %w", errKeptFilesUnavailable, f.err)
+}
+
+func (sv *CheckpointSaver) fetchRestoredParts(f *keptFilesFetch, missing map[checkpoint.Digest][]string) {
+	holdings := resumeHoldings(sv.tree.assignment)
+	f.failed = map[checkpoint.Digest]bool{}
+	f.err = nil
+	if len(missing) == 0 {
+		return
+	}
+	for _, d := range sv.tree.Contents() { // a fetch must not evict what an earlier try has fetched
+		if sv.manager.Store.Pin(d) == nil {
+			f.pinned = append(f.pinned, d)
 		}
-		defer part.release()
-		m, err := part.source.Manifest(sv.ctx)
-		if err != nil {
-			return err
-		}
-		return mgr.useResumePart(sv.ctx, part, selectStored(m, names), func(store *checkpoint.Store) error {
-			mu.Lock()
-			defer mu.Unlock()
-			if mgr.Store.Pin(d) == nil {
-				pinned = append(pinned, d)
-			}
-			return nil
-		})
 	}
 	var fetches errgroup.Group
 	fetches.SetLimit(maxConcurrentParts)
 	for d, names := range missing {
 		fetches.Go(func() error {
-			err := fetch(d, names)
-			if _, isLost := errors.AsType[*NoIntactCopyError](err); isLost {
+			err := sv.manager.fetchAndPinFiles(sv.ctx, holdings[d], names)
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			if err == nil {
+				f.pinned = append(f.pinned, d)
 				return nil
 			}
-			return err
+			f.failed[d] = true
+			if _, isLost := errors.AsType[*NoIntactCopyError](err); !isLost {
+				f.err = err
+			}
+			return nil
 		})
 	}
-	err = fetches.Wait()
-	release = func() {
-		for _, d := range pinned {
-			mgr.Store.Unpin(d)
-		}
-	}
-	if err == nil {
-		r.unreachableSince = time.Time{}
-		return release, nil
-	}
-	if sv.ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) {
-		return release, err
-	}
-	if r.unreachableSince.IsZero() {
-		r.unreachableSince = mgr.now()
-	}
-	if ended || mgr.now().Sub(r.unreachableSince) > keptFilesTimeout {
-		return release, nil
-	}
-	return release, fmt.Errorf("%w: %w", errKeptFilesUnreachable, err)
+	_ = fetches.Wait() // f has the errors
 }
 
-// reportLostSaves tells the user which older saves a new part omits.
-func (sv *CheckpointSaver) reportLostSaves(plan *checkpoint.TreePlan) {
-	if len(plan.Lost) > 0 {
-		sv.reportOnce("directory", "no reachable node has an intact copy of "+nameEntries(plan.Lost)+", so later checkpoints omit those older saves")
+// fetchAndPinFiles fetches the files with the given sorted manifest paths of a restored part.
+func (mgr *Manager) fetchAndPinFiles(ctx context.Context, holding *pb.Holding, names []string) error {
+	part, err := mgr.newResumePart(holding)
+	if err != nil {
+		return err
+	}
+	defer part.release()
+	m, err := part.source.Manifest(ctx)
+	if err != nil {
+		return err
+	}
+	return mgr.useResumePart(ctx, part, selectStored(m, names), func(*checkpoint.Store) error { return mgr.Store.Pin(part.digest) })
+}
+
+func (f *keptFilesFetch) unpin(store *checkpoint.Store) {
+	for _, d := range f.pinned {
+		store.Unpin(d)
 	}
 }
 
-// storeKeptPart stores the part that a keeper owes, before the task stops recording trees.
-func (sv *CheckpointSaver) storeKeptPart() {
-	plan := sv.tree.PlanKeptPart(sv.manager.now())
+// reportLostSaves tells the user which restored files a new part omits. cause is nil if the files are lost.
+func (sv *CheckpointSaver) reportLostSaves(plan *checkpoint.TreePlan, cause error) {
+	omitted := slices.Clone(plan.Lost)
+	for _, name := range plan.LostFiles {
+		omitted = append(omitted, savetree.Entry{Path: name})
+	}
+	switch {
+	case len(omitted) == 0:
+	case cause == nil:
+		sv.reportOnce("directory", "no reachable node has an intact copy of "+nameEntries(omitted)+", so later checkpoints omit those older saves")
+	default:
+		sv.reportOnce("directory", "cannot fetch "+nameEntries(omitted)+", so later checkpoints omit those older saves: "+rejectionReason(cause))
+	}
+}
+
+// storeKeptPart stores a part of only restored files. plan may be nil.
+func (sv *CheckpointSaver) storeKeptPart(plan *checkpoint.TreePlan, users dirUsers, ended bool) {
 	if plan == nil {
 		return
 	}
-	if err := sv.storeTree(sv.treeDir(), plan, dirUsers{}, true); err != nil {
-		sv.manager.reportRejected(sv.baseKey, "directory", "cannot store the restored files that this rank keeps: "+rejectionReason(err))
+	if err := sv.storeTree(sv.treeDir(), plan, users, ended); err != nil && sv.ctx.Err() == nil {
+		sv.tree.retryAt = sv.manager.now().Add(diskFullRetryDelay)
+		sv.manager.reportRejected(sv.baseKey, "directory", "later checkpoints are unusable until this rank has stored its restored files: "+rejectionReason(err))
 	}
 }
 
@@ -121,7 +163,13 @@ func (sv *CheckpointSaver) freeDeletedSaves() {
 }
 
 // isDirComplete is false if the checkpoint directory lacks its on-demand files, because their server has
-// died. A scan would take the files for deleted.
+// died. A scan would take the files for deleted. It is also false after a read has failed, because a script
+// that ignores the error trains from the beginning.
 func (sv *CheckpointSaver) isDirComplete() bool {
-	return !sv.tree.HasOnDemandFiles || sv.manager.mountOf(sv.taskID).IsServing()
+	if !sv.tree.HasOnDemandFiles {
+		return true
+	}
+	mount := sv.manager.mountOf(sv.taskID)
+	failure := mount.Failure()
+	return mount.IsServing() && (failure == nil || failure.ServerDied)
 }

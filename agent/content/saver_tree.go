@@ -46,7 +46,7 @@ type treeRecorder struct {
 	unpin            func() // releases the parts that hold the tracker's files
 	nextScan         time.Time
 	retryAt          time.Time
-	unreachableSince time.Time       // since when the files that the rank keeps cannot be fetched
+	unavailableSince time.Time       // since when the files that the rank keeps cannot be fetched
 	lastSaved        int64           // SavedMS of the latest part
 	reported         map[string]bool // the problems of the directory that the user has seen
 }
@@ -115,7 +115,7 @@ func (sv *CheckpointSaver) leaveSharedScan(a *pb.Assignment) {
 
 // fallBackToEntries makes the task store single entries from now on.
 func (sv *CheckpointSaver) fallBackToEntries(reason string) {
-	sv.storeKeptPart()
+	sv.storeKeptPart(sv.tree.PlanOwedPart(sv.manager.now()), dirUsers{}, true)
 	sv.manager.reportFallback(sv.baseKey, reason)
 	_ = os.Remove(sv.manager.trackerPath(sv.taskID)) // a restarted agent would fall back again
 	sv.tree.unpin()
@@ -170,9 +170,13 @@ func (sv *CheckpointSaver) scanTree(ended bool, users dirUsers) bool {
 			sv.fallBackToEntries(err.Error())
 			return false
 		}
-		if !more || sv.ctx.Err() != nil {
-			break
+		if more && sv.ctx.Err() == nil {
+			continue
 		}
+		if !errors.Is(err, errKeptFilesUnavailable) && sv.ctx.Err() == nil {
+			sv.storeKeptPart(r.PlanKeptPart(sv.treeDir(), obs), users, ended)
+		}
+		break
 	}
 	sv.freeDroppedEntries()
 	sv.freeDeletedSaves()
@@ -267,7 +271,7 @@ func (sv *CheckpointSaver) storeNextTree(obs *checkpoint.Observation, users dirU
 	case err == nil:
 		return true, nil
 	case sv.ctx.Err() != nil, errors.Is(err, checkpoint.ErrTooManyFiles), errors.Is(err, checkpoint.ErrChanged) && !ended:
-	case errors.Is(err, checkpoint.ErrNoSpace) && !ended, errors.Is(err, errKeptFilesUnreachable):
+	case errors.Is(err, checkpoint.ErrNoSpace) && !ended, errors.Is(err, errKeptFilesUnavailable):
 		r.retryAt = sv.manager.now().Add(diskFullRetryDelay)
 		sv.manager.reportRejected(sv.baseKey, name, err.Error())
 	case failed != "" && !errors.Is(err, checkpoint.ErrNoSpace) && r.Reject(plan, failed, rejectionReason(err)+"; "+sv.retainUnstoredCheckpoint(path.Join(sv.scanDir, failed))):
@@ -330,12 +334,21 @@ func (sv *CheckpointSaver) storeWriting(w *checkpoint.WritingSave) {
 }
 
 func (sv *CheckpointSaver) storeTree(dir checkpoint.TreeDir, plan *checkpoint.TreePlan, users dirUsers, ended bool) error {
+	err := sv.fetchAndStoreTree(dir, plan, users, ended)
+	if errors.Is(err, checkpoint.ErrDamaged) { // the second try fetches the damaged files
+		return sv.fetchAndStoreTree(dir, plan, users, ended)
+	}
+	return err
+}
+
+func (sv *CheckpointSaver) fetchAndStoreTree(dir checkpoint.TreeDir, plan *checkpoint.TreePlan, users dirUsers, ended bool) error {
 	copier, start := checkpoint.TreeCopier{Dir: dir, OwnerUID: sv.ownerUID, Open: sv.manager.openPart}, time.Now()
-	release, err := sv.fetchKeptFiles(copier, plan, ended)
-	defer release()
+	fetch, err := sv.fetchKeptFiles(copier, plan, ended)
+	defer fetch.unpin(sv.manager.Store)
 	if err != nil {
 		return err
 	}
+	copier.Lost = fetch.failed
 	ref, err := sv.addPart(func(store *checkpoint.Store) (*chunk.Manifest, error) {
 		return sv.tree.AddTree(sv.ctx, store, copier, plan)
 	}, func(m *chunk.Manifest) (checkpoint.Ref, error) {
@@ -352,7 +365,7 @@ func (sv *CheckpointSaver) storeTree(dir checkpoint.TreeDir, plan *checkpoint.Tr
 	sv.pinTrackedParts()
 	sv.manager.log.Info("checkpoint stored", "checkpoint", ref.Key, "bytes", ref.Size, "took", time.Since(start))
 	sv.notePart(ref)
-	sv.reportLostSaves(plan)
+	sv.reportLostSaves(plan, fetch.err)
 	return nil
 }
 

@@ -124,7 +124,10 @@ func (m Mount) Repair(spec *Spec) error {
 	if err := m.unmountAll(spec); err != nil {
 		return err
 	}
-	return m.mountAll(spec)
+	if err := m.mountAll(spec); err != nil { // with a running server, an empty mount point would look complete
+		return errors.Join(err, m.unmountAll(spec))
+	}
+	return nil
 }
 
 func (m Mount) mountAll(spec *Spec) error {

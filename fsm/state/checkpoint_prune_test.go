@@ -16,7 +16,7 @@ func TestCheckpointUsedForResumeIsNotPrunedUntilAttemptEnds(t *testing.T) {
 	} {
 		attempt := &pb.Attempt{Epoch: 2, State: attemptState, Resume: steps[1].ResumePoint()}
 		var got []int64
-		for _, s := range PrunableSteps(job, NeededResumePoint(oneAttempt{New(), attempt}, job, steps), steps) {
+		for _, s := range PrunableSteps(job, ReadRetentionNeeds(oneAttempt{New(), attempt}, job, steps), steps) {
 			got = append(got, s.Step)
 		}
 		if !slices.Equal(got, want) {

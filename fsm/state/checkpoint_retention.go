@@ -65,13 +65,43 @@ func WithoutLastReplicatedStep(job *pb.Job, steps, prunable []SavedStep) []Saved
 	return slices.DeleteFunc(slices.Clone(prunable), func(s SavedStep) bool { return s.Is(at) })
 }
 
+// RetentionNeeds holds the inputs of PrunableSteps that depend on more than the job and its steps.
+type RetentionNeeds struct {
+	Resume *pb.ResumePoint // see NeededResumePoint; may be nil
+	// SharedPartialLimit is true before stateversion.LateParts. See PartialStepCounter.
+	SharedPartialLimit bool
+}
+
+// ReadRetentionNeeds returns the RetentionNeeds of a job.
+func ReadRetentionNeeds(r ResumeReader, job *pb.Job, steps []SavedStep) RetentionNeeds {
+	return RetentionNeeds{Resume: NeededResumePoint(r, job, steps), SharedPartialLimit: !r.Supports(stateversion.LateParts)}
+}
+
+// PartialStepCounter applies RetainedPartialSteps separately to recovery points, and to parts that no
+// recovery point lists. Otherwise the late parts of a slow rank would displace the newer recovery points
+// that wait for the same rank.
+type PartialStepCounter struct {
+	points, unlisted int
+	isShared         bool
+}
+
+// Admit counts an unusable step, and reports whether the step is within the limit.
+func (c *PartialStepCounter) Admit(s *SavedStep) bool {
+	count := &c.points
+	if s.Leader == nil && !c.isShared {
+		count = &c.unlisted
+	}
+	*count++
+	return *count <= RetainedPartialSteps
+}
+
 // PrunableSteps returns the steps that a job's retention policy does not keep: usable steps beyond
 // the configured number, and unusable steps that are older than a usable step or exceed
-// RetainedPartialSteps. The step resume, which may be nil, is kept; see NeededResumePoint. steps must
-// be sorted newest first.
-func PrunableSteps(job *pb.Job, resume *pb.ResumePoint, steps []SavedStep) (out []SavedStep) {
+// RetainedPartialSteps. The step needs.Resume is kept. steps must be sorted newest first.
+func PrunableSteps(job *pb.Job, needs RetentionNeeds, steps []SavedStep) (out []SavedStep) {
 	keep := CheckpointsToKeep(job)
-	good, partial := 0, 0
+	good := 0
+	partial := PartialStepCounter{isShared: needs.SharedPartialLimit}
 	for _, s := range steps {
 		var keeps bool
 		if s.Usable && s.Superseded {
@@ -81,10 +111,9 @@ func PrunableSteps(job *pb.Job, resume *pb.ResumePoint, steps []SavedStep) (out 
 			// A rank can amend its part of the newest tree, which then lacks replicas again.
 			keeps = good <= keep || good == 2 && s.Leader != nil && len(s.Ranks) > 1
 		} else {
-			partial++
-			keeps = good == 0 && partial <= RetainedPartialSteps
+			keeps = good == 0 && partial.Admit(&s)
 		}
-		if !keeps && !s.Is(resume) {
+		if !keeps && !s.Is(needs.Resume) {
 			out = append(out, s)
 		}
 	}

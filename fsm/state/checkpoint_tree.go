@@ -160,6 +160,12 @@ func (s *SavedStep) OtherPartsForRank(spec *pb.CheckpointSpec, rank, world int32
 	})
 }
 
+// MayRestoreOwnPart reports whether a rank of a job can resume from its own part alone.
+func MayRestoreOwnPart(spec *pb.CheckpointSpec) bool {
+	isDefaultInMemory := spec.GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_UNSPECIFIED && spec.GetMemoryEveryMs() > 0
+	return isDefaultInMemory || spec.GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN
+}
+
 // TreeRetention returns the saves that the leading rank of a job's latest attempt keeps, or nil if no
 // rank has finished a save.
 func TreeRetention(j *pb.Job, steps []SavedStep) *pb.TreeRetention {

@@ -104,5 +104,6 @@ const (
 	// KeeperRanks adds Attempt.keeper_ranks and Node.restore_support, and prunes the tree that a live attempt
 	// resumed from once no task can need it.
 	KeeperRanks = 9
+	LateParts   = 9 // the late parts of a rank do not displace newer incomplete recovery points
 	NamedPrunes = 9 // PruneCheckpoints.steps also limits the pruning of checkpoints on disk
 )

@@ -28,7 +28,7 @@ type tierPlanInput struct {
 	Job          *pb.Job
 	Attempt      *pb.Attempt       // newest attempt; nil if the job has never been placed
 	Steps        []state.SavedStep // newest first
-	NeededResume *pb.ResumePoint   // see state.NeededResumePoint
+	Needs        state.RetentionNeeds
 	NowMS        int64
 	ReplicaCount int      // desired number of holders per checkpoint
 	GangNodes    []string // IDs of the nodes of the newest attempt, even if the attempt has ended
@@ -154,7 +154,7 @@ func (r stepRetention) union(other stepRetention) stepRetention {
 // retainByPolicy retains the steps that the retention policy of a job without the memory tier keeps,
 // and the step that the next attempt would resume from.
 func (p *tierPlanner) retainByPolicy() {
-	prunable := state.PrunableSteps(p.Job, p.NeededResume, p.Steps)
+	prunable := state.PrunableSteps(p.Job, p.Needs, p.Steps)
 	for i := range p.Steps {
 		at := p.Steps[i].ResumePoint()
 		if !slices.ContainsFunc(prunable, func(s state.SavedStep) bool { return s.Is(at) }) {
@@ -210,8 +210,11 @@ func (p *tierPlanner) isBaseOfPendingReplica(base *pb.Checkpoint) bool {
 // current attempt resumed from, and newer steps that are still incomplete.
 func (p *tierPlanner) retainNewestSteps(idle bool) {
 	here := stepRetention{memory: !idle, disk: idle}
-	for i := 0; i < min(len(p.Steps), state.RetainedPartialSteps) && !p.Steps[i].Usable; i++ {
-		p.retainStep(&p.Steps[i], here)
+	var partial state.PartialStepCounter
+	for i := 0; i < len(p.Steps) && !p.Steps[i].Usable; i++ {
+		if partial.Admit(&p.Steps[i]) {
+			p.retainStep(&p.Steps[i], here)
+		}
 	}
 	p.retainStep(state.NewestUsableStep(p.Steps), here)
 	p.retainStep(state.StepInUse(p.Attempt, p.Steps), here)

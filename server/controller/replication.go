@@ -198,7 +198,7 @@ func (c *Controller) planReplication() {
 		input := tierPlanInput{Job: j, Attempt: c.st.Attempt(last, j.Epoch), Steps: steps, NowMS: c.wallClockMS(),
 			ReplicaCount: state.CheckpointReplicaCount(j), GangNodes: c.attemptNodeIDs(j), ActiveNodes: active, SpareNodes: c.spareNodeIDs(j),
 			Sources: eligible.sources, Targets: eligible.targets, Departing: eligible.departing, Node: eligible.node,
-			NeededResume: state.NeededResumePoint(c.st, j, steps), Copying: wasCopying[last], Stalls: &k.stalls}
+			Needs: state.ReadRetentionNeeds(c.st, j, steps), Copying: wasCopying[last], Stalls: &k.stalls}
 		surplus := c.applyTierPlan(input)
 		if len(prunes) < maxPrunesPerProposal && c.canPruneNow(&input, surplus) {
 			prunes = append(prunes, &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: &pb.PruneCheckpoints{JobId: last, Steps: surplus}}})
@@ -370,6 +370,6 @@ func (c *Controller) canPruneNow(input *tierPlanInput, surplus []*pb.ResumePoint
 		return true
 	}
 	// The state machine would delete all prunable steps, including those that the plan retains.
-	prunable := state.PrunableSteps(input.Job, input.NeededResume, input.Steps)
+	prunable := state.PrunableSteps(input.Job, input.Needs, input.Steps)
 	return len(surplus) == len(prunable) || len(prunable) > maxDeferredPrunes
 }

@@ -106,12 +106,13 @@ type File struct {
 
 // Removal records that a path and everything below it is no longer in the tree.
 type Removal struct {
-	Path      string `json:"path"`
-	Before    int64  `json:"before"`              // later changes of other ranks are not affected
-	Dropped   bool   `json:"dropped,omitempty"`   // the retention rule omits the path; the script did not delete it
-	Step      int64  `json:"step,omitempty"`      // with Dropped: the step of the save
-	IsShare   bool   `json:"share,omitempty"`     // with Dropped: no other rank has the files
-	Inherited bool   `json:"inherited,omitempty"` // an earlier attempt removed the path
+	Path       string `json:"path"`
+	Before     int64  `json:"before"`              // later changes of other ranks are not affected
+	Dropped    bool   `json:"dropped,omitempty"`   // the retention rule omits the path; the script did not delete it
+	Step       int64  `json:"step,omitempty"`      // with Dropped: the step of the save
+	IsShare    bool   `json:"share,omitempty"`     // with Dropped: no other rank has the files
+	IsRestored bool   `json:"restored,omitempty"`  // with IsShare: an earlier attempt wrote the save
+	Inherited  bool   `json:"inherited,omitempty"` // an earlier attempt removed the path
 }
 
 // StoredPath returns the path of a file in the manifest of a part.

@@ -99,8 +99,14 @@ type finishedSaves struct {
 	series map[string]bool
 
 	leader  int32
-	dropped map[int64]bool // the steps that the leading rank's retention rule omits
-	lacking map[int64]bool // the steps of which another rank has dropped its share
+	dropped map[int64]bool  // the steps that the leading rank's retention rule omits
+	lacking map[saveID]bool // the saves of which another rank has dropped its share
+}
+
+// saveID tells a restored save from a new save with the same step.
+type saveID struct {
+	step       int64
+	isRestored bool
 }
 
 // isDropped reports whether the entry e of a part belongs to a save of which another rank has dropped its
@@ -109,11 +115,11 @@ func (s finishedSaves) isDropped(e *Entry, part *Index) bool {
 	if e.Kind != Save || e.Series == e.Path {
 		return false
 	}
-	return s.lacking[e.Step] || s.dropped[e.Step] && e.Rank != s.leader && !slices.Contains(part.Rotating, e.Series)
+	return s.lacking[saveID{e.Step, e.Inherited}] || s.dropped[e.Step] && e.Rank != s.leader && !slices.Contains(part.Rotating, e.Series)
 }
 
 func listFinished(parts []*Index) finishedSaves {
-	s := finishedSaves{byPath: map[string]*Entry{}, byStep: map[int64][]*Entry{}, series: map[string]bool{}, dropped: map[int64]bool{}, lacking: map[int64]bool{}}
+	s := finishedSaves{byPath: map[string]*Entry{}, byStep: map[int64][]*Entry{}, series: map[string]bool{}, dropped: map[int64]bool{}, lacking: map[saveID]bool{}}
 	if at := slices.IndexFunc(parts, func(p *Index) bool { return p.Leads }); at >= 0 {
 		s.leader = parts[at].Rank
 		for _, r := range parts[at].Removed {
@@ -121,12 +127,16 @@ func listFinished(parts []*Index) finishedSaves {
 		}
 		for _, p := range parts {
 			for _, r := range p.Removed {
-				s.lacking[r.Step] = s.lacking[r.Step] || p != parts[at] && r.Dropped && r.IsShare && !r.Inherited
+				if p != parts[at] && r.Dropped && r.IsShare && !r.Inherited {
+					s.lacking[saveID{r.Step, r.IsRestored}] = true
+				}
 			}
 		}
 		for _, e := range parts[at].Entries {
 			s.dropped[e.Step] = s.dropped[e.Step] && (e.Kind != Save || e.Rank != s.leader)
-			s.lacking[e.Step] = s.lacking[e.Step] && e.Path != parts[at].Primary
+			if e.Path == parts[at].Primary {
+				delete(s.lacking, saveID{e.Step, e.Inherited})
+			}
 		}
 	}
 	for _, p := range parts {

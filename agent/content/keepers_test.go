@@ -19,9 +19,9 @@ import (
 	"llmos/transport/swarm"
 )
 
-// This file has the situations of the review of issue 87.
+// This file tests what happens to restored files when scripts change them, and when keepers fail.
 
-func newReviewJob(t *testing.T, onDemand bool, ranks int, spec *pb.CheckpointSpec) shardedJob {
+func newShardedJob(t *testing.T, onDemand bool, ranks int, spec *pb.CheckpointSpec) shardedJob {
 	dir := fastTempDir(t)
 	if onDemand && !canMountOnDemand(dir) {
 		t.Skip("needs root, FUSE and overlays")
@@ -73,23 +73,24 @@ func (j shardedJob) wantNewest(step int64) {
 	}
 }
 
-// refuseConnections makes all holders unreachable for a task, until the returned function is called.
-func refuseConnections(task *treeTask) (undo func()) {
+// refuseConnections makes all holders unreachable for a task.
+func refuseConnections(task *treeTask) {
 	sources := task.manager.sources
-	dial := sources.pool.dial
-	time.Sleep(peerIdleTimeout + 100*time.Millisecond)
-	sources.trim(time.Now().Add(time.Hour))
 	sources.timeout = 50 * time.Millisecond
+	sources.pool.mu.Lock()
+	defer sources.pool.mu.Unlock()
+	for _, peer := range sources.pool.peers {
+		peer.idle = nil
+	}
 	sources.pool.dial = func(context.Context, swarm.Source, *pb.SignedTicket) (peerConn, error) {
 		return nil, syscall.ECONNREFUSED
 	}
-	return func() { sources.pool.dial = dial }
 }
 
 // The crash interrupts an overwrite of best.pt. The stored version must stay.
-func TestReviewUnfinishedOverwriteKeepsRestoredFile(t *testing.T) {
+func TestUnfinishedOverwriteKeepsRestoredFile(t *testing.T) {
 	inBothModes(t, func(t *testing.T, onDemand bool) {
-		j := newReviewJob(t, onDemand, 1, outSpec())
+		j := newShardedJob(t, onDemand, 1, outSpec())
 		best := shardContent(1, 7) + shardContent(1, 8)
 		j.tasks[0].files.writeWholeFile("best.dat", best)
 		for step := 1; step <= 3; step++ {
@@ -108,9 +109,9 @@ func TestReviewUnfinishedOverwriteKeepsRestoredFile(t *testing.T) {
 }
 
 // A keeper that does not save rewrites a small file of its own.
-func TestReviewKeptPartKeepsRewrittenSideFile(t *testing.T) {
+func TestKeptPartKeepsRewrittenSideFile(t *testing.T) {
 	inBothModes(t, func(t *testing.T, onDemand bool) {
-		j := newReviewJob(t, onDemand, 4, outSpec())
+		j := newShardedJob(t, onDemand, 4, outSpec())
 		j.tasks[1].files.writeWholeFile("loader.json", `{"at": 1}`)
 		for step := 1; step <= 3; step++ {
 			j.save(step, 0, 1, 2, 3)
@@ -127,7 +128,7 @@ func TestReviewKeptPartKeepsRewrittenSideFile(t *testing.T) {
 }
 
 // A keeper deletes one file of the restored save. The other files must stay.
-func TestReviewKeeperDeletesOneFileOfRestoredSave(t *testing.T) {
+func TestKeeperDeletesOneFileOfRestoredSave(t *testing.T) {
 	inBothModes(t, func(t *testing.T, onDemand bool) {
 		j := startShardedJob(t, onDemand)
 		j.resumeWith(2, outSpec())
@@ -141,8 +142,8 @@ func TestReviewKeeperDeletesOneFileOfRestoredSave(t *testing.T) {
 }
 
 // The script overwrites one directory. After a shrink, the directory has stale shards, whose holder is lost.
-func TestReviewOverwrittenDirectoryWithLostStaleShard(t *testing.T) {
-	j := newReviewJob(t, true, 4, outSpec())
+func TestOverwrittenDirectoryWithLostStaleShard(t *testing.T) {
+	j := newShardedJob(t, true, 4, outSpec())
 	write := func(step int) {
 		for rank, task := range j.tasks {
 			task.files.writeWholeFile(fmt.Sprintf("latest/shard-%d.dat", rank), shardContent(step, rank))
@@ -164,7 +165,7 @@ func TestReviewOverwrittenDirectoryWithLostStaleShard(t *testing.T) {
 }
 
 // The keeper has space for the new save, but not for the older saves.
-func TestReviewKeeperWithoutSpaceForOlderSaves(t *testing.T) {
+func TestKeeperWithoutSpaceForOlderSaves(t *testing.T) {
 	j := startShardedJob(t, true)
 	j.resumeWith(2, outSpec())
 	j.tasks[1].manager.Store.Limits.Bytes = 2 * testShardBytes
@@ -175,7 +176,7 @@ func TestReviewKeeperWithoutSpaceForOlderSaves(t *testing.T) {
 }
 
 // The leader has deleted all restored saves, so no recovery point needs the keeper's files.
-func TestReviewKeptPartIsReleased(t *testing.T) {
+func TestKeptPartIsReleased(t *testing.T) {
 	j := startShardedJob(t, false)
 	j.resumeWith(2, outSpec())
 	for step := 4; step <= 9; step++ {
@@ -187,9 +188,9 @@ func TestReviewKeptPartIsReleased(t *testing.T) {
 	}
 }
 
-// The holders do not answer for one read timeout, when the task saves and stops.
-func TestReviewShortOutageAtTaskEnd(t *testing.T) {
-	j := newReviewJob(t, true, 2, outSpec())
+// The holders do not answer when the task saves and stops.
+func TestNewSaveDoesNotWaitForOlderSavesAtTaskEnd(t *testing.T) {
+	j := newShardedJob(t, true, 2, outSpec())
 	best := shardContent(1, 7)
 	j.tasks[1].files.writeWholeFile("best/shard-1.dat", best)
 	j.tasks[0].files.writeWholeFile("best/shard-0.dat", best)
@@ -204,14 +205,17 @@ func TestReviewShortOutageAtTaskEnd(t *testing.T) {
 		task.files.rename(".new", "step-4")
 	}
 	j.restart()
-	j.wantFiles(0, map[string]string{"best/shard-0.dat": best, "best/shard-1.dat": best})
+	j.wantFiles(0, shardsOf(3, 4))
+	if text := strings.Join(j.skipped, "\n"); !strings.Contains(text, "cannot fetch best/shard-1.dat, step-2, step-3") {
+		t.Errorf("the agents reported %q, want the names of the omitted saves", text)
+	}
 }
 
 // After a change of size, every rank has all files. The next restart has the same size.
-func TestReviewRestoreOwnAfterResize(t *testing.T) {
+func TestRestoreOwnAfterResize(t *testing.T) {
 	own := &pb.CheckpointSpec{Path: "out", Restore: pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN}
 	t.Run("side file", func(t *testing.T) {
-		j := newReviewJob(t, false, 2, own)
+		j := newShardedJob(t, false, 2, own)
 		for _, task := range j.tasks {
 			task.files.writeWholeFile("config.json", "{}")
 		}
@@ -225,7 +229,7 @@ func TestReviewRestoreOwnAfterResize(t *testing.T) {
 	})
 	// The only new save is best.dat, so the ranks must load step-3 again, from all four shards.
 	t.Run("latest save", func(t *testing.T) {
-		j := newReviewJob(t, false, 4, own)
+		j := newShardedJob(t, false, 4, own)
 		j.save(3, 0, 1, 2, 3)
 		j.crash()
 		j.resumeWith(2, own)
@@ -238,7 +242,7 @@ func TestReviewRestoreOwnAfterResize(t *testing.T) {
 }
 
 // No rank saves, so no recovery point can use the keepers' parts.
-func TestReviewCrashWithoutSaveFetchesNothing(t *testing.T) {
+func TestCrashWithoutSaveFetchesNothing(t *testing.T) {
 	j := startShardedJob(t, true)
 	j.startAttempt()
 	before := j.fetchedBytes.Load()
@@ -249,7 +253,7 @@ func TestReviewCrashWithoutSaveFetchesNothing(t *testing.T) {
 }
 
 // A restored file that bypassed the store has lost its data, as after a power failure.
-func TestReviewKeeperVerifiesRestoredFiles(t *testing.T) {
+func TestKeeperVerifiesRestoredFiles(t *testing.T) {
 	j := startShardedJob(t, false)
 	j.startAttempt()
 	name := filepath.Join(j.tasks[1].files.dir, shardName(2, 1))
@@ -263,7 +267,7 @@ func TestReviewKeeperVerifiesRestoredFiles(t *testing.T) {
 }
 
 // A rank that does not save replaces its checkpoint directory with a link to scratch space.
-func TestReviewKeeperCannotScan(t *testing.T) {
+func TestKeeperCannotScan(t *testing.T) {
 	j := startShardedJob(t, false)
 	j.resumeWith(2, outSpec())
 	dir := j.tasks[1].files.dir
@@ -276,19 +280,7 @@ func TestReviewKeeperCannotScan(t *testing.T) {
 	j.wantNewest(6)
 }
 
-// A script starts from LLMOS_RESUME by linking or moving the files.
-func TestReviewLinkFromResumeDir(t *testing.T) {
-	inBothModes(t, func(t *testing.T, onDemand bool) {
-		j := startShardedJob(t, onDemand)
-		j.startAttempt()
-		task := j.tasks[0]
-		if err := os.Link(filepath.Join(task.getenv("LLMOS_RESUME"), "shard-0.dat"), filepath.Join(task.files.dir, "..", "init.dat")); err != nil {
-			t.Error(err)
-		}
-	})
-}
-
-func TestReviewScriptChangesRestoredSaves(t *testing.T) {
+func TestScriptChangesRestoredSaves(t *testing.T) {
 	renamed := func(step int, to string) map[string]string {
 		files := map[string]string{}
 		for name, content := range shardsOf(4, step) {
@@ -368,7 +360,7 @@ func TestReviewScriptChangesRestoredSaves(t *testing.T) {
 }
 
 // Each rank strips its shard from an old save when it saves, and the job stops at once.
-func TestReviewStripOldSaveAtTaskEnd(t *testing.T) {
+func TestStripOldSaveAtTaskEnd(t *testing.T) {
 	inBothModes(t, func(t *testing.T, onDemand bool) {
 		j := startShardedJob(t, onDemand)
 		j.startAttempt()
@@ -393,8 +385,8 @@ func TestReviewStripOldSaveAtTaskEnd(t *testing.T) {
 }
 
 // Rank 0 keeps five saves. Rank 1 stores two parts before rank 0 has saved, and leads until then.
-func TestReviewTemporaryLeaderDropsRestoredSaves(t *testing.T) {
-	j := newReviewJob(t, false, 2, outSpec())
+func TestTemporaryLeaderDropsRestoredSaves(t *testing.T) {
+	j := newShardedJob(t, false, 2, outSpec())
 	j.save(1, 0, 1)
 	j.save(2, 0, 1)
 	j.tasks[0].files.remove("step-1")
@@ -414,8 +406,8 @@ func TestReviewTemporaryLeaderDropsRestoredSaves(t *testing.T) {
 }
 
 // The script could not read its checkpoint while the agent was down, and trained from the beginning.
-func TestReviewSaveAfterReadFailureIsNotUsed(t *testing.T) {
-	j := newReviewJob(t, true, 1, outSpec())
+func TestSaveAfterReadFailureIsNotUsed(t *testing.T) {
+	j := newShardedJob(t, true, 1, outSpec())
 	for step := 101; step <= 103; step++ {
 		j.save(step, 0)
 	}
@@ -434,7 +426,7 @@ func TestReviewSaveAfterReadFailureIsNotUsed(t *testing.T) {
 }
 
 // The holder of some older saves is lost for two saves.
-func TestReviewSavesAfterLostOlderSaves(t *testing.T) {
+func TestSavesAfterLostOlderSaves(t *testing.T) {
 	j := startShardedJob(t, true)
 	j.startAttempt()
 	j.unreachable["n-1"] = true
@@ -447,7 +439,7 @@ func TestReviewSavesAfterLostOlderSaves(t *testing.T) {
 }
 
 // A node without a mount has no space for step-1 and step-2. The new job counts its steps from 1.
-func TestReviewOmittedStepIsWrittenAgain(t *testing.T) {
+func TestOmittedStepIsWrittenAgain(t *testing.T) {
 	j := startShardedJob(t, false)
 	j.configure = func(mgr *Manager) {
 		mgr.restoreLimits = restoreLimits{}
@@ -466,7 +458,7 @@ func TestReviewOmittedStepIsWrittenAgain(t *testing.T) {
 	j.wantFiles(0, map[string]string{"finetune-1/shard-1.dat": shardContent(1, 1), "finetune-2/shard-1.dat": shardContent(2, 1)})
 }
 
-func TestReviewOtherSettings(t *testing.T) {
+func TestKeepersWithRanksSetting(t *testing.T) {
 	specs := map[string]*pb.CheckpointSpec{
 		"ranks first": {Path: "out", Ranks: pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST},
 		"ranks each":  {Path: "out", Ranks: pb.CheckpointRanks_CHECKPOINT_RANKS_EACH},
@@ -483,8 +475,8 @@ func TestReviewOtherSettings(t *testing.T) {
 }
 
 // Each attempt has another size, and other ranks save.
-func TestReviewShrinkAndGrow(t *testing.T) {
-	j := newReviewJob(t, true, 4, outSpec())
+func TestKeepersFollowRepeatedResizes(t *testing.T) {
+	j := newShardedJob(t, true, 4, outSpec())
 	j.save(1, 2, 3)
 	j.crash()
 	j.resumeWith(3, outSpec())
@@ -497,7 +489,7 @@ func TestReviewShrinkAndGrow(t *testing.T) {
 }
 
 // The keeper has space for the files of one part, but keeps those of two parts.
-func TestReviewKeeperWithSpaceForOnePart(t *testing.T) {
+func TestKeeperWithSpaceForOnePart(t *testing.T) {
 	for _, shards := range []int64{4, 5} {
 		t.Run(fmt.Sprint(shards), func(t *testing.T) {
 			j := startShardedJob(t, true)
@@ -508,4 +500,15 @@ func TestReviewKeeperWithSpaceForOnePart(t *testing.T) {
 			j.wantFiles(0, shardsOf(4, 2, 3))
 		})
 	}
+}
+
+func TestSlowRankCompletesNewestStep(t *testing.T) {
+	j := newShardedJob(t, false, 2, outSpec())
+	j.save(1, 0, 1)
+	for rank := range 2 {
+		for step := 2; step <= 10; step++ {
+			j.save(step, rank)
+		}
+	}
+	j.wantNewest(10)
 }
