@@ -1,5 +1,12 @@
-// Package checkpoints tests that the unmodified savers of training frameworks resume correctly on
-// nodes that share no files. Each test kills a rank inside a save and removes a node between two
-// saves. The results must equal those of an uninterrupted run in a shared directory.
-// `make e2e-checkpoints` installs the frameworks and runs the tests.
+// Package checkpoints tests that jobs resume correctly on nodes that share no files.
+//
+// The tests in savers_test.go run the unmodified savers of training frameworks. Each test kills a
+// rank inside a save and removes a node between two saves. The results must equal those of an
+// uninterrupted run in a shared directory.
+//
+// The tests in small_disks_test.go and on_demand_test.go restore the shards of other ranks on
+// demand. Those tests need root and /dev/fuse.
+//
+// `make e2e-checkpoints` installs the frameworks and runs all tests. `make test-all` runs only the
+// quick tests in on_demand_test.go, which use shell scripts.
 package checkpoints

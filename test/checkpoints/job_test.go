@@ -51,10 +51,16 @@ func (j *trainingJob) submitJob(fields string, flags ...string) {
 	j.T.Helper()
 	script, err := filepath.Abs(filepath.Join("testdata", j.script))
 	j.Must(err)
-	path := filepath.Join(j.controlDir, "job.yaml")
 	text := fmt.Sprintf(jobFileTemplate, j.name, os.Getenv(pythonEnv), script, j.ranks, j.controlDir, j.kill, fields)
+	j.submitJobFile(text, flags...)
+}
+
+// submitJobFile submits a job file with the given text.
+func (j *trainingJob) submitJobFile(text string, flags ...string) {
+	j.T.Helper()
+	path := filepath.Join(j.controlDir, "job.yaml")
 	j.Must(os.WriteFile(path, []byte(text), 0o644))
-	_, err = j.Run(j.Ctx, slices.Concat([]string{"run"}, flags, []string{path})...)
+	_, err := j.Run(j.Ctx, slices.Concat([]string{"run"}, flags, []string{path})...)
 	j.Must(err)
 	j.T.Cleanup(j.logDiagnostics)
 }
@@ -121,13 +127,13 @@ func (j *trainingJob) waitForSave(attempt uint64, step int) {
 				return fmt.Errorf("the script reported the starts %+v, want the record %+v", j.startRecords(), want)
 			}
 		}
-		return j.checkStepIsReplicated(attempt, step)
+		return j.checkStepIsStored(attempt, step, 2)
 	})
 }
 
-// checkStepIsReplicated returns an error unless the job's newest checkpoint is the given save, and two
-// nodes store each of its parts.
-func (j *trainingJob) checkStepIsReplicated(attempt uint64, step int) error {
+// checkStepIsStored returns an error unless the job's newest checkpoint is the given save, and each
+// of its parts has the given number of copies.
+func (j *trainingJob) checkStepIsStored(attempt uint64, step, copies int) error {
 	label := step
 	if j.label != nil {
 		label = j.label(step)
@@ -145,8 +151,8 @@ func (j *trainingJob) checkStepIsReplicated(attempt uint64, step int) error {
 			newest.Step, newest.Epoch, newest.State, label, attempt)
 	}
 	for _, part := range newest.Ranks {
-		if len(part.NodeIds) < 2 {
-			return fmt.Errorf("ListCheckpoints() returned %d copies of rank %d's part of step %d, want 2", len(part.NodeIds), part.Rank, label)
+		if len(part.NodeIds) < copies {
+			return fmt.Errorf("ListCheckpoints() returned %d copies of rank %d's part of step %d, want %d", len(part.NodeIds), part.Rank, label, copies)
 		}
 	}
 	return nil
@@ -155,12 +161,35 @@ func (j *trainingJob) checkStepIsReplicated(attempt uint64, step int) error {
 // agentOfRank returns the agent that runs a rank of the current attempt.
 func (j *trainingJob) agentOfRank(rank int) *rig.Process {
 	j.T.Helper()
-	view, err := j.API.GetJob(j.Ctx, &pb.GetJobRequest{JobId: j.name})
-	j.Must(err)
-	task := view.Tasks[rank]
+	task := j.view().Tasks[rank]
 	i := slices.IndexFunc(j.Agents, func(agent *rig.Process) bool { return agent.HasTask(task.Id) })
 	if i < 0 {
 		j.T.Fatalf("HasTask(%s) returned false on all agents, want true on one", task.Id)
 	}
 	return j.Agents[i]
+}
+
+// taskDir returns the agent's directory for a rank of the current attempt.
+func (j *trainingJob) taskDir(rank int) string {
+	j.T.Helper()
+	return filepath.Join(j.agentOfRank(rank).DataDir, "tasks", j.view().Tasks[rank].Id)
+}
+
+func (j *trainingJob) view() *pb.JobView {
+	j.T.Helper()
+	view, err := j.API.GetJob(j.Ctx, &pb.GetJobRequest{JobId: j.name})
+	j.Must(err)
+	return view
+}
+
+// waitForStoredStep waits until checkStepIsStored succeeds.
+func (j *trainingJob) waitForStoredStep(attempt uint64, step, copies int) {
+	j.T.Helper()
+	j.waitForJobView(func(*pb.JobView) error { return j.checkStepIsStored(attempt, step, copies) })
+}
+
+// crashRank kills the main process of a rank, which ends the attempt and uses a retry.
+func (j *trainingJob) crashRank(rank int) {
+	j.T.Helper()
+	j.Must(j.agentOfRank(rank).KillTask(j.view().Tasks[rank].Id))
 }
