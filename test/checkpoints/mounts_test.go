@@ -46,7 +46,7 @@ func startMountingCluster(t *testing.T, agents int, diskBytes int64, agentArgs f
 			mountTmpfs(t, filepath.Join(dir, fmt.Sprint("agent", i+1)), diskBytes)
 		}
 	}
-	cfg := rig.Config{Dir: dir, Servers: 1, Agents: agents, Devices: "none", Timing: "fast", NoSharedDir: true, AgentArgs: agentArgs}
+	cfg := rig.Config{Dir: dir, Servers: 1, Agents: agents, Devices: "none", NoSharedDir: true, AgentArgs: agentArgs}
 	return &testCluster{fixture.Start(t, cfg)}
 }
 

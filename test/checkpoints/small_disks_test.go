@@ -1,9 +1,9 @@
 package checkpoints
 
 import (
-	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"maps"
 	"os"
@@ -38,11 +38,14 @@ func TestDistributedCheckpointResumesOnNodesWithoutRoomForAllSaves(t *testing.T)
 		ranks int
 		group string // the source job runs in the group "old"
 		fault func(*trainingJob)
+		// The copies of a new save for which the test waits. Two ranks are each other's peers, and
+		// neither has room for both parts. llmos selects another peer only after a minute.
+		copies int
 	}{
-		{"same ranks on the same nodes with an agent restart", 4, "old", restartAgentDuringLoad},
-		{"same ranks on new nodes with a dead holder", 4, "new", killHolderDuringLoad},
-		{"half the ranks on the same nodes with an agent restart", 2, "old", restartAgentDuringLoad},
-		{"half the ranks on new nodes with a dead holder", 2, "new", killHolderDuringLoad},
+		{"same ranks on the same nodes with an agent restart", 4, "old", restartAgentDuringLoad, 2},
+		{"same ranks on new nodes with a dead holder", 4, "new", killHolderDuringLoad, 2},
+		{"half the ranks on the same nodes with an agent restart", 2, "old", restartAgentDuringLoad, 1},
+		{"half the ranks on new nodes with a dead holder", 2, "new", killHolderDuringLoad, 1},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c := startSmallDiskCluster(t, tc.group == "new")
@@ -61,13 +64,13 @@ func TestDistributedCheckpointResumesOnNodesWithoutRoomForAllSaves(t *testing.T)
 			j.checkLoadedSaves(1, sourceSteps)
 			c.checkNoNodeStoresAll(shards)
 
-			j.waitForStoredStep(1, nextStep, 2)
+			j.waitForStoredStep(1, nextStep, tc.copies)
 			j.setLastStep(nextStep + 1)
 			j.pauseAtStep(nextStep + 1)
 			j.crashRank(0)
 			j.checkLoadedSaves(2, nextStep)
 			j.checkRanksHaveMounts()
-			j.waitForStoredStep(2, nextStep+1, 2)
+			j.waitForStoredStep(2, nextStep+1, tc.copies)
 			c.checkNoNodeStoresAll(shards)
 
 			j.resumeFromStep(nextStep + 1)
@@ -114,14 +117,20 @@ func (j *trainingJob) setLastStep(step int) {
 	j.Must(os.WriteFile(filepath.Join(j.controlDir, "last-step"), []byte(strconv.Itoa(step)), 0o644))
 }
 
-// runSourceJob runs the job whose saves the other jobs load.
+// runSourceJob runs the job whose saves the other jobs load. The job pauses after every few saves,
+// because the servers keep only a few incomplete steps while one rank's agent is behind.
 func (c *testCluster) runSourceJob() *trainingJob {
 	c.T.Helper()
 	j := c.newReloadJob("source", groupNodes, sourceSteps)
-	j.pauseAtStep(sourceSteps)
+	pauses := []int{3, 6, 9, sourceSteps}
+	for _, step := range pauses {
+		j.pauseAtStep(step)
+	}
 	j.submitJob(smallDiskFields + "old")
-	j.waitForStoredStep(1, sourceSteps, 2)
-	j.resumeFromStep(sourceSteps)
+	for _, step := range pauses {
+		j.waitForStoredStep(1, step, 2)
+		j.resumeFromStep(step)
+	}
 	j.waitForSuccess()
 	return j
 }
@@ -163,7 +172,7 @@ func (j *trainingJob) checkLoadedSaves(attempt uint64, newest int) {
 	}
 }
 
-// savedShards returns the SHA-256 of each shard that the job has saved.
+// savedShards returns the CRC-32 of each shard that the job has saved.
 func (j *trainingJob) savedShards() (sums []string) {
 	j.T.Helper()
 	for step := 1; step <= sourceSteps; step++ {
@@ -209,14 +218,13 @@ func (c *testCluster) checkNoNodeStoresAll(shards []string) {
 				count++
 			}
 		}
-		c.T.Logf("%s stores %d of %d shards", agent.Name, count, len(shards))
 		if count == len(shards) {
 			c.T.Errorf("storedFiles(%s) returned all %d shards, want fewer", agent.Name, count)
 		}
 	}
 }
 
-// storedFiles returns the size of each large file in an agent's data directory, by SHA-256. It skips
+// storedFiles returns the size of each large file in an agent's data directory, by CRC-32. It skips
 // the mounts, which list files that the node does not store.
 func (c *testCluster) storedFiles(agent *rig.Process) map[string]int64 {
 	c.T.Helper()
@@ -241,7 +249,7 @@ func (c *testCluster) storedFiles(agent *rig.Process) map[string]int64 {
 			return err
 		}
 		seen[inode] = true
-		sizes[fmt.Sprintf("%x", sha256.Sum256(data))] = info.Size()
+		sizes[fmt.Sprint(crc32.ChecksumIEEE(data))] = info.Size()
 		return nil
 	}
 	c.Must(filepath.WalkDir(agent.DataDir, func(path string, entry fs.DirEntry, err error) error {

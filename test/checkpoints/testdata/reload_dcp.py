@@ -3,7 +3,7 @@
 The tensors depend only on the step, so any number of ranks can verify a save.
 """
 
-import hashlib
+import zlib
 from pathlib import Path
 
 import harness
@@ -73,7 +73,7 @@ last_step = int((harness.CONTROL_DIR / "last-step").read_text())
 for step in range(newest + 1, last_step + 1):
     dcp.save(make_state(step), checkpoint_id=f"out/step-{step}")
     shard = Path(f"out/step-{step}/__{harness.RANK}_0.distcp")
-    harness.report(f"shard of step {step}", hashlib.sha256(shard.read_bytes()).hexdigest())
+    harness.report(f"shard of step {step}", zlib.crc32(shard.read_bytes()))
     harness.end_step(step)
 dist.barrier()
 dist.destroy_process_group()
