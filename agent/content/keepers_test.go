@@ -76,6 +76,7 @@ func (j shardedJob) wantNewest(step int64) {
 // refuseConnections makes all holders unreachable for a task.
 func refuseConnections(task *treeTask) {
 	sources := task.manager.sources
+	sources.trim(time.Now().Add(time.Hour)) // the task must read the manifests again
 	sources.timeout = 50 * time.Millisecond
 	sources.pool.mu.Lock()
 	defer sources.pool.mu.Unlock()

@@ -141,7 +141,7 @@ func TestSaveIsUnusableUntilEveryKeeperHasStoredItsFiles(t *testing.T) {
 	j.tasks = all
 	j.checkNewestParts(3, 3, 3, 3, 3)
 	j.endAttempt(exec.Exit{State: exec.Stopped, Code: 143}) // rank 1 has not heard of the save
-	j.checkNewestParts(4, 5, 4)
+	j.checkNewestParts(4, 5, 6)
 }
 
 func TestSaveThatReturnsToTheTreeKeepsItsKeepers(t *testing.T) {
