@@ -1,3 +1,5 @@
+// The race detector would multiply the memory and time that the generated manifests need.
+
 //go:build !race
 
 package content

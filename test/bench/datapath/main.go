@@ -119,7 +119,7 @@ func checkLimits(counts []int, columns [][]result) error {
 			r := column[row]
 			limit := r.limit
 			if r.isDiskUse && r.ranks > 1 { // the node of a single rank stores no second copies
-				limit = lowest * maxDiskGrowth
+				limit = lowest*maxDiskGrowth + r.saveMiB
 				lowest = min(lowest, r.value)
 			}
 			if limit > 0 && r.value > limit {

@@ -23,6 +23,7 @@ type result struct {
 	limit     float64 // 0 if the value has no fixed limit
 	isDiskUse bool    // the value must not grow with the node count
 	ranks     int     // set with isDiskUse
+	saveMiB   float64 // set with isDiskUse: one save of a rank, by which the value varies between runs
 }
 
 // measure runs a job on the first agents. Two more jobs then resume its checkpoint, each on agents that have
@@ -133,7 +134,8 @@ func (j *job) measureDisk(name string) step {
 			}
 			highest = max(highest, used)
 		}
-		j.c.results = append(j.c.results, result{name: name + ", MiB", value: float64(highest) / (1 << 20), isDiskUse: true, ranks: j.ranks})
+		r := result{name: name + ", MiB", value: float64(highest) / (1 << 20), isDiskUse: true, ranks: j.ranks, saveMiB: float64(j.rankBytes()) / (1 << 20)}
+		j.c.results = append(j.c.results, r)
 		return nil
 	}
 }
