@@ -282,6 +282,9 @@ func TestKeeperCannotScan(t *testing.T) {
 }
 
 func TestScriptChangesRestoredSaves(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several seconds")
+	}
 	renamed := func(step int, to string) map[string]string {
 		files := map[string]string{}
 		for name, content := range shardsOf(4, step) {
@@ -318,6 +321,8 @@ func TestScriptChangesRestoredSaves(t *testing.T) {
 			j.scan()
 			j.tasks[0].files.rename("aside", "step-2")
 		}, []map[string]string{shardsOf(4, 1, 2, 3, 4)}},
+		"leader renames another rank's shard": {func(j shardedJob) { j.tasks[0].files.rename(shardName(2, 1), "step-2/renamed.dat") },
+			[]map[string]string{without(shardsOf(4, 2, 3, 4), shardName(2, 1)), {"step-2/renamed.dat": shardContent(2, 1)}}},
 		"leader deletes another rank's shard": {func(j shardedJob) { j.tasks[0].files.remove(shardName(2, 1)) },
 			[]map[string]string{without(shardsOf(4, 2, 3, 4), shardName(2, 1))}},
 		"a rank deletes its shard": {func(j shardedJob) { j.tasks[2].files.remove(shardName(2, 2)) },

@@ -87,9 +87,8 @@ func (s *replicaStalls) recordTransfers(node string, previous, current []*pb.Tra
 	}
 	isBusy := false
 	for _, t := range current {
-		digest := string(t.ContentSha256)
-		advanced := t.DoneBytes > previousBytes[digest]
-		if replica := replicas[digest]; replica != nil {
+		advanced := t.DoneBytes > previousBytes[string(t.ContentSha256)]
+		if replica := replicas[string(t.ContentSha256)]; replica != nil {
 			advanced = t.DoneBytes > replica.doneBytes // a retry reports the same bytes again
 			replica.attempted = true
 			replica.doneBytes = max(replica.doneBytes, t.DoneBytes)
