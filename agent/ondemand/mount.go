@@ -44,30 +44,6 @@ func (m Mount) lock() (unlock func()) {
 	return mu.Unlock
 }
 
-// Probe returns an error if this process cannot create mounts on the file system of dir. It deletes dir.
-func Probe(dir string) error {
-	fuseDir := filepath.Join(dir, fuseName)
-	merged := filepath.Join(dir, "merged")
-	cleanUp := func() {
-		_ = unmount(merged, 0)
-		_ = unmount(fuseDir, unix.MNT_FORCE)
-		_ = os.RemoveAll(dir)
-	}
-	cleanUp() // an earlier process may have died here
-	defer cleanUp()
-	for _, name := range []string{fuseName, "merged", "lower", "upper", "work"} {
-		if err := os.MkdirAll(filepath.Join(dir, name), 0o700); err != nil {
-			return err
-		}
-	}
-	device, err := mountFUSE(fuseDir)
-	if err != nil {
-		return err
-	}
-	device.Close()
-	return mountOverlay(filepath.Join(dir, "lower"), filepath.Join(dir, "upper"), filepath.Join(dir, "work"), merged)
-}
-
 // Create starts the server and mounts the layers. The task must not have started. After an error, the
 // task's directories are as before.
 func (m Mount) Create(spec *Spec) error {
