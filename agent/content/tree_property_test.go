@@ -110,7 +110,8 @@ func (r *oracleRun) writeSave(n int) {
 	if isFirst {
 		r.pausable = time.Second
 		r.killIn = 0
-		if r.style.Layout != layoutFlat && r.style.Layout != layoutLast {
+		sharesDirOfEntries := r.style.Layout == layoutAnnounced && r.style.Ranks > 1 && r.workdir != ""
+		if r.style.Layout != layoutFlat && r.style.Layout != layoutLast && !sharesDirOfEntries {
 			r.killIn = killIn
 		}
 	}
