@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"llmos/agent/exec/procfs"
 )
 
 // execTimeout limits how long ForwardSignal waits for the commands that shells are starting.
@@ -38,7 +36,7 @@ func ForwardSignal(roots []*Process, sig unix.Signal, force bool, send func(p *P
 		}
 	}
 	if !slices.Contains(nonFatalSignals, sig) {
-		dropInheritedHandlers(roots, sig)
+		dropInheritedHandlers(roots, sig, time.Now().Add(execTimeout))
 		dropExitHandlers(roots, sig)
 		for _, p := range roots {
 			first(p)
@@ -57,25 +55,6 @@ func ForwardSignal(roots []*Process, sig unix.Signal, force bool, send func(p *P
 	return signaled
 }
 
-// dropInheritedHandlers corrects the snapshot of commands that a shell was starting. Between fork
-// and exec, such a command has the shell's handlers and signal mask. It would receive sig in place
-// of the shell, and the shell's trap would not run.
-func dropInheritedHandlers(roots []*Process, sig unix.Signal) {
-	deadline := time.Now().Add(execTimeout)
-	for _, root := range roots {
-		root.walk(func(p *Process) {
-			if p.ContainerOnly || !slices.Contains(shellPrograms, p.program) {
-				return
-			}
-			for _, c := range p.children {
-				if c.handlesSignal() {
-					c.reloadAfterExec(sig, deadline)
-				}
-			}
-		})
-	}
-}
-
 // dropExitHandlers corrects the snapshot of shells that would catch sig and then exit. A stop does
 // not need the correction, because a stop is meant to run the EXIT trap.
 func dropExitHandlers(roots []*Process, sig unix.Signal) {
@@ -85,22 +64,5 @@ func dropExitHandlers(roots []*Process, sig unix.Signal) {
 				p.catches, p.blocks = false, false
 			}
 		})
-	}
-}
-
-// reloadAfterExec rereads the status of p once p has called exec, is asleep or has exited. A
-// subshell may never call exec, but it resets the inherited handlers before it first sleeps.
-func (p *Process) reloadAfterExec(sig unix.Signal, deadline time.Time) {
-	for ; time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		stat, err := procfs.ReadStat(p.PID)
-		if err != nil || stat.StartTicks != p.StartTicks {
-			p.state = 'X'
-			return
-		}
-		if !stat.BeforeExec || stat.State != 'R' && stat.State != 'D' {
-			p.state = stat.State
-			p.loadStatus(sig)
-			return
-		}
 	}
 }

@@ -21,6 +21,8 @@ const (
 	maxThrottledInterval  = time.Second // upper bound on the sleep that pollIdleFactor requires
 	pipeDrainTimeout      = time.Second // a pipe reader that is idle this long is considered drained
 	maxTrackedProcesses   = 10_000      // above this count, entries for exited processes are dropped
+	maxSettleTime         = time.Second // how long a scan waits for shells that are starting commands
+	settleGraceDivisor    = 20          // that wait is also limited to this fraction of the grace period
 	finalSignalTimeout    = 100 * time.Millisecond
 	killDelayLimit        = time.Second     // how long a slow or blocked scan can delay the kill after the grace period
 	checkpointIdleTimeout = 3 * time.Second // a rank that writes nothing this long after a peer failure is not checkpointing
@@ -38,6 +40,7 @@ const (
 type stopper struct {
 	sig             unix.Signal
 	list            func() []*Process // returns the task's process trees
+	listTime        time.Duration     // duration of the last call of list
 	send            func(p *Process, sig unix.Signal)
 	signaled        map[processKey]bool // processes already signaled; the value is true for signal targets
 	suspended       map[processKey]bool // processes that the stopper has sent SIGSTOP
@@ -85,7 +88,12 @@ func Start(o Request, done <-chan struct{}) (over <-chan struct{}) {
 	}
 	t := &stopper{sig: o.Signal, send: o.Send, signaled: map[processKey]bool{}, suspended: map[processKey]bool{}, idle: map[processKey]idleState{},
 		exited: make(chan struct{}, 1)}
-	t.list = func() []*Process { return o.List(t.sig) }
+	t.list = func() []*Process {
+		start := time.Now()
+		roots := o.List(t.sig)
+		t.listTime = time.Since(start)
+		return roots
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), o.Grace+killDelayLimit)
 	var checkpointIdle <-chan struct{}
 	if o.OpenCheckpointDir != nil {
@@ -107,7 +115,7 @@ func (s *stopper) run(done, checkpointIdle <-chan struct{}, grace time.Duration)
 	deadline := time.After(grace)
 	idlePolls := 0
 	for expired := false; ; {
-		start, roots := time.Now(), s.list()
+		roots := s.scan(min(maxSettleTime, grace/settleGraceDivisor))
 		select {
 		case <-done: // after a slow scan, roots may belong to the next task of a reused shim
 			return
@@ -134,9 +142,22 @@ func (s *stopper) run(done, checkpointIdle <-chan struct{}, grace time.Duration)
 		case <-checkpointIdle:
 			expired = true
 		case <-s.exited:
-		case <-time.After(max(pause, min(pollIdleFactor*time.Since(start), maxThrottledInterval))):
+		case <-time.After(max(pause, min(pollIdleFactor*s.listTime, maxThrottledInterval))):
 		}
 	}
+}
+
+// scan returns the task's process trees. timeout limits each wait for shells that are starting
+// commands. Only the first signal waits for the shells to sleep, because a shell that runs a trap
+// may stay busy.
+func (s *stopper) scan(timeout time.Duration) (roots []*Process) {
+	if len(s.signaled) == 0 {
+		roots = listSettled(s.list, time.Now().Add(timeout))
+	} else {
+		roots = s.list()
+	}
+	dropInheritedHandlers(roots, s.sig, time.Now().Add(timeout))
+	return roots
 }
 
 // signalNextProcesses signals the processes that are due in the current stage. left reports whether
