@@ -94,6 +94,7 @@ func (s *service) clearSuspicion(r *replica, x *exchange) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		r.crashes.endTrial(x.pickReq.Now)
+		s.reportSoon() // another gateway may be waiting for its turn
 	}
 }
 
@@ -108,7 +109,7 @@ func (s *service) blameCrash(r *replica, request uint64, requestAge time.Duratio
 }
 
 // checkQuarantine returns an error if the request is quarantined. For a newly quarantined request,
-// checkQuarantine first waits for reports from other gateways, which may clear the request.
+// checkQuarantine first waits for reports from other gateways, which may dispute the verdict.
 func (ex *exchange) checkQuarantine() error {
 	s := ex.route.svc
 	for ex.blamedCrashes >= quarantineCrashCount {

@@ -20,6 +20,8 @@ var (
 	// errReplicaUnresponsive means that the replica appears stalled and the request cannot be
 	// hedged, because the request is suspected of crashing replicas.
 	errReplicaUnresponsive = errors.New("the replica is not responding")
+	// errQuarantinedInQueue means that the request was quarantined while it waited for a replica.
+	errQuarantinedInQueue = errors.New("the queued request was quarantined")
 	// errIdleConnClosed means that a pooled connection was closed before the request reached the
 	// replica.
 	errIdleConnClosed = errors.New("the idle connection to the replica was closed")

@@ -168,6 +168,9 @@ func (ex *exchange) forwardWithRetries() error {
 			return err
 		}
 		r, err := ex.route.svc.acquireReplica(ex)
+		if errors.Is(err, errQuarantinedInQueue) {
+			continue // checkQuarantine waits for the final verdict
+		}
 		if err != nil {
 			return err
 		}

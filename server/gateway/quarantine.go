@@ -15,6 +15,9 @@ const (
 	// quarantineCrashCount is the number of attributed crashes at which a request is quarantined.
 	// No replica receives a quarantined request.
 	quarantineCrashCount = 2
+	// disputedCrashCount replaces quarantineCrashCount for a request whose second crash another
+	// request is equally likely to have caused.
+	disputedCrashCount = 3
 	// suspectTTL is how long a request remains a suspect after a single crash. The period is short
 	// because engines also crash for other reasons.
 	suspectTTL = time.Minute
@@ -48,10 +51,23 @@ type quarantine struct {
 }
 
 type suspectRecord struct {
-	crashes     [quarantineCrashCount]crash
+	crashes     [disputedCrashCount]crash
 	n           int
 	successes   int  // successful responses since the last crash
 	seenLocally bool // this gateway has attributed one of the crashes itself
+	disputed    bool // another request with several crashes shares the last crash
+}
+
+func (r *suspectRecord) isQuarantined() bool {
+	return r.n == disputedCrashCount || r.n == quarantineCrashCount && !r.disputed
+}
+
+// countedCrashes returns the number of crashes, without a disputed second crash.
+func (r *suspectRecord) countedCrashes() int {
+	if r.isQuarantined() {
+		return r.n
+	}
+	return 1
 }
 
 // hasCrash reports whether the record already contains f. Times are compared with a tolerance,
@@ -70,10 +86,15 @@ func (q *quarantine) crashCount(request uint64, now time.Time) int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	r := q.records[request]
-	if r == nil || now.Sub(r.lastCrashTime()) > quarantineTTL || r.n < quarantineCrashCount && (r.successes > 0 || now.Sub(r.lastCrashTime()) > suspectTTL) {
+	if r == nil || now.Sub(r.lastCrashTime()) > quarantineTTL {
 		return 0
 	}
-	return r.n
+	// One success does not clear a disputed request, so that its next crash happens in a trial.
+	cleared := r.successes > 0 && !r.disputed
+	if !r.isQuarantined() && (cleared || now.Sub(r.lastCrashTime()) > suspectTTL) {
+		return 0
+	}
+	return r.countedCrashes()
 }
 
 // wasSuspected reports whether the request has a recorded crash but has succeeded since.
@@ -81,7 +102,7 @@ func (q *quarantine) wasSuspected(request uint64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	r := q.records[request]
-	return r != nil && r.successes > 0
+	return r != nil && r.successes > 0 && !r.disputed
 }
 
 // blameCrash attributes f to the request and returns the request's crash count. If f is already
@@ -103,15 +124,15 @@ func (q *quarantine) blameAndReportLocked(request uint64, f crash) int {
 	return n
 }
 
-// findCulprit returns the quarantined request, other than except, to which f is attributed. The
-// record is nil if there is no such request. q.mu must be held.
-func (q *quarantine) findCulprit(f crash, except uint64) (uint64, *suspectRecord) {
-	for request, r := range q.records { // unordered: at most one record matches
-		if request != except && r.n == quarantineCrashCount && r.hasCrash(f) {
-			return request, r
+// hasOtherCulprit reports whether f is attributed to a quarantined request other than except. q.mu
+// must be held.
+func (q *quarantine) hasOtherCulprit(f crash, except uint64) bool {
+	for request, r := range q.records { // unordered: any match gives the same result
+		if request != except && r.isQuarantined() && r.hasCrash(f) {
+			return true
 		}
 	}
-	return 0, nil
+	return false
 }
 
 // storeRecord stores r and reports whether it succeeded. A new record is dropped if the table is
@@ -131,7 +152,7 @@ func (q *quarantine) storeRecord(request uint64, r *suspectRecord) bool {
 // blameLocked attributes f to the request. It returns the request's crash count and whether f was
 // added to the record. q.mu must be held.
 func (q *quarantine) blameLocked(request uint64, f crash) (n int, isNew bool) {
-	if _, other := q.findCulprit(f, request); other != nil {
+	if q.hasOtherCulprit(f, request) {
 		return 0, false
 	}
 	r := q.records[request]
@@ -141,36 +162,50 @@ func (q *quarantine) blameLocked(request uint64, f crash) (n int, isNew bool) {
 			return 1, false
 		}
 	}
-	if r.hasCrash(f) {
-		return r.n, false
+	if r.hasCrash(f) || r.isQuarantined() {
+		return r.countedCrashes(), false
 	}
-	if isNew = r.n < quarantineCrashCount; isNew {
-		r.crashes[r.n] = f
-		r.n++
-		r.successes = 0
+	r.crashes[r.n] = f
+	r.n++
+	r.successes = 0
+	if r.n >= quarantineCrashCount {
+		q.reachVerdict(r)
 	}
-	if r.n == quarantineCrashCount {
+	return r.countedCrashes(), true
+}
+
+// reachVerdict decides whether the last of r's crashes identifies r as the culprit. The crash is
+// disputed if another request with several crashes shares it. That can happen when a gateway sends
+// a request without a turn. q.mu must be held.
+func (q *quarantine) reachVerdict(r *suspectRecord) {
+	last := r.crashes[r.n-1]
+	for _, rival := range q.records { // unordered: records are independent
+		if rival != r && rival.n >= quarantineCrashCount && rival.hasCrash(last) {
+			rival.disputed = true
+			r.disputed = true
+		}
+	}
+	if r.isQuarantined() {
 		q.clearOtherSuspects(r)
 	}
-	return r.n, isNew
 }
 
 // clearOtherSuspects deletes the suspects whose crash is explained by culprit. q.mu must be held.
 func (q *quarantine) clearOtherSuspects(culprit *suspectRecord) {
 	for request, r := range q.records { // unordered: records are independent
-		if r != culprit && r.n < quarantineCrashCount && culprit.hasCrash(r.crashes[r.n-1]) {
+		if !r.isQuarantined() && culprit.hasCrash(r.crashes[r.n-1]) {
 			delete(q.records, request)
 		}
 	}
 }
 
 // recordSuccess records that a replica answered the request, which clears the suspicion. The record
-// of a single crash is kept until the request has succeeded successesToClear times.
+// of a suspect is kept until the request has succeeded successesToClear times.
 func (q *quarantine) recordSuccess(request uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if r := q.records[request]; r != nil {
-		if r.successes++; r.n == quarantineCrashCount || r.successes >= successesToClear {
+		if r.successes++; r.isQuarantined() || r.successes >= successesToClear {
 			delete(q.records, request)
 		}
 	}

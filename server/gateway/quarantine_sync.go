@@ -1,19 +1,15 @@
 package gateway
 
 import (
+	"slices"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
 )
 
-const (
-	// peerVerdictTimeout is how long a gateway waits for other gateways to report a more likely
-	// culprit. Each gateway reports a crash immediately and then polls the leader.
-	peerVerdictTimeout = 600 * time.Millisecond
-	// mismatchMargin decides when a competing suspect is cleared: its timingMismatch must exceed
-	// twice the culprit's timingMismatch plus this margin.
-	mismatchMargin = 10 * time.Millisecond
-)
+// peerVerdictTimeout is how long a gateway waits for other gateways to dispute a verdict. Each
+// gateway reports a crash immediately and then polls the leader.
+const peerVerdictTimeout = 2 * time.Second
 
 // unreportedCrash is a copy of a suspect's record, taken when this gateway added a crash. The
 // record is shared because a rejected client is likely to try another gateway.
@@ -49,7 +45,13 @@ func (q *quarantine) applyRemoteReports(service string, resp *pb.ReportTrafficRe
 		switch r := q.records[d.Request]; {
 		case d.JobId != service:
 		case d.Before != nil:
-			q.applyRemoteVerdict(d.Request, &suspectRecord{crashes: [quarantineCrashCount]crash{toCrash(d.Before), toCrash(d)}, n: quarantineCrashCount})
+			claim := &suspectRecord{}
+			for one := d; one != nil && claim.n < disputedCrashCount; one = one.Before {
+				claim.crashes[claim.n] = toCrash(one)
+				claim.n++
+			}
+			slices.Reverse(claim.crashes[:claim.n])
+			q.applyRemoteVerdict(d.Request, claim)
 		case r == nil: // two remote reports do not add up: the request may have succeeded in between
 			q.blameLocked(d.Request, toCrash(d))
 		case r.seenLocally && toCrash(d).at.After(r.lastCrashTime()):
@@ -58,34 +60,16 @@ func (q *quarantine) applyRemoteReports(service string, resp *pb.ReportTrafficRe
 	}
 }
 
-// timingMismatch returns the difference between the request's ages at its two crashes. A harmful
-// request takes about the same time to crash each replica, while an unrelated request is
-// interrupted at a random age. A smaller mismatch therefore indicates a more likely culprit.
-func (r *suspectRecord) timingMismatch() time.Duration {
-	return (r.crashes[0].requestAge - r.crashes[1].requestAge).Abs()
-}
-
-// applyRemoteVerdict merges another gateway's decision to quarantine a request. Gateways do not
-// coordinate trials, so they can blame different requests for the same crash. All gateways converge
-// on the request with the smallest timingMismatch. q.mu must be held.
+// applyRemoteVerdict merges another gateway's record of a request with several crashes. The leader
+// repeats each report for some seconds. q.mu must be held.
 func (q *quarantine) applyRemoteVerdict(request uint64, claim *suspectRecord) {
-	if known := q.records[request]; known != nil && known.hasCrash(claim.crashes[1]) && known.n == quarantineCrashCount {
+	last := claim.crashes[claim.n-1]
+	known := q.records[request]
+	if known != nil && known.n >= claim.n && known.hasCrash(last) {
 		return
 	}
-	rival, rivalRecord := q.findCulprit(claim.crashes[1], request)
-	if rivalRecord != nil && (rivalRecord.timingMismatch() < claim.timingMismatch() || rivalRecord.timingMismatch() == claim.timingMismatch() && rival < request) {
-		return
-	}
-	if !q.storeRecord(request, claim) {
-		return
-	}
-	q.clearOtherSuspects(claim)
-	switch {
-	case rivalRecord == nil:
-	case rivalRecord.timingMismatch() > 2*claim.timingMismatch()+mismatchMargin:
-		delete(q.records, rival)
-	default: // too close to clear: the rival stays a suspect and is kept off the last replica
-		rivalRecord.n = 1
+	if q.storeRecord(request, claim) {
+		q.reachVerdict(claim)
 	}
 }
 
@@ -94,7 +78,7 @@ func (q *quarantine) applyRemoteVerdict(request uint64, claim *suspectRecord) {
 func (q *quarantine) verdictDelay(request uint64, now time.Time) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if r := q.records[request]; q.hasPeers && r != nil && r.n == quarantineCrashCount {
+	if r := q.records[request]; q.hasPeers && r != nil && r.n == quarantineCrashCount && !r.disputed {
 		return max(0, peerVerdictTimeout-now.Sub(r.lastCrashTime()))
 	}
 	return 0

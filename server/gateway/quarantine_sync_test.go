@@ -83,12 +83,11 @@ func TestCrashReportsOfOtherServicesAreIgnored(t *testing.T) {
 	}
 }
 
-// TestCrashIsBlamedOnRequestWithConsistentTiming makes three gateways each send a suspect request
-// to two replicas that crash. Request 2 is blamed, because both crashes happened after it had run
-// for about the same time.
-func TestCrashIsBlamedOnRequestWithConsistentTiming(t *testing.T) {
+// TestSharedSecondCrashQuarantinesNoRequest makes three gateways each send a suspect to the same two
+// replicas. Only a third crash shows which request is harmful, whatever the timing suggests.
+func TestSharedSecondCrashQuarantinesNoRequest(t *testing.T) {
 	quarantines := make([]quarantine, 3)
-	ages := [][2]int{{250, 20}, {40, 42}, {45, 38}}
+	ages := [][2]int{{174, 62}, {46, 48}, {45, 125}}
 	for n, replica := range []string{"a", "b"} {
 		for i := range quarantines {
 			quarantines[i].blameCrash(uint64(i+1), newCrash(replica, n, ages[i][n]))
@@ -98,11 +97,12 @@ func TestCrashIsBlamedOnRequestWithConsistentTiming(t *testing.T) {
 		}
 		exchangeCrashReports(quarantines)
 	}
-	checkCrashCounts(t, quarantines[:2], 0, quarantineCrashCount)
-	checkCrashCounts(t, quarantines[2:], 0, quarantineCrashCount, 1) // The third gateway's own request is almost as likely to be the cause.
-	if left := quarantines[1].verdictDelay(2, t0.Add(time.Second+peerVerdictTimeout)); left != 0 {
-		t.Errorf("verdictDelay() after peerVerdictTimeout = %v, want 0", left)
-	}
+	checkCrashCounts(t, quarantines, 1, 1, 1)
+	quarantines[0].recordSuccess(1)
+	checkCrashCounts(t, quarantines, 1, 1, 1)
+	quarantines[0].blameCrash(1, newCrash("c", 2, 2))
+	exchangeCrashReports(quarantines)
+	checkCrashCounts(t, quarantines, disputedCrashCount, 0, 0)
 }
 
 func TestSoleGatewayQuarantinesCrashingRequestImmediately(t *testing.T) {

@@ -51,6 +51,7 @@ type service struct {
 	rejected       int64
 	longestWait    time.Duration // longest time that a request spent in the queue
 	backlog        batch.BacklogTracker
+	turn           trialTurn
 	anyPausedUntil time.Time // at least the latest replica.pausedUntil
 
 	stats      RequestStats
@@ -188,7 +189,8 @@ func (s *service) markRemoved() {
 
 // acquireReplica reserves capacity on a replica, which the caller must release with releaseReplica.
 // If no replica has capacity, the request waits in the queue until a replica is available, the
-// timeout expires or the client disconnects. A returned error is an *openai.Error or errClientGone.
+// timeout expires or the client disconnects. A returned error is an *openai.Error, errClientGone or
+// errQuarantinedInQueue.
 func (s *service) acquireReplica(x *exchange) (*replica, error) {
 	x.pickReq.Now = time.Now()
 	s.mu.Lock()
@@ -203,7 +205,9 @@ func (s *service) acquireReplica(x *exchange) (*replica, error) {
 			return r, nil
 		}
 	}
-	if s.waiting.Len() == 0 { // otherwise the queued requests go first
+	// A batch request is never queued, so it cannot wait for a turn.
+	needsTurn := x.blamedCrashes > 0 && !s.turn.permitsTrials() && !batch.HasBatchPriority(x.c.req.Fields)
+	if !needsTurn && s.waiting.Len() == 0 { // otherwise the queued requests go first
 		if r := s.pickReplica(x.pickReq, x.tried, x.blamedCrashes > 0); r != nil {
 			s.mu.Unlock()
 			return r, nil
@@ -285,6 +289,13 @@ func (s *service) waitForReplica(x *exchange, w *queuedRequest, place *list.Elem
 			if r == nil {
 				return nil, noReplicaError("the service %s has been stopped", s.name)
 			}
+			if w.suspect { // a verdict can arrive together with the turn
+				if crashes := s.quarantine.crashCount(x.fingerprint(), time.Now()); crashes >= quarantineCrashCount {
+					x.blamedCrashes = crashes
+					s.releaseReplica(r, w.pickReq, balance.Outcome{}, replicaCounters{})
+					return nil, errQuarantinedInQueue
+				}
+			}
 			return r, nil
 		case <-again.C: // the replicas that failed earlier may have recovered
 			s.mu.Lock()
@@ -298,7 +309,7 @@ func (s *service) waitForReplica(x *exchange, w *queuedRequest, place *list.Elem
 			s.dispatchWaiters(time.Now())
 			s.mu.Unlock()
 			if x.blamedCrashes >= quarantineCrashCount {
-				return nil, s.cancelWait(w, place, quarantinedRequestError(x.blamedCrashes))
+				return nil, s.cancelWait(w, place, errQuarantinedInQueue)
 			}
 		case <-x.c.watcher.disconnectCh:
 			return nil, s.cancelWait(w, place, errClientGone)
@@ -384,6 +395,9 @@ func (s *service) dispatchWaiters(now time.Time) {
 		next = e.Next()
 		w := e.Value.(*queuedRequest)
 		if w.pickReq.Adapter != "" && fullAdapters[w.pickReq.Adapter] || w.pickReq.MinWeights >= fullFrom {
+			continue
+		}
+		if w.suspect && !s.turn.permitsTrials() {
 			continue
 		}
 		w.pickReq.Now = now

@@ -119,12 +119,16 @@ func (r *trafficReporter) sendReport(ctx context.Context, final bool) {
 	resp, err := r.g.cfg.ReportTraffic(ctx, r.unacked)
 	if err != nil {
 		r.g.cfg.Log.Debug("failed to send the traffic report to the leader", "err", err)
+		for _, s := range r.g.allServices() {
+			s.updateTrialTurn(nil)
+		}
 		return
 	}
 	r.unacked = nil
 	r.g.rateLimits.setRemoteUsage(time.Now(), resp.GetSpent())
 	for _, s := range r.g.allServices() {
 		s.quarantine.applyRemoteReports(s.id, resp, time.Now())
+		s.updateTrialTurn(resp)
 	}
 }
 
@@ -222,6 +226,7 @@ func (s *service) takeTrafficReport(now time.Time) *pb.ServiceTraffic {
 	for e := s.waiting.Front(); e != nil; e = e.Next() {
 		s.longestWait = max(s.longestWait, now.Sub(e.Value.(*queuedRequest).enqueuedAt))
 	}
+	s.reportTrials(t, now)
 	t.LongestWaitMs = s.longestWait.Milliseconds()
 	s.arrived, s.rejected, s.longestWait = 0, 0, 0
 	for id, r := range s.replicas {

@@ -90,7 +90,13 @@ func (t *TrafficTable) HandleReport(r *pb.ReportTrafficRequest, now time.Duratio
 		t.removeGateway(r.GatewayId)
 	}
 	t.crashReports.record(r, now)
-	return &pb.ReportTrafficResponse{Gateways: int32(t.ActiveGatewayCount(now)), Spent: t.usageAtOtherGateways(g, now), Deaths: t.crashReports.fromOtherGateways(r, now)}
+	deferred := t.updateTrialTurns(r, now)
+	return &pb.ReportTrafficResponse{
+		Gateways:       int32(t.ActiveGatewayCount(now)),
+		Spent:          t.usageAtOtherGateways(g, now),
+		Deaths:         t.crashReports.fromOtherGateways(r, now),
+		DeferredTrials: deferred,
+	}
 }
 
 // ActiveGatewayCount returns the number of gateways that have reported within GatewayReportTTL.

@@ -14,6 +14,7 @@ type serviceTraffic struct {
 	total      requestCounts
 	lastMinute slidingSum[requestCounts]
 	history    trafficHistory
+	trialTurns trialTurns
 	replicas   []string // sorted job IDs
 }
 

@@ -2428,8 +2428,9 @@ type Death struct {
 	AgoMs   int64  `protobuf:"varint,603,opt,name=ago_ms,json=agoMs,proto3" json:"ago_ms,omitempty"` // Time since the crash.
 	// Microseconds between the replica receiving the request and crashing. 0 if unknown.
 	AfterUs int64 `protobuf:"varint,604,opt,name=after_us,json=afterUs,proto3" json:"after_us,omitempty"`
-	// An earlier crash with the same request. If set, the request is considered the cause of both
-	// crashes, and gateways reject the request.
+	// An earlier crash with the same request. If set, the request is considered the cause of the
+	// crashes, and gateways reject the request. If several requests have the same second crash,
+	// gateways reject a request only after its third crash.
 	Before        *Death `protobuf:"bytes,605,opt,name=before,proto3" json:"before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2517,6 +2518,10 @@ type ServiceTraffic struct {
 	Replicas      []*ReplicaTraffic `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	Arrived       int64             `protobuf:"varint,5,opt,name=arrived,proto3" json:"arrived,omitempty"` // Number of requests received.
 	Refused       int64             `protobuf:"varint,6,opt,name=refused,proto3" json:"refused,omitempty"` // Number of requests rejected with 429 or 503 for lack of capacity.
+	// If true, a request that may have crashed a replica is waiting for a retry, which is called a
+	// trial. The leader lets one gateway at a time start trials.
+	WantsTrial    bool `protobuf:"varint,7,opt,name=wants_trial,json=wantsTrial,proto3" json:"wants_trial,omitempty"`
+	TrialActive   bool `protobuf:"varint,8,opt,name=trial_active,json=trialActive,proto3" json:"trial_active,omitempty"` // If true, a trial that the gateway started has no result yet.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2591,6 +2596,20 @@ func (x *ServiceTraffic) GetRefused() int64 {
 		return x.Refused
 	}
 	return 0
+}
+
+func (x *ServiceTraffic) GetWantsTrial() bool {
+	if x != nil {
+		return x.WantsTrial
+	}
+	return false
+}
+
+func (x *ServiceTraffic) GetTrialActive() bool {
+	if x != nil {
+		return x.TrialActive
+	}
+	return false
 }
 
 // ReplicaTraffic is a replica's traffic at a gateway since the previous report.
@@ -2731,9 +2750,12 @@ type ReportTrafficResponse struct {
 	Spent map[string]*RateLimit `protobuf:"bytes,2,rep,name=spent,proto3" json:"spent,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Replica crashes that other gateways reported recently. The response to a gateway's first report
 	// also lists every request that is blocked for causing crashes.
-	Deaths        []*Death `protobuf:"bytes,600,rep,name=deaths,proto3" json:"deaths,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Deaths []*Death `protobuf:"bytes,600,rep,name=deaths,proto3" json:"deaths,omitempty"`
+	// Job IDs of the services whose trials must wait for another gateway. For the other services with
+	// wants_trial, the gateway may start trials until its next report.
+	DeferredTrials []string `protobuf:"bytes,601,rep,name=deferred_trials,json=deferredTrials,proto3" json:"deferred_trials,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReportTrafficResponse) Reset() {
@@ -2783,6 +2805,13 @@ func (x *ReportTrafficResponse) GetSpent() map[string]*RateLimit {
 func (x *ReportTrafficResponse) GetDeaths() []*Death {
 	if x != nil {
 		return x.Deaths
+	}
+	return nil
+}
+
+func (x *ReportTrafficResponse) GetDeferredTrials() []string {
+	if x != nil {
+		return x.DeferredTrials
 	}
 	return nil
 }
@@ -3277,14 +3306,17 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\arequest\x18\xda\x04 \x01(\x06R\arequest\x12\x16\n" +
 	"\x06ago_ms\x18\xdb\x04 \x01(\x03R\x05agoMs\x12\x1a\n" +
 	"\bafter_us\x18\xdc\x04 \x01(\x03R\aafterUs\x12(\n" +
-	"\x06before\x18\xdd\x04 \x01(\v2\x0f.llmos.v1.DeathR\x06before\"\xd3\x01\n" +
+	"\x06before\x18\xdd\x04 \x01(\v2\x0f.llmos.v1.DeathR\x06before\"\x97\x02\n" +
 	"\x0eServiceTraffic\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\x05R\awaiting\x12&\n" +
 	"\x0flongest_wait_ms\x18\x03 \x01(\x03R\rlongestWaitMs\x124\n" +
 	"\breplicas\x18\x04 \x03(\v2\x18.llmos.v1.ReplicaTrafficR\breplicas\x12\x18\n" +
 	"\aarrived\x18\x05 \x01(\x03R\aarrived\x12\x18\n" +
-	"\arefused\x18\x06 \x01(\x03R\arefused\"\xe7\x02\n" +
+	"\arefused\x18\x06 \x01(\x03R\arefused\x12\x1f\n" +
+	"\vwants_trial\x18\a \x01(\bR\n" +
+	"wantsTrial\x12!\n" +
+	"\ftrial_active\x18\b \x01(\bR\vtrialActive\"\xe7\x02\n" +
 	"\x0eReplicaTraffic\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12 \n" +
 	"\voutstanding\x18\x02 \x01(\x05R\voutstanding\x12\x14\n" +
@@ -3297,11 +3329,12 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x0eengine_waiting\x18\t \x01(\x05R\rengineWaiting\x12\x12\n" +
 	"\x04mute\x18\n" +
 	" \x01(\bR\x04mute\x12%\n" +
-	"\x0emetric_missing\x18( \x01(\bR\rmetricMissing\"\xee\x01\n" +
+	"\x0emetric_missing\x18( \x01(\bR\rmetricMissing\"\x98\x02\n" +
 	"\x15ReportTrafficResponse\x12\x1a\n" +
 	"\bgateways\x18\x01 \x01(\x05R\bgateways\x12@\n" +
 	"\x05spent\x18\x02 \x03(\v2*.llmos.v1.ReportTrafficResponse.SpentEntryR\x05spent\x12(\n" +
-	"\x06deaths\x18\xd8\x04 \x03(\v2\x0f.llmos.v1.DeathR\x06deaths\x1aM\n" +
+	"\x06deaths\x18\xd8\x04 \x03(\v2\x0f.llmos.v1.DeathR\x06deaths\x12(\n" +
+	"\x0fdeferred_trials\x18\xd9\x04 \x03(\tR\x0edeferredTrials\x1aM\n" +
 	"\n" +
 	"SpentEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
