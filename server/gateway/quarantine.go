@@ -15,8 +15,8 @@ const (
 	// quarantineCrashCount is the number of attributed crashes at which a request is quarantined.
 	// No replica receives a quarantined request.
 	quarantineCrashCount = 2
-	// disputedCrashCount replaces quarantineCrashCount for a request whose second crash another
-	// request is equally likely to have caused.
+	// disputedCrashCount replaces quarantineCrashCount if another suspect may have caused the
+	// request's second crash.
 	disputedCrashCount = 3
 	// suspectTTL is how long a request remains a suspect after a single crash. The period is short
 	// because engines also crash for other reasons.
@@ -35,9 +35,11 @@ const (
 
 // crash is one exit of a replica's process. Many requests can observe the same crash.
 type crash struct {
-	replicaID  string
-	at         time.Time
-	requestAge time.Duration // time from sending the blamed request to the crash; 0 if unknown
+	replicaID string
+	at        time.Time
+	// requestAge is the time from sending the blamed request to the crash, or 0 if unknown. It is
+	// reported because gateways of state version 8 and earlier use it to choose between suspects.
+	requestAge time.Duration
 }
 
 // quarantine tracks the requests that may have crashed the replicas of one service. The zero value

@@ -205,7 +205,7 @@ func (s *service) acquireReplica(x *exchange) (*replica, error) {
 			return r, nil
 		}
 	}
-	// A batch request is never queued, so it cannot wait for a turn.
+	// A batch request is not queued while a replica is ready, so it cannot wait for a turn.
 	needsTurn := x.blamedCrashes > 0 && !s.turn.permitsTrials() && !batch.HasBatchPriority(x.c.req.Fields)
 	if !needsTurn && s.waiting.Len() == 0 { // otherwise the queued requests go first
 		if r := s.pickReplica(x.pickReq, x.tried, x.blamedCrashes > 0); r != nil {

@@ -8,8 +8,8 @@ import (
 )
 
 // A trial identifies a harmful request only if the replica has no other suspect. The gateways of a
-// cluster therefore take turns. A gateway asks for the turn in a traffic report, and may start
-// trials from the leader's response until the next report.
+// cluster therefore take turns. A gateway asks for the turn in a traffic report. If the leader
+// grants the turn, the gateway may start trials until its next report.
 
 // trialTurn is a gateway's permission to start trials for one service. The zero value permits trials.
 type trialTurn struct {
@@ -20,8 +20,8 @@ type trialTurn struct {
 
 func (t trialTurn) permitsTrials() bool { return !t.required || t.granted }
 
-// reportTrials gives up the permission to start trials, and adds the state of the trials to report.
-// s.mu must be held.
+// reportTrials sets the trial fields of report. It also clears the granted turn, which lasts only
+// until the next report. s.mu must be held.
 func (s *service) reportTrials(report *pb.ServiceTraffic, now time.Time) {
 	for e := s.waiting.Front(); e != nil && !report.WantsTrial; e = e.Next() {
 		report.WantsTrial = e.Value.(*queuedRequest).suspect
