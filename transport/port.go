@@ -225,14 +225,6 @@ func (p *Port) admitConn(raw net.Conn) {
 
 func (p *Port) handshakeAndRoute(raw net.Conn, from string) {
 	defer p.handshakeWG.Done()
-	defer func() {
-		p.mu.Lock()
-		p.handshakes--
-		if p.handshakesByIP[from]--; p.handshakesByIP[from] == 0 {
-			delete(p.handshakesByIP, from)
-		}
-		p.mu.Unlock()
-	}()
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
 	web := false
@@ -242,11 +234,14 @@ func (p *Port) handshakeAndRoute(raw net.Conn, from string) {
 			p.OnRejectedCertificate(from)
 		}
 		drainBeforeClose(raw, err)
+		p.releaseHandshakeSlot(from)
 		_ = raw.Close()
 		p.untrackConn(raw)
 		p.logRejection(raw, err)
 		return
 	}
+	// Release the slot before routing, because a client can dial again as soon as it has a response.
+	p.releaseHandshakeSlot(from)
 	c := newConn(conn)
 	c.onClose = func() { p.untrackConn(raw) }
 	alpn := c.ConnectionState().NegotiatedProtocol
@@ -256,6 +251,17 @@ func (p *Port) handshakeAndRoute(raw net.Conn, from string) {
 	if err := p.routeToListener(c, raw, alpn); err != nil {
 		_ = c.Close()
 		p.logRejection(raw, err)
+	}
+}
+
+// releaseHandshakeSlot stops counting a handshake from the IP address from toward the limits.
+func (p *Port) releaseHandshakeSlot(from string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.handshakes--
+	p.handshakesByIP[from]--
+	if p.handshakesByIP[from] == 0 {
+		delete(p.handshakesByIP, from)
 	}
 }
 
