@@ -287,3 +287,34 @@ func TestHostThatFailsItsHealthCheckIsReleased(t *testing.T) {
 		t.Errorf("the pool's problem is %q, want the health check's message", got)
 	}
 }
+
+func TestHostStaysUntilItsPartOfAnIncompleteStepIsCopied(t *testing.T) {
+	c := newCluster(t, poolSpec("p", 8, 0, 2))
+	c.join(8, "p-a", "p-b")
+	role := &pb.RoleSpec{Name: "main", Count: 2, Command: []string{"train"}, Resources: &pb.Resources{CpuMilli: 1000, MemoryBytes: gib}}
+	spec := &pb.JobSpec{Name: "train", Roles: []*pb.RoleSpec{role}, Checkpoint: &pb.CheckpointSpec{Ranks: pb.CheckpointRanks_CHECKPOINT_RANKS_EACH}}
+	c.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec}}})
+	tasks := []*pb.TaskPlacement{{NodeId: "p-a", Ports: []int32{c.state().Node("p-a").PortMin}}, {NodeId: "p-b"}}
+	plan := &pb.ApplyPlan{Gangs: []*pb.GangPlacement{{JobId: "train-1", Epoch: 1, Tasks: tasks}}}
+	c.mustApply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: plan}})
+	report := func(node string, s pb.TaskState) {
+		for task := range c.state().NodeTasks(node) {
+			reports := []*pb.TaskReport{{TaskId: task.Id, Epoch: 1, State: s}}
+			c.mustApply(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: node, Reports: reports}}})
+		}
+	}
+	storePartOn := func(node string) {
+		part := &pb.Checkpoint{JobId: "train-1", Epoch: 1, Step: 1, Rank: 1, Name: "step-1", ManifestSha256: fakeHash, WorldSize: 2}
+		c.mustApply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: node, Checkpoint: part}}})
+	}
+	report("p-a", pb.TaskState_TASK_STATE_RUNNING)
+	report("p-b", pb.TaskState_TASK_STATE_RUNNING)
+	storePartOn("p-b")
+	report("p-b", pb.TaskState_TASK_STATE_SUCCEEDED)
+
+	c.scan(0, "")
+	c.scan(hourMS, "drain p-b")
+	c.scan(hourMS, "")
+	storePartOn("p-a")
+	c.scan(1, "release p-b")
+}

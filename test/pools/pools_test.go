@@ -132,7 +132,8 @@ func TestPoolGrowsAndShrinksThroughLeaderKills(t *testing.T) {
 	c.killLeader()
 	c.WaitForOutput("needs new hosts from pool gpu", "why", "train")
 	c.remove("hold-create")
-	c.WaitForOutput("1 busy, 7 draining", "pool", "ls") // these hosts have parts of a step that rank 0 has not saved yet
+	// Seven nodes are removed before rank 0 completes the step, so their parts survive only as copies.
+	c.WaitForOutput("1 busy, 7 deleting", "pool", "ls")
 	c.remove("hold-rank")
 	c.WaitForJob("train", "success", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_SUCCEEDED })
 
