@@ -254,14 +254,14 @@ func (p *Port) handshakeAndRoute(raw net.Conn, from string) {
 	}
 }
 
-// releaseHandshakeSlot stops counting a handshake from the IP address from toward the limits.
-func (p *Port) releaseHandshakeSlot(from string) {
+// releaseHandshakeSlot frees the slot that admitConn reserved for a connection from ip.
+func (p *Port) releaseHandshakeSlot(ip string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.handshakes--
-	p.handshakesByIP[from]--
-	if p.handshakesByIP[from] == 0 {
-		delete(p.handshakesByIP, from)
+	p.handshakesByIP[ip]--
+	if p.handshakesByIP[ip] == 0 {
+		delete(p.handshakesByIP, ip)
 	}
 }
 
