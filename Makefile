@@ -458,7 +458,7 @@ e2e-wine: build $(ZIG)/ziglang/zig ## run the Windows client under Wine against 
 docs: ## regenerate the generated parts of docs/reference
 	go test ./test/manual/reference -rewrite
 
-proto: ## regenerate the Go code of proto/llmos/v1 and the functions that copy records
+proto: ## regenerate the Go code of proto/llmos/v1, the RPC policies and the functions that copy records
 	go run ./proto/generate
 	gofmt -l proto
 

@@ -13,104 +13,12 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// retryPolicy describes whether and how an RPC may be retried.
+// retryPolicy describes whether and how an RPC may be retried. `make proto` generates
+// retryPolicies from the call option of each RPC.
 type retryPolicy struct {
 	write       bool // a broken connection leaves the outcome unknown
 	idempotent  bool // safe to repeat
 	longRunning bool // may take minutes, so no per-attempt timeout applies
-}
-
-// retryPolicies holds the retry policy of each RPC. A test checks that every method of
-// ClusterService has an entry. A method without an entry is sent at most once.
-var retryPolicies = map[string]retryPolicy{
-	pb.ClusterService_SubmitJob_FullMethodName:       {write: true, idempotent: true}, // deduplicated by request ID
-	pb.ClusterService_SubmitJobs_FullMethodName:      {write: true, idempotent: true}, // deduplicated by request IDs
-	pb.ClusterService_GetJob_FullMethodName:          {idempotent: true},
-	pb.ClusterService_ListJobs_FullMethodName:        {idempotent: true},
-	pb.ClusterService_StopJob_FullMethodName:         {write: true, idempotent: true}, // identifies the job by ID
-	pb.ClusterService_UpdateJobs_FullMethodName:      {write: true, idempotent: true}, // identifies jobs by ID and sets absolute values
-	pb.ClusterService_ExplainJob_FullMethodName:      {idempotent: true},
-	pb.ClusterService_WatchJob_FullMethodName:        {idempotent: true},
-	pb.ClusterService_WatchChanges_FullMethodName:    {idempotent: true},
-	pb.ClusterService_ReadLogs_FullMethodName:        {idempotent: true},
-	pb.ClusterService_ListRuns_FullMethodName:        {idempotent: true},
-	pb.ClusterService_GetSeries_FullMethodName:       {idempotent: true},
-	pb.ClusterService_GetReport_FullMethodName:       {idempotent: true},
-	pb.ClusterService_Exec_FullMethodName:            {write: true}, // input must not be replayed
-	pb.ClusterService_Forward_FullMethodName:         {write: true},
-	pb.ClusterService_SignalJob_FullMethodName:       {write: true}, // a task may act on every signal
-	pb.ClusterService_ListNodes_FullMethodName:       {idempotent: true},
-	pb.ClusterService_RemoveNode_FullMethodName:      {write: true},
-	pb.ClusterService_GetStatus_FullMethodName:       {idempotent: true},
-	pb.ClusterService_CreateJoinToken_FullMethodName: {write: true},
-
-	pb.ClusterService_PlanJob_FullMethodName:            {idempotent: true},
-	pb.ClusterService_ListQueues_FullMethodName:         {idempotent: true},
-	pb.ClusterService_SetQueues_FullMethodName:          {write: true, idempotent: true}, // sets the desired state
-	pb.ClusterService_ListUsage_FullMethodName:          {idempotent: true},
-	pb.ClusterService_CreateReservation_FullMethodName:  {write: true},
-	pb.ClusterService_RemoveReservation_FullMethodName:  {write: true},
-	pb.ClusterService_ListReservations_FullMethodName:   {idempotent: true},
-	pb.ClusterService_SetPool_FullMethodName:            {write: true},
-	pb.ClusterService_RemovePool_FullMethodName:         {write: true},
-	pb.ClusterService_ListPools_FullMethodName:          {idempotent: true},
-	pb.ClusterService_GetSchedulerConfig_FullMethodName: {idempotent: true},
-	pb.ClusterService_CheckSecurity_FullMethodName:      {idempotent: true},
-	pb.ClusterService_SetSchedulerConfig_FullMethodName: {write: true},
-	pb.ClusterService_DrainNode_FullMethodName:          {write: true, idempotent: true}, // identifies the node by ID or name
-	pb.ClusterService_GetForecast_FullMethodName:        {idempotent: true},
-	pb.ClusterService_ListCheckpoints_FullMethodName:    {idempotent: true},
-	pb.ClusterService_ListTransfers_FullMethodName:      {idempotent: true},
-	pb.ClusterService_ListArtifacts_FullMethodName:      {idempotent: true},
-	pb.ClusterService_ResolveInput_FullMethodName:       {idempotent: true},
-	pb.ClusterService_InspectWorkdir_FullMethodName:     {idempotent: true},
-	pb.ClusterService_CollectFiles_FullMethodName:       {idempotent: true},
-	pb.ClusterService_PreparePush_FullMethodName:        {idempotent: true},
-	pb.ClusterService_PublishArtifact_FullMethodName:    {write: true, idempotent: true}, // deduplicated by content digest
-	pb.ClusterService_ChangeArtifact_FullMethodName:     {write: true, idempotent: true}, // sets the desired state
-	pb.ClusterService_RemoveArtifact_FullMethodName:     {write: true},
-	pb.ClusterService_SendContent_FullMethodName:        {write: true}, // the caller resumes the upload
-	pb.ClusterService_ReadContent_FullMethodName:        {idempotent: true},
-	pb.ClusterService_FetchContent_FullMethodName:       {write: true},
-	pb.ClusterService_ScaleService_FullMethodName:       {write: true, idempotent: true}, // sets the desired state
-	pb.ClusterService_CreateAccessKey_FullMethodName:    {write: true},
-	pb.ClusterService_ListAccessKeys_FullMethodName:     {idempotent: true},
-	pb.ClusterService_RemoveAccessKey_FullMethodName:    {write: true},
-	pb.ClusterService_RunNodeHook_FullMethodName:        {write: true, longRunning: true},
-	pb.ClusterService_DivideGPU_FullMethodName:          {write: true, longRunning: true},
-	pb.ClusterService_RepairNode_FullMethodName:         {write: true, idempotent: true},                    // a second repair has no effect
-	pb.ClusterService_TestNode_FullMethodName:           {write: true, idempotent: true, longRunning: true}, // a second test is harmless
-	pb.ClusterService_FinishUpgrade_FullMethodName:      {write: true, idempotent: true},                    // the state version only increases
-	pb.ClusterService_HoldUpgrade_FullMethodName:        {write: true, idempotent: true},                    // sets the desired state
-	pb.AuditService_ListAudit_FullMethodName:            {idempotent: true},
-	pb.ProfileService_TakeProfile_FullMethodName:        {idempotent: true},
-	pb.AccessService_ListPeople_FullMethodName:          {idempotent: true},
-	pb.AccessService_GetAccess_FullMethodName:           {idempotent: true},
-	pb.AccessService_SetAccess_FullMethodName:           {write: true, idempotent: true}, // sets the desired state
-	pb.AccessService_SetRole_FullMethodName:             {write: true, idempotent: true}, // sets the desired state
-	pb.AccessService_RevokeAccess_FullMethodName:        {write: true, idempotent: true}, // a second revocation has no effect
-	pb.AccessService_ListCredentials_FullMethodName:     {idempotent: true},
-	pb.AccessService_RevokeCredential_FullMethodName:    {write: true},
-	pb.AccessService_CloseAccess_FullMethodName:         {write: true, idempotent: true},
-	pb.LoginService_GetProvider_FullMethodName:          {idempotent: true},
-	pb.LoginService_Login_FullMethodName:                {write: true, idempotent: true}, // each call issues an independent certificate
-	pb.RecoveryService_Backup_FullMethodName:            {idempotent: true},
-	pb.RecoveryService_GetRecoveryKey_FullMethodName:    {write: true},                   // each call may generate a new key
-	pb.RecoveryService_Resume_FullMethodName:            {write: true, idempotent: true}, // sets the desired state
-	pb.KeyService_ListKeys_FullMethodName:               {idempotent: true},
-	pb.TaskService_SubmitForTask_FullMethodName:         {write: true, idempotent: true}, // deduplicated by request ID
-	pb.TaskService_GetForTask_FullMethodName:            {idempotent: true},
-	pb.KeyService_RotateKey_FullMethodName:              {write: true},
-	pb.ClusterService_RemoveServer_FullMethodName:       {write: true, idempotent: true, longRunning: true}, // a second removal has no effect
-	pb.ClusterService_WatchRoutes_FullMethodName:        {idempotent: true},
-	pb.ClusterService_ConnectReplica_FullMethodName:     {idempotent: true},
-	pb.ClusterService_ReportTraffic_FullMethodName:      {write: true, idempotent: true}, // deduplicated by sequence number
-
-	pb.NotifyService_AddDestination_FullMethodName:    {write: true}, // each call generates a signing key
-	pb.NotifyService_ListDestinations_FullMethodName:  {idempotent: true},
-	pb.NotifyService_RemoveDestination_FullMethodName: {write: true},
-	pb.NotifyService_TestDestination_FullMethodName:   {write: true, longRunning: true},
-	pb.NotifyService_SetNotifySettings_FullMethodName: {write: true, idempotent: true}, // sets the desired state
 }
 
 // Invoke implements grpc.ClientConnInterface. It tries the servers in turn until a call succeeds,

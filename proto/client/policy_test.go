@@ -9,24 +9,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestEveryRPCHasRetryPolicy(t *testing.T) {
-	for _, m := range pb.ClusterService_ServiceDesc.Methods {
-		if _, ok := retryPolicies["/"+pb.ClusterService_ServiceDesc.ServiceName+"/"+m.MethodName]; !ok {
-			t.Errorf("retryPolicies has no entry for the RPC %s, want one", m.MethodName)
-		}
-	}
-	for _, m := range pb.ClusterService_ServiceDesc.Streams {
-		if _, ok := retryPolicies["/"+pb.ClusterService_ServiceDesc.ServiceName+"/"+m.StreamName]; !ok {
-			t.Errorf("retryPolicies has no entry for the streaming RPC %s, want one", m.StreamName)
-		}
-	}
-	for method, p := range retryPolicies {
-		if !p.write && !p.idempotent {
-			t.Errorf("retryPolicies marks the read %s as not idempotent, want idempotent", method)
-		}
-	}
-}
-
 func TestBackoffIsBounded(t *testing.T) {
 	for _, jitter := range []float64{0, 0.999} {
 		tune := options{jitter: func() float64 { return jitter }}

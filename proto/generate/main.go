@@ -1,7 +1,7 @@
 // Command generate regenerates the Go code in proto/llmos/v1. It compiles the .proto files with
 // protocompile, so protoc is not needed, and runs the two plugins that go.mod pins as tools. It
-// also extracts the comments for the OpenAPI document, and writes the functions that copy the
-// state's records. Run it with `make proto` from the repository root.
+// also extracts the comments for the OpenAPI document, and writes the policies of the RPCs and the
+// functions that copy the state's records. Run it with `make proto` from the repository root.
 package main
 
 import (
@@ -38,16 +38,12 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	compiler := protocompile.Compiler{
-		Resolver: protocompile.CompositeResolver{
-			&protocompile.SourceResolver{ImportPaths: []string{protoRoot}},
-			protocompile.ResolverFunc(findLinkedFile),
-		},
-		SourceInfoMode: protocompile.SourceInfoStandard,
-	}
-	files, err := compiler.Compile(context.Background(), names...)
+	files, err := compile(&protocompile.SourceResolver{ImportPaths: []string{protoRoot}}, names...)
 	if err != nil {
 		return fmt.Errorf("compile %s: %w", protoRoot, err)
+	}
+	if err := writePolicies(files); err != nil {
+		return err
 	}
 	if err := writeComments(files); err != nil {
 		return err
@@ -63,6 +59,17 @@ func run() error {
 		}
 	}
 	return writeCopies(request)
+}
+
+func compile(sources protocompile.Resolver, names ...string) (linker.Files, error) {
+	compiler := protocompile.Compiler{
+		Resolver: protocompile.CompositeResolver{
+			sources,
+			protocompile.ResolverFunc(findLinkedFile),
+		},
+		SourceInfoMode: protocompile.SourceInfoStandard,
+	}
+	return compiler.Compile(context.Background(), names...)
 }
 
 // listProtoFiles returns the sorted paths of the .proto files, relative to protoRoot.

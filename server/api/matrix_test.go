@@ -122,7 +122,7 @@ func TestEveryRPCEnforcesPermissionMatrix(t *testing.T) {
 	}
 	forEachRPCMethod(func(full string, m protoreflect.MethodDescriptor) {
 		name := auth.ShortMethodName(full)
-		if r := methodPolicies[full]; r.public || !strings.Contains(fmt.Sprint(r.roles), "USER") || name == "Renew" {
+		if !isUserRPC(full) {
 			return
 		}
 		right, ok := requiredRights[name]

@@ -33,7 +33,7 @@ func TestEveryRPCHasAccessPolicy(t *testing.T) {
 	left := maps.Clone(methodPolicies)
 	forEachRPCMethod(func(full string, _ protoreflect.MethodDescriptor) {
 		if _, ok := methodPolicies[full]; !ok {
-			t.Errorf("RPC %s has no access policy; add it to methodPolicies in method_policy.go", full)
+			t.Errorf("RPC %s has no access policy; add option (access) and option (call) to the RPC in its .proto file, and run make proto", full)
 		}
 		delete(left, full)
 	})
@@ -42,8 +42,8 @@ func TestEveryRPCHasAccessPolicy(t *testing.T) {
 	}
 }
 
-// allowedRolesByRPC is a hand-written copy of methodPolicies. It lists the member roles that may
-// call each RPC.
+// allowedRolesByRPC lists the member roles that may call each RPC. The list checks the access
+// options, so it must not be derived from them.
 var allowedRolesByRPC = map[string][]pb.MemberRole{
 	"ClusterService": {roleUser, roleServer},
 	"Join":           {roleNone, roleUser, roleServer, roleAgent},
@@ -58,6 +58,14 @@ var allowedRolesByRPC = map[string][]pb.MemberRole{
 	"GetSecrets":     {roleAgent},
 }
 
+// isUserRPC reports whether an RPC belongs to a service for users.
+func isUserRPC(full string) bool {
+	services := []string{"Cluster", "Recovery", "Audit", "Profile", "Key", "Access", "Secret", "Notify"}
+	return slices.ContainsFunc(services, func(service string) bool {
+		return strings.HasPrefix(full, "/llmos.v1."+service+"Service/")
+	})
+}
+
 // TestEveryRPCEnforcesCertificateRole calls every RPC with every member role over real connections.
 func TestEveryRPCEnforcesCertificateRole(t *testing.T) {
 	r := newFakeCluster(t)
@@ -67,8 +75,7 @@ func TestEveryRPCEnforcesCertificateRole(t *testing.T) {
 		conn := r.dialAs(server, role, id)
 		forEachRPCMethod(func(full string, m protoreflect.MethodDescriptor) {
 			roles := allowedRolesByRPC[auth.ShortMethodName(full)]
-			if strings.Contains(full, ".ClusterService/") || strings.Contains(full, ".RecoveryService/") || strings.Contains(full, ".AuditService/") || strings.Contains(full, ".ProfileService/") || strings.Contains(full, ".KeyService/") || strings.Contains(full, ".AccessService/") || strings.Contains(full, ".SecretService/") ||
-				strings.Contains(full, ".NotifyService/") {
+			if isUserRPC(full) {
 				roles = allowedRolesByRPC["ClusterService"]
 			}
 			refused := fault.Kind(callWithEmptyRequest(t, conn, full, m)) == pb.ErrorKind_ERROR_KIND_DENIED
@@ -103,6 +110,18 @@ func TestRPCWithoutPolicyIsDenied(t *testing.T) {
 	c := callInfo{authenticated: true}
 	c.caller.Role = roleServer
 	checkErrorKind(t, "an RPC without a policy", authorizeMethod("/llmos.v1.ClusterService/DropEverything", c), pb.ErrorKind_ERROR_KIND_DENIED)
+}
+
+func TestRPCWithoutPolicyIsDeniedToTasks(t *testing.T) {
+	const method = pb.ClusterService_GetJob_FullMethodName
+	c := callInfo{authenticated: true, task: "t-1"}
+	c.caller.Role = roleAgent
+	checkErrorKind(t, "an RPC with a policy", authorizeMethod(method, c), 0)
+
+	policy := methodPolicies[method]
+	t.Cleanup(func() { methodPolicies[method] = policy })
+	delete(methodPolicies, method)
+	checkErrorKind(t, "an RPC without a policy", authorizeMethod(method, c), pb.ErrorKind_ERROR_KIND_DENIED)
 }
 
 // TestForwardedCallerIdentityIsTrustedOnlyFromServers sends the metadata that identifies the caller of a

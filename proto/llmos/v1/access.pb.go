@@ -2219,7 +2219,7 @@ var File_llmos_v1_access_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/access.proto\x12\bllmos.v1\x1a\x15llmos/v1/rights.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x9b\x02\n" +
+	"\x15llmos/v1/access.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x15llmos/v1/rights.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x9b\x02\n" +
 	"\x06Person\x12\x0f\n" +
 	"\x02id\x18\xe8\x02 \x01(\tR\x02id\x12\x13\n" +
 	"\x04name\x18\xe9\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -2391,18 +2391,18 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\x12ACCESS_ROLE_MEMBER\x10\x02\x12\x18\n" +
 	"\x14ACCESS_ROLE_OPERATOR\x10\x03\x12\x15\n" +
 	"\x11ACCESS_ROLE_ADMIN\x10\x04\x12\x17\n" +
-	"\x13ACCESS_ROLE_GATEWAY\x10\x052\xa1\x05\n" +
-	"\rAccessService\x12G\n" +
+	"\x13ACCESS_ROLE_GATEWAY\x10\x052\xc3\x06\n" +
+	"\rAccessService\x12Y\n" +
 	"\n" +
-	"ListPeople\x12\x1b.llmos.v1.ListPeopleRequest\x1a\x1c.llmos.v1.ListPeopleResponse\x12?\n" +
-	"\tGetAccess\x12\x1a.llmos.v1.GetAccessRequest\x1a\x16.llmos.v1.AccessPolicy\x12@\n" +
-	"\tSetAccess\x12\x1a.llmos.v1.SetAccessRequest\x1a\x17.llmos.v1.AccessChanges\x12<\n" +
-	"\aSetRole\x12\x18.llmos.v1.SetRoleRequest\x1a\x17.llmos.v1.AccessChanges\x12M\n" +
-	"\fRevokeAccess\x12\x1d.llmos.v1.RevokeAccessRequest\x1a\x1e.llmos.v1.RevokeAccessResponse\x12V\n" +
-	"\x0fListCredentials\x12 .llmos.v1.ListCredentialsRequest\x1a!.llmos.v1.ListCredentialsResponse\x12Y\n" +
-	"\x10RevokeCredential\x12!.llmos.v1.RevokeCredentialRequest\x1a\".llmos.v1.RevokeCredentialResponse\x12D\n" +
-	"\vCloseAccess\x12\x1c.llmos.v1.CloseAccessRequest\x1a\x17.llmos.v1.AccessChanges\x12>\n" +
-	"\aGiveJob\x12\x18.llmos.v1.GiveJobRequest\x1a\x19.llmos.v1.GiveJobResponseB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"ListPeople\x12\x1b.llmos.v1.ListPeopleRequest\x1a\x1c.llmos.v1.ListPeopleResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x01\xea\x92\x19\x04\b\x02\x10\x01\x12Q\n" +
+	"\tGetAccess\x12\x1a.llmos.v1.GetAccessRequest\x1a\x16.llmos.v1.AccessPolicy\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x01\x12R\n" +
+	"\tSetAccess\x12\x1a.llmos.v1.SetAccessRequest\x1a\x17.llmos.v1.AccessChanges\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x02\x12N\n" +
+	"\aSetRole\x12\x18.llmos.v1.SetRoleRequest\x1a\x17.llmos.v1.AccessChanges\"\x10\xe2\x92\x19\x04\b\x01\x10\x03\xea\x92\x19\x04\b\x02\x10\x02\x12_\n" +
+	"\fRevokeAccess\x12\x1d.llmos.v1.RevokeAccessRequest\x1a\x1e.llmos.v1.RevokeAccessResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x02\x12h\n" +
+	"\x0fListCredentials\x12 .llmos.v1.ListCredentialsRequest\x1a!.llmos.v1.ListCredentialsResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x01\xea\x92\x19\x04\b\x02\x10\x01\x12k\n" +
+	"\x10RevokeCredential\x12!.llmos.v1.RevokeCredentialRequest\x1a\".llmos.v1.RevokeCredentialResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x01\xea\x92\x19\x04\b\x02\x10\x03\x12V\n" +
+	"\vCloseAccess\x12\x1c.llmos.v1.CloseAccessRequest\x1a\x17.llmos.v1.AccessChanges\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x02\x12P\n" +
+	"\aGiveJob\x12\x18.llmos.v1.GiveJobRequest\x1a\x19.llmos.v1.GiveJobResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x03B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_access_proto_rawDescOnce sync.Once
@@ -2512,6 +2512,7 @@ func file_llmos_v1_access_proto_init() {
 	if File_llmos_v1_access_proto != nil {
 		return
 	}
+	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_types_proto_init()

@@ -725,7 +725,7 @@ var File_llmos_v1_keys_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_keys_proto_rawDesc = "" +
 	"\n" +
-	"\x13llmos/v1/keys.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\"\xbd\x01\n" +
+	"\x13llmos/v1/keys.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x18llmos/v1/sensitive.proto\"\xbd\x01\n" +
 	"\aKeyRing\x12\x1b\n" +
 	"\brevision\x18\xb8\x03 \x01(\x04R\brevision\x126\n" +
 	"\vauthorities\x18\xb9\x03 \x03(\v2\x13.llmos.v1.SealedKeyR\vauthorities\x12,\n" +
@@ -777,11 +777,11 @@ const file_llmos_v1_keys_proto_rawDesc = "" +
 	"\x19ROTATION_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11ROTATION_STEP_ADD\x10\x01\x12\x15\n" +
 	"\x11ROTATION_STEP_USE\x10\x02\x12\x18\n" +
-	"\x14ROTATION_STEP_REMOVE\x10\x032|\n" +
+	"\x14ROTATION_STEP_REMOVE\x10\x032\xa0\x01\n" +
 	"\n" +
-	"KeyService\x125\n" +
-	"\bListKeys\x12\x19.llmos.v1.ListKeysRequest\x1a\x0e.llmos.v1.Keys\x127\n" +
-	"\tRotateKey\x12\x1a.llmos.v1.RotateKeyRequest\x1a\x0e.llmos.v1.KeysB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"KeyService\x12G\n" +
+	"\bListKeys\x12\x19.llmos.v1.ListKeysRequest\x1a\x0e.llmos.v1.Keys\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x01\x12I\n" +
+	"\tRotateKey\x12\x1a.llmos.v1.RotateKeyRequest\x1a\x0e.llmos.v1.Keys\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x03B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_keys_proto_rawDescOnce sync.Once
@@ -837,6 +837,7 @@ func file_llmos_v1_keys_proto_init() {
 	if File_llmos_v1_keys_proto != nil {
 		return
 	}
+	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -185,7 +185,7 @@ var File_llmos_v1_login_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_login_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/login.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/session.proto\"\x14\n" +
+	"\x14llmos/v1/login.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/session.proto\"\x14\n" +
 	"\x12GetProviderRequest\"t\n" +
 	"\fLoginRequest\x12 \n" +
 	"\bid_token\x18\xf4\x03 \x01(\tB\x04\xc0\x8c\x19\x01R\aidToken\x12\x18\n" +
@@ -194,10 +194,10 @@ const file_llmos_v1_login_proto_rawDesc = "" +
 	"\rLoginResponse\x12/\n" +
 	"\x06joined\x18\xfa\x03 \x01(\v2\x16.llmos.v1.JoinResponseR\x06joined\x12\x13\n" +
 	"\x04name\x18\xfb\x03 \x01(\tR\x04name\x12,\n" +
-	"\x05roles\x18\xfc\x03 \x03(\v2\x15.llmos.v1.AccessGrantR\x05roles2\x91\x01\n" +
-	"\fLoginService\x12G\n" +
-	"\vGetProvider\x12\x1c.llmos.v1.GetProviderRequest\x1a\x1a.llmos.v1.IdentityProvider\x128\n" +
-	"\x05Login\x12\x16.llmos.v1.LoginRequest\x1a\x17.llmos.v1.LoginResponseB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\x05roles\x18\xfc\x03 \x03(\v2\x15.llmos.v1.AccessGrantR\x05roles2\xb1\x01\n" +
+	"\fLoginService\x12W\n" +
+	"\vGetProvider\x12\x1c.llmos.v1.GetProviderRequest\x1a\x1a.llmos.v1.IdentityProvider\"\x0e\xe2\x92\x19\x02\b\x05\xea\x92\x19\x04\b\x01\x10\x01\x12H\n" +
+	"\x05Login\x12\x16.llmos.v1.LoginRequest\x1a\x17.llmos.v1.LoginResponse\"\x0e\xe2\x92\x19\x02\b\x05\xea\x92\x19\x04\b\x02\x10\x02B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_login_proto_rawDescOnce sync.Once
@@ -240,6 +240,7 @@ func file_llmos_v1_login_proto_init() {
 		return
 	}
 	file_llmos_v1_access_proto_init()
+	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_session_proto_init()
 	type x struct{}

@@ -135,15 +135,15 @@ var File_llmos_v1_profile_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_profile_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/profile.proto\x12\bllmos.v1\"Y\n" +
+	"\x16llmos/v1/profile.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\"Y\n" +
 	"\x12TakeProfileRequest\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x17\n" +
 	"\aspan_ms\x18\x03 \x01(\x03R\x06spanMs\"!\n" +
 	"\vProfilePart\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2V\n" +
-	"\x0eProfileService\x12D\n" +
-	"\vTakeProfile\x12\x1c.llmos.v1.TakeProfileRequest\x1a\x15.llmos.v1.ProfilePart0\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\x04data\x18\x01 \x01(\fR\x04data2h\n" +
+	"\x0eProfileService\x12V\n" +
+	"\vTakeProfile\x12\x1c.llmos.v1.TakeProfileRequest\x1a\x15.llmos.v1.ProfilePart\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x01\x10\x010\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_profile_proto_rawDescOnce sync.Once
@@ -177,6 +177,7 @@ func file_llmos_v1_profile_proto_init() {
 	if File_llmos_v1_profile_proto != nil {
 		return
 	}
+	file_llmos_v1_method_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -667,7 +667,7 @@ var File_llmos_v1_recovery_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/recovery.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\"&\n" +
+	"\x17llmos/v1/recovery.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"&\n" +
 	"\rBackupRequest\x12\x15\n" +
 	"\x05stale\x18\xa2\x02 \x01(\bR\x05stale\"\"\n" +
 	"\vBackupChunk\x12\x13\n" +
@@ -713,11 +713,11 @@ const file_llmos_v1_recovery_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node2\xd4\x01\n" +
-	"\x0fRecoveryService\x12:\n" +
-	"\x06Backup\x12\x17.llmos.v1.BackupRequest\x1a\x15.llmos.v1.BackupChunk0\x01\x12H\n" +
-	"\x0eGetRecoveryKey\x12\x1f.llmos.v1.GetRecoveryKeyRequest\x1a\x15.llmos.v1.RecoveryKey\x12;\n" +
-	"\x06Resume\x12\x17.llmos.v1.ResumeRequest\x1a\x18.llmos.v1.ResumeResponseB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\x04node\x18\x04 \x01(\tR\x04node2\x8a\x02\n" +
+	"\x0fRecoveryService\x12L\n" +
+	"\x06Backup\x12\x17.llmos.v1.BackupRequest\x1a\x15.llmos.v1.BackupChunk\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x03\x10\x010\x01\x12Z\n" +
+	"\x0eGetRecoveryKey\x12\x1f.llmos.v1.GetRecoveryKeyRequest\x1a\x15.llmos.v1.RecoveryKey\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x03\x12M\n" +
+	"\x06Resume\x12\x17.llmos.v1.ResumeRequest\x1a\x18.llmos.v1.ResumeResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x02B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_recovery_proto_rawDescOnce sync.Once
@@ -770,6 +770,7 @@ func file_llmos_v1_recovery_proto_init() {
 	if File_llmos_v1_recovery_proto != nil {
 		return
 	}
+	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_types_proto_init()
 	file_llmos_v1_recovery_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}

@@ -3963,7 +3963,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"&\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"&\n" +
 	"\x0fCallBackRequest\x12\x13\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tR\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -4288,42 +4288,42 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04Tier\x12\x14\n" +
 	"\x10TIER_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vTIER_MEMORY\x10\x01\x12\r\n" +
-	"\tTIER_BOTH\x10\x022\x93\x01\n" +
-	"\x0eSessionService\x12>\n" +
-	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage(\x010\x01\x12A\n" +
-	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse2\xb3\f\n" +
-	"\fAgentService\x12;\n" +
-	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk0\x01\x125\n" +
-	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput(\x010\x01\x12>\n" +
-	"\aForward\x12\x16.llmos.v1.ForwardInput\x1a\x17.llmos.v1.ForwardOutput(\x010\x01\x12G\n" +
+	"\tTIER_BOTH\x10\x022\xb3\x01\n" +
+	"\x0eSessionService\x12N\n" +
+	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12Q\n" +
+	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\x93\x0f\n" +
+	"\fAgentService\x12K\n" +
+	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12E\n" +
+	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12N\n" +
+	"\aForward\x12\x16.llmos.v1.ForwardInput\x1a\x17.llmos.v1.ForwardOutput\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12W\n" +
 	"\n" +
-	"SignalTask\x12\x1b.llmos.v1.SignalTaskRequest\x1a\x1c.llmos.v1.SignalTaskResponse\x12J\n" +
-	"\vSendContent\x12\x1a.llmos.v1.SendContentInput\x1a\x1b.llmos.v1.SendContentOutput(\x010\x01\x12D\n" +
-	"\vReadContent\x12\x1c.llmos.v1.ReadContentRequest\x1a\x15.llmos.v1.ContentPart0\x01\x12L\n" +
-	"\x0eProbeDirectory\x12\x18.llmos.v1.DirectoryProbe\x1a .llmos.v1.ProbeDirectoryResponse\x12\\\n" +
-	"\x11StoreWrittenFiles\x12\".llmos.v1.StoreWrittenFilesRequest\x1a#.llmos.v1.StoreWrittenFilesResponse\x12B\n" +
-	"\vStatContent\x12\x1c.llmos.v1.StatContentRequest\x1a\x15.llmos.v1.ContentStat\x12S\n" +
-	"\x0eListQuarantine\x12\x1f.llmos.v1.ListQuarantineRequest\x1a .llmos.v1.ListQuarantineResponse\x12H\n" +
-	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress0\x01\x12G\n" +
+	"SignalTask\x12\x1b.llmos.v1.SignalTaskRequest\x1a\x1c.llmos.v1.SignalTaskResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12Z\n" +
+	"\vSendContent\x12\x1a.llmos.v1.SendContentInput\x1a\x1b.llmos.v1.SendContentOutput\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12T\n" +
+	"\vReadContent\x12\x1c.llmos.v1.ReadContentRequest\x1a\x15.llmos.v1.ContentPart\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12\\\n" +
+	"\x0eProbeDirectory\x12\x18.llmos.v1.DirectoryProbe\x1a .llmos.v1.ProbeDirectoryResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12l\n" +
+	"\x11StoreWrittenFiles\x12\".llmos.v1.StoreWrittenFilesRequest\x1a#.llmos.v1.StoreWrittenFilesResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12R\n" +
+	"\vStatContent\x12\x1c.llmos.v1.StatContentRequest\x1a\x15.llmos.v1.ContentStat\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12c\n" +
+	"\x0eListQuarantine\x12\x1f.llmos.v1.ListQuarantineRequest\x1a .llmos.v1.ListQuarantineResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12X\n" +
+	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12W\n" +
 	"\n" +
-	"UploadPart\x12\x1b.llmos.v1.UploadPartRequest\x1a\x1c.llmos.v1.UploadPartResponse\x12M\n" +
-	"\fCommitUpload\x12\x1d.llmos.v1.CommitUploadRequest\x1a\x1e.llmos.v1.CommitUploadResponse\x12B\n" +
+	"UploadPart\x12\x1b.llmos.v1.UploadPartRequest\x1a\x1c.llmos.v1.UploadPartResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12]\n" +
+	"\fCommitUpload\x12\x1d.llmos.v1.CommitUploadRequest\x1a\x1e.llmos.v1.CommitUploadResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12R\n" +
 	"\n" +
-	"FindStored\x12\x1b.llmos.v1.FindStoredRequest\x1a\x17.llmos.v1.StoredVersion\x12S\n" +
-	"\x0eExtractWeights\x12\x1f.llmos.v1.ExtractWeightsRequest\x1a .llmos.v1.ExtractWeightsResponse\x126\n" +
-	"\x05Probe\x12\x16.llmos.v1.ProbeRequest\x1a\x13.llmos.v1.ProbeData0\x01\x12D\n" +
-	"\tDivideGPU\x12\x1a.llmos.v1.DivideGPURequest\x1a\x1b.llmos.v1.DivideGPUResponse\x12G\n" +
+	"FindStored\x12\x1b.llmos.v1.FindStoredRequest\x1a\x17.llmos.v1.StoredVersion\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12c\n" +
+	"\x0eExtractWeights\x12\x1f.llmos.v1.ExtractWeightsRequest\x1a .llmos.v1.ExtractWeightsResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12F\n" +
+	"\x05Probe\x12\x16.llmos.v1.ProbeRequest\x1a\x13.llmos.v1.ProbeData\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12T\n" +
+	"\tDivideGPU\x12\x1a.llmos.v1.DivideGPURequest\x1a\x1b.llmos.v1.DivideGPUResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12W\n" +
 	"\n" +
-	"RepairNode\x12\x1b.llmos.v1.RepairNodeRequest\x1a\x1c.llmos.v1.RepairNodeResponse\x12A\n" +
-	"\bTestNode\x12\x19.llmos.v1.TestNodeRequest\x1a\x1a.llmos.v1.TestNodeResponse\x12J\n" +
-	"\vRunNodeHook\x12\x1c.llmos.v1.RunNodeHookRequest\x1a\x1d.llmos.v1.RunNodeHookResponse\x12A\n" +
-	"\bKeepLogs\x12\x19.llmos.v1.KeepLogsRequest\x1a\x1a.llmos.v1.KeepLogsResponse\x12;\n" +
-	"\x06Summon\x12\x17.llmos.v1.SummonRequest\x1a\x18.llmos.v1.SummonResponse2\x90\x02\n" +
-	"\vJoinService\x125\n" +
-	"\x04Join\x12\x15.llmos.v1.JoinRequest\x1a\x16.llmos.v1.JoinResponse\x128\n" +
-	"\x05Renew\x12\x16.llmos.v1.RenewRequest\x1a\x17.llmos.v1.RenewResponse\x12D\n" +
-	"\vRenewLapsed\x12\x1c.llmos.v1.RenewLapsedRequest\x1a\x17.llmos.v1.RenewResponse\x12J\n" +
-	"\vFindServers\x12\x1c.llmos.v1.FindServersRequest\x1a\x1d.llmos.v1.FindServersResponseB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"RepairNode\x12\x1b.llmos.v1.RepairNodeRequest\x1a\x1c.llmos.v1.RepairNodeResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12Q\n" +
+	"\bTestNode\x12\x19.llmos.v1.TestNodeRequest\x1a\x1a.llmos.v1.TestNodeResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12Z\n" +
+	"\vRunNodeHook\x12\x1c.llmos.v1.RunNodeHookRequest\x1a\x1d.llmos.v1.RunNodeHookResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12Q\n" +
+	"\bKeepLogs\x12\x19.llmos.v1.KeepLogsRequest\x1a\x1a.llmos.v1.KeepLogsResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12K\n" +
+	"\x06Summon\x12\x17.llmos.v1.SummonRequest\x1a\x18.llmos.v1.SummonResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x042\xd6\x02\n" +
+	"\vJoinService\x12E\n" +
+	"\x04Join\x12\x15.llmos.v1.JoinRequest\x1a\x16.llmos.v1.JoinResponse\"\x0e\xe2\x92\x19\x02\b\x05\xea\x92\x19\x04\b\x02\x10\x03\x12J\n" +
+	"\x05Renew\x12\x16.llmos.v1.RenewRequest\x1a\x17.llmos.v1.RenewResponse\"\x10\xe2\x92\x19\x04\b\x04\x10\x01\xea\x92\x19\x04\b\x01\x10\x03\x12V\n" +
+	"\vRenewLapsed\x12\x1c.llmos.v1.RenewLapsedRequest\x1a\x17.llmos.v1.RenewResponse\"\x10\xe2\x92\x19\x02\b\x05\xea\x92\x19\x06\b\x02\x10\x03 \x01\x12\\\n" +
+	"\vFindServers\x12\x1c.llmos.v1.FindServersRequest\x1a\x1d.llmos.v1.FindServersResponse\"\x10\xe2\x92\x19\x02\b\x02\xea\x92\x19\x06\b\x06\x10\x03 \x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_session_proto_rawDescOnce sync.Once
@@ -4594,6 +4594,7 @@ func file_llmos_v1_session_proto_init() {
 	}
 	file_llmos_v1_hooks_proto_init()
 	file_llmos_v1_checkpoint_tree_proto_init()
+	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_types_proto_init()
 	file_llmos_v1_access_proto_init()
 	file_llmos_v1_artifact_proto_init()

@@ -598,7 +598,7 @@ var File_llmos_v1_task_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_task_proto_rawDesc = "" +
 	"\n" +
-	"\x13llmos/v1/task.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\"<\n" +
+	"\x13llmos/v1/task.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"<\n" +
 	"\tAttempted\x12\x18\n" +
 	"\atask_id\x18\x88\x04 \x01(\tR\x06taskId\x12\x15\n" +
 	"\x05epoch\x18\x89\x04 \x01(\x04R\x05epoch\"\x9d\x01\n" +
@@ -642,11 +642,11 @@ const file_llmos_v1_task_proto_rawDesc = "" +
 	"\x06inputs\x18\x93\x04 \x03(\v2\x13.llmos.v1.TaskInputR\x06inputs\"=\n" +
 	"\tTaskInput\x12\x1b\n" +
 	"\bartifact\x18\x88\x04 \x01(\tR\bartifact\x12\x13\n" +
-	"\x04path\x18\x89\x04 \x01(\tR\x04path2\xa8\x01\n" +
-	"\vTaskService\x12P\n" +
-	"\rSubmitForTask\x12\x1e.llmos.v1.SubmitForTaskRequest\x1a\x1f.llmos.v1.SubmitForTaskResponse\x12G\n" +
+	"\x04path\x18\x89\x04 \x01(\tR\x04path2\xc8\x01\n" +
+	"\vTaskService\x12`\n" +
+	"\rSubmitForTask\x12\x1e.llmos.v1.SubmitForTaskRequest\x1a\x1f.llmos.v1.SubmitForTaskResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x02\x12W\n" +
 	"\n" +
-	"GetForTask\x12\x1b.llmos.v1.GetForTaskRequest\x1a\x1c.llmos.v1.GetForTaskResponseB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"GetForTask\x12\x1b.llmos.v1.GetForTaskRequest\x1a\x1c.llmos.v1.GetForTaskResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_task_proto_rawDescOnce sync.Once
@@ -697,6 +697,7 @@ func file_llmos_v1_task_proto_init() {
 	if File_llmos_v1_task_proto != nil {
 		return
 	}
+	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_types_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
