@@ -28,10 +28,24 @@ func (a *applier) submitter(c *pb.SubmitJob) actor {
 	return by
 }
 
-// rightsOf returns the current rights of an actor. It reads all user records, so callers first
-// handle the common case of an object in the actor's own queue.
+// accessCache holds the access table between commands, because building the table reads all users.
+type accessCache struct {
+	version state.TxnAccessVersion
+	table   *access.Table
+}
+
+// accessTable returns the current users and roles.
+func (a *applier) accessTable() *access.Table {
+	version := a.txn.AccessVersion()
+	if a.access.table == nil || a.access.version != version {
+		*a.access = accessCache{version: version, table: access.NewTable(a.txn)}
+	}
+	return a.access.table
+}
+
+// rightsOf returns the current rights of an actor.
 func (a *applier) rightsOf(by actor) *access.User {
-	return access.NewTable(a.txn).Actor(by.user, by.limit)
+	return a.accessTable().Actor(by.user, by.limit)
 }
 
 // findReferencedJob resolves the job ID or name in an after or resume field.
@@ -51,6 +65,6 @@ func (a *applier) checkCanUseData(by actor, queue string) *pb.Fault {
 }
 
 func (a *applier) dataDeniedError(by actor, queue string) *pb.Fault {
-	table := access.NewTable(a.txn)
+	table := a.accessTable()
 	return table.DeniedError(table.Actor(by.user, by.limit), access.UseData, queue)
 }

@@ -27,7 +27,7 @@ func (f *FSM) Apply(index uint64, entry *pb.Entry) []*pb.Result {
 		return f.halt(index, entry, err)
 	}
 	txn := state.Begin(now, index, min(entry.GetTimeMs(), maxTimeMS))
-	a := &applier{fsm: f, txn: txn}
+	a := &applier{fsm: f, txn: txn, access: &f.access}
 	results := make([]*pb.Result, len(entry.GetCommands()))
 	for i, c := range entry.GetCommands() {
 		results[i] = a.applyCommand(c)
@@ -50,6 +50,7 @@ func (f *FSM) Apply(index uint64, entry *pb.Entry) []*pb.Result {
 type applier struct {
 	fsm      *FSM
 	txn      *state.Txn
+	access   *accessCache
 	diverged error
 	charges  pendingCharges // usage accumulated by the current command
 }

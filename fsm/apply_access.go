@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"llmos/fsm/access"
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
@@ -16,7 +17,7 @@ func (a *applier) createAccessKey(c *pb.CreateAccessKey) *pb.Fault {
 	if f := checkRateLimit("key.limit", c.GetKey().GetLimit()); f != nil {
 		return f
 	}
-	return access.CreateKey(a.txn, c.GetKey(), a.formatLeafQueues(""))
+	return access.CreateKey(a.txn, c.GetKey(), admission.FormatLeafQueues(a.txn, ""))
 }
 
 // checkRateLimit validates a requests-per-minute and tokens-per-minute limit.
@@ -58,13 +59,12 @@ func (a *applier) consumeToken(c *pb.ConsumeToken, r *pb.Result) *pb.Fault {
 }
 
 // changeAccessOrOwner applies a ChangeAccess or GiveJob command.
-func (a *applier) changeAccessOrOwner(c *pb.Command, r *pb.Result) (f *pb.Fault) {
+func (a *applier) changeAccessOrOwner(c *pb.Command, r *pb.Result) *pb.Fault {
 	if !a.txn.Supports(stateversion.Access) {
 		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support users yet")
 	}
 	if c.GetGiveJob() == nil {
 		return access.ApplyChange(a.txn, c.GetChangeAccess())
 	}
-	r.JobId, f = access.ChangeJobOwner(a.txn, c.GetGiveJob())
-	return f
+	return a.giveJob(c.GetGiveJob(), r)
 }

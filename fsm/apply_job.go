@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"llmos/fsm/access"
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
@@ -51,7 +51,7 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 		return withHint(invalidFieldError("array.count", "the specs of the array jobs would total %d bytes; the limit is %d", total, maxArrayBytes), "make the job spec smaller, or use fewer array indices")
 	}
 	digest := sha256.Sum256(encoded)
-	request := submitRequest{by: a.submitter(c), digest: digest[:]}
+	request := submitRequest{by: a.submitter(c), taskID: c.TaskId, digest: digest[:]}
 	if a.hasJobControl() {
 		if request.payload = c.SealedPayload; len(request.payload) > maxSealedPayloadBytes {
 			return invalidFieldError("payload", "the encrypted payload is %d bytes long; the limit is %d", len(request.payload), maxSealedPayloadBytes)
@@ -67,18 +67,8 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 			return replayRequestResult(seen, digest[:], r)
 		}
 	}
-	if f := access.CheckJobSecrets(a.txn, spec); f != nil {
-		return f
-	}
-	running := a.findServiceToUpdate(c)
-	if f := a.checkJobDestination(spec, cmp.Or(running.GetUser(), c.User)); f != nil {
-		return f
-	}
-	if running != nil {
+	if running := a.findServiceToUpdate(c); running != nil {
 		return a.updateService(running, spec, request, r)
-	}
-	if f := a.admitJob(spec); f != nil {
-		return f
 	}
 	spec, blocked, f := a.resolveDependencies(a.fsm.specs.intern(spec, digest, len(encoded)), request.by)
 	if f != nil {
@@ -112,6 +102,8 @@ const maxSealedPayloadBytes = limits.SlurmPayloadBytes + 256
 // submitRequest describes the request behind a SubmitJob command.
 type submitRequest struct {
 	by      actor
+	origin  admission.Origin
+	taskID  string      // the task that submits the job, if any
 	key     string      // idempotency key as stored; empty if the request has none
 	digest  []byte      // of the submitted spec
 	payload []byte      // encrypted; set only for a Slurm batch job
@@ -153,14 +145,21 @@ func replayRequestResult(seen *pb.RequestRecord, digest []byte, r *pb.Result) *p
 	return nil
 }
 
-// createJob stores a new job for a validated and resolved spec. For an array job, createJob also
-// creates the array tasks.
+// createJob admits and stores a new job for a validated and resolved spec. For an array job, createJob
+// also creates the array tasks.
 func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []string, r *pb.Result) *pb.Fault {
+	ticket, f := a.admit(admission.Request{Origin: request.origin, Spec: spec, Owner: request.by.user, Limit: request.by.limit, TaskID: request.taskID})
+	if f != nil {
+		return f
+	}
 	name := state.JobName(spec)
-	job := &pb.Job{Id: state.JobID(name, a.txn.NextJobNumber(name)), Spec: spec, State: pb.JobState_JOB_STATE_PENDING,
-		SubmitIndex: a.txn.Index(), SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: request.by.user, SubmittedMs: a.txn.TimeMS(),
-		Reason: a.pendingReason(nil), RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit, Standby: request.standby, Evaluates: request.evaluates,
-		Number: a.nextJobNumbers(jobCountForSpec(spec)), SealedPayload: request.payload}
+	job := a.newJob(ticket, state.JobID(name, a.txn.NextJobNumber(name)))
+	job.Number = a.nextJobNumbers(jobCountForSpec(spec))
+	job.Reason = a.pendingReason(nil)
+	job.RequestId = request.key
+	job.Standby = request.standby
+	job.Evaluates = request.evaluates
+	job.SealedPayload = request.payload
 	if !state.IsParentJob(job) {
 		blocked = a.withSingletonBlocker(job, blocked)
 	}
@@ -200,7 +199,7 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	a.addEvent("job.submitted", job.Id, "", "", "submitted%s with %s", a.txn.ByUserSuffix(job.User), with)
 	r.JobId, r.JobNumber = job.Id, job.Number
 	if spec.Array != nil {
-		return a.createArrayTasks(job, blocked)
+		return a.createArrayTasks(job, ticket.ForElements(), blocked)
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"llmos/fsm/access"
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
@@ -86,19 +86,53 @@ func (jc *jobChanger) applyToJob(job *pb.Job) *pb.Fault {
 	if f != nil {
 		return f
 	}
-	if job.Spec.Array == nil {
-		return cmp.Or(jc.putJob(job, spec, jc.blocked), jc.applier.passPriorityToServices(jc.txn.Job(job.Id)))
-	}
-	if f := jc.putJob(job, spec, nil); f != nil {
+	ticket, f := jc.admit(job, spec)
+	if f != nil {
 		return f
 	}
-	for _, id := range jc.txn.OpenChildIDs(job.Id, limits.ArraySize) {
-		c := jc.txn.Job(id)
-		if f := jc.putJob(c, jc.arrayTaskSpec(c), jc.applier.arrayTaskBlockers(spec, c.ArrayIndex, jc.blocked)); f != nil {
+	next := state.CopyJob(job)
+	ticket.SetSpec(next)
+	if job.Spec.Array != nil {
+		return cmp.Or(jc.putJob(job, next, nil), jc.changeArrayTasks(next))
+	}
+	return cmp.Or(jc.putJob(job, next, jc.blocked), jc.applier.passPriorityToServices(jc.txn.Job(job.Id)))
+}
+
+// changeArrayTasks applies an admitted change to the tasks of an array.
+func (jc *jobChanger) changeArrayTasks(array *pb.Job) *pb.Fault {
+	for _, id := range jc.txn.OpenChildIDs(array.Id, limits.ArraySize) {
+		task := jc.txn.Job(id)
+		next := state.CopyJob(task)
+		next.Spec = jc.arrayTaskSpec(task)
+		blockers := jc.applier.arrayTaskBlockers(array.Spec, task.ArrayIndex, jc.blocked)
+		if f := jc.putJob(task, next, blockers); f != nil {
 			return f
 		}
 	}
 	return nil
+}
+
+// admit admits the changed spec of a job. An operator can always restrict a job, even if the job's
+// owner has lost access.
+func (jc *jobChanger) admit(job *pb.Job, spec *pb.JobSpec) (admission.Ticket, *pb.Fault) {
+	request := admission.For(admission.Adjustment, job, spec)
+	request.Actor = jc.user
+	old := job.Spec
+	getsMoreTime := old.TimeLimitMs > 0 && (spec.TimeLimitMs == 0 || spec.TimeLimitMs > old.TimeLimitMs)
+	setsPriority := jc.change.Priority != nil
+	switch {
+	case state.JobQueue(spec) != state.JobQueue(old):
+		request.Origin = admission.Move
+		request.FromQueue = state.JobQueue(old)
+		request.Pending = jc.pendingJobCount(job)
+	case setsPriority && (spec.Priority > old.Priority || getsMoreTime):
+		request.Origin = admission.PriorityRaise
+	case setsPriority:
+		request.Origin = admission.PriorityCut
+	case getsMoreTime:
+		request.Origin = admission.Extension
+	}
+	return jc.applier.admit(request)
 }
 
 // checkAllowed returns an error if the job's kind or state does not permit the requested change.
@@ -168,24 +202,6 @@ func (jc *jobChanger) buildSpec(job *pb.Job) (*pb.JobSpec, *pb.Fault) {
 	spec := jc.applyToSpec(job.Spec)
 	if f := checkSchedulingSpec(spec); f != nil {
 		return nil, f
-	}
-	moves := state.JobQueue(spec) != state.JobQueue(job.Spec)
-	if moves || jc.change.Priority != nil {
-		pending := 0
-		if moves {
-			pending = jc.pendingJobCount(job)
-		}
-		if f := jc.applier.admitToQueue(spec, pending, state.JobQueue(job.Spec)); f != nil {
-			return nil, f
-		}
-		if f := access.CheckJobSecrets(jc.txn, spec); f != nil { // secrets are resolved per queue
-			return nil, f
-		}
-	}
-	if moves && spec.Name != "" && job.Parent == "" {
-		if taken := jc.txn.UnfinishedJobByName(state.JobQueue(spec), spec.Name); taken != nil {
-			return nil, fieldConflictError("queue", "stop the existing job, or choose another queue", "queue %s already has an unfinished job named %q: %s", state.JobQueue(spec), spec.Name, taken.Id)
-		}
 	}
 	if jc.change.After == nil {
 		return spec, nil
@@ -287,11 +303,10 @@ func (jc *jobChanger) arrayTaskSpec(c *pb.Job) *pb.JobSpec {
 	return next
 }
 
-// putJob stores a job with its changed spec, hold and position. For a pending job, putJob also
-// stores the new dependencies.
-func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *pb.Fault {
-	next, c := state.CopyJob(job), jc.change
-	next.Spec = spec
+// putJob stores next, a mutable copy of job with the changed spec, together with the changed hold and
+// position. For a pending job, putJob also stores the new dependencies.
+func (jc *jobChanger) putJob(job, next *pb.Job, blocked []string) *pb.Fault {
+	c := jc.change
 	isPending := job.State == pb.JobState_JOB_STATE_PENDING
 	if c.Held != nil && (isPending || c.Requeue || !*c.Held || job.State == pb.JobState_JOB_STATE_SCHEDULED) {
 		next.Held = *c.Held
@@ -303,7 +318,7 @@ func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *p
 		next.FirstIndex = jc.txn.Index()
 	}
 	if c.After != nil && isPending {
-		if f := jc.applier.checkNewDependencies(job, spec.After); f != nil {
+		if f := jc.applier.checkNewDependencies(job, next.Spec.After); f != nil {
 			return f
 		}
 		blocked = jc.applier.withSingletonBlocker(next, blocked)
@@ -399,6 +414,6 @@ func fieldError(kind pb.ErrorKind, field, hint, format string, args ...any) *pb.
 // command's result. Nothing is published or persisted.
 func DryRun(now *state.State, timeMS int64, c *pb.Command) (*state.State, *pb.Result) {
 	txn := state.Begin(now, now.Index()+1, timeMS)
-	r := (&applier{txn: txn}).applyCommand(c)
+	r := (&applier{txn: txn, access: &accessCache{}}).applyCommand(c)
 	return txn.Commit(), r
 }

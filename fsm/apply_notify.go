@@ -20,11 +20,6 @@ func (a *applier) requireNotifications() *pb.Fault {
 	return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support notifications yet")
 }
 
-// UnknownDestinationFault returns the error for a destination that does not exist.
-func UnknownDestinationFault(name string) *pb.Fault {
-	return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list your destinations, run: llmos notify ls", "there is no notification destination %.80q", name)
-}
-
 // changeDestination adds or removes a destination.
 func (a *applier) changeDestination(c *pb.ChangeDestination) *pb.Fault {
 	if f := a.requireNotifications(); f != nil {
@@ -35,7 +30,7 @@ func (a *applier) changeDestination(c *pb.ChangeDestination) *pb.Fault {
 	}
 	d := a.txn.Destination(c.GetRemoveUser(), c.GetRemoveName())
 	if d == nil {
-		return UnknownDestinationFault(c.GetRemoveName())
+		return state.UnknownDestinationFault(c.GetRemoveName())
 	}
 	a.txn.DeleteDestination(d)
 	return nil
@@ -75,14 +70,6 @@ func (a *applier) countDestinations(user string) (count int) {
 		}
 	}
 	return count
-}
-
-// checkJobDestination returns an error if a spec names a destination that its owner does not have.
-func (a *applier) checkJobDestination(spec *pb.JobSpec, user string) *pb.Fault {
-	if spec.Notify == nil || !a.txn.Supports(stateversion.Notifications) || a.txn.Destination(user, spec.Notify.Destination) != nil {
-		return nil
-	}
-	return withField(UnknownDestinationFault(spec.Notify.Destination), "notify")
 }
 
 // changeNotifySettings edits the allowlist and replaces or removes the SMTP server.

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -115,7 +116,7 @@ func (a *applier) checkReservationConflicts(r *pb.Reservation) *pb.Fault {
 		return withField(conflictError("choose another name, or remove the existing reservation first", "reservation %s already exists", r.Name), "name")
 	}
 	if r.Queue != "" && a.txn.Queue(r.Queue) == nil {
-		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "use "+a.formatLeafQueues(""), "there is no queue %q", truncateText(r.Queue)), "queue")
+		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "use "+admission.FormatLeafQueues(a.txn, ""), "there is no queue %q", truncateText(r.Queue)), "queue")
 	}
 	nodeField := func(i int) string { return fmt.Sprintf("node_ids[%d]", i) }
 	place := make(map[string]int, len(r.NodeIds))

@@ -4,6 +4,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
@@ -45,12 +46,6 @@ func (a *applier) findServiceToUpdate(c *pb.SubmitJob) *pb.Job {
 // updateService replaces the spec of a running service. A new revision starts only if the change
 // requires replacing the replicas.
 func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitRequest, r *pb.Result) *pb.Fault {
-	if f := a.admitToQueue(spec, 0, ""); f != nil {
-		return f
-	}
-	if f := a.admitToReservation(spec.Reservation); f != nil {
-		return f
-	}
 	spec, f := a.resolveInputs(spec, request.by)
 	if f != nil {
 		return f
@@ -58,16 +53,26 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 	if spec, f = a.resolveWeights(spec, request.by, nil); f != nil {
 		return f
 	}
+	update := admission.For(admission.ServiceUpdate, job, spec)
+	update.Actor = request.by.user
+	update.TaskID = request.taskID
+	keepsReplicas := sameReplicaSpec(spec, job.Spec)
+	if !keepsReplicas && a.txn.Supports(stateversion.Tenants) {
+		update.Limit = access.LimitAfterUpdate(job, a.rightsOf(request.by))
+	}
+	ticket, f := a.admit(update)
+	if f != nil {
+		return f
+	}
 	r.JobId, r.Revision = job.Id, job.Serving.Revision
 	if !proto.Equal(spec, job.Spec) {
 		next := state.CopyJob(job)
-		next.Spec, next.Serving, next.RetriesLeft = spec, state.CopyServiceStatus(job.Serving), spec.Retries
-		if sameReplicaSpec(spec, job.Spec) {
+		ticket.SetSpec(next)
+		next.Serving = state.CopyServiceStatus(job.Serving)
+		next.RetriesLeft = spec.Retries
+		if keepsReplicas {
 			a.addEvent("service.changed", job.Id, "", "", "service updated%s without restarting its replicas", a.txn.ByUserSuffix(request.by.user))
 		} else {
-			if a.txn.Supports(stateversion.Tenants) {
-				next.Limit = access.LimitAfterUpdate(job, a.rightsOf(request.by))
-			}
 			a.startNextRevision(next, job)
 			a.addEvent("service.revised", job.Id, "", "", "revision %d replaces revision %d%s", next.Serving.Revision, r.Revision, a.txn.ByUserSuffix(request.by.user))
 		}
@@ -134,8 +139,18 @@ func (a *applier) scaleService(c *pb.ScaleService, r *pb.Result) *pb.Fault {
 	if v := job.Spec.Service; v.ReplicasMin == c.ReplicasMin && v.ReplicasMax == c.ReplicasMax {
 		return nil
 	}
+	request := admission.For(admission.Adjustment, job, withReplicaBounds(job.Spec, c.ReplicasMin, c.ReplicasMax))
+	request.Actor = c.User
+	if c.ReplicasMax > job.Spec.Service.ReplicasMax {
+		request.Origin = admission.Extension
+	}
+	ticket, f := a.admit(request)
+	if f != nil {
+		return f
+	}
 	next := state.CopyJob(job)
-	next.Spec, next.Serving = withReplicaBounds(job.Spec, c.ReplicasMin, c.ReplicasMax), state.CopyServiceStatus(job.Serving)
+	ticket.SetSpec(next)
+	next.Serving = state.CopyServiceStatus(job.Serving)
 	a.setDesiredReplicas(next, clampReplicas(next.Serving.Replicas, next.Spec.Service))
 	if f := a.txn.PutJob(next); f != nil {
 		return f

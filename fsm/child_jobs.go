@@ -1,8 +1,11 @@
 package fsm
 
 import (
+	"cmp"
+
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
@@ -16,37 +19,12 @@ const maxCronRunsReplaced = 100
 // jobCountForSpec returns the number of jobs that submitting spec creates, including array tasks.
 func jobCountForSpec(spec *pb.JobSpec) int { return 1 + int(spec.GetArray().GetCount()) }
 
-// pendingCountForSpec returns the number of pending jobs that submitting spec creates.
-func pendingCountForSpec(spec *pb.JobSpec) int {
-	switch {
-	case spec.Array != nil:
-		return int(spec.Array.Count)
-	case spec.Cron != nil, spec.Service != nil:
-		// cron runs and replicas are admitted individually later
-		return 0
-	}
-	return 1
-}
-
-// childJobSpec returns the spec for the array tasks or cron runs of a parent job. All tasks of an
-// array share one spec.
-func childJobSpec(parent *pb.JobSpec) *pb.JobSpec {
-	spec := proto.CloneOf(parent)
-	spec.Array, spec.Cron = nil, nil
-	return spec
-}
-
-// createChildJob stores child job n of parent. The caller must update the parent's child counts.
-func (a *applier) createChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, blocked []string) (*pb.Job, *pb.Fault) {
-	c := a.newChildJob(parent, spec, n, blocked)
-	c.Number = a.nextJobNumbers(1)
-	return c, a.txn.PutJob(c)
-}
-
-func (a *applier) newChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, blocked []string) *pb.Job {
-	c := &pb.Job{Id: state.ChildJobID(parent.Id, n), Parent: parent.Id, Spec: spec, State: pb.JobState_JOB_STATE_PENDING, SubmitIndex: a.txn.Index(),
-		SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: parent.User, SubmittedMs: a.txn.TimeMS(), Reason: a.pendingReason(blocked), RetriesLeft: spec.Retries,
-		BlockedBy: blocked, Limit: parent.Limit}
+// newChildJob returns child job n of parent. The caller must update the parent's child counts.
+func (a *applier) newChildJob(parent *pb.Job, ticket admission.Ticket, n int32, blocked []string) *pb.Job {
+	c := a.newJob(ticket, state.ChildJobID(parent.Id, n))
+	c.Parent = parent.Id
+	c.Reason = a.pendingReason(blocked)
+	c.BlockedBy = blocked
 	if parent.Spec.Array != nil {
 		c.ArrayIndex = n
 	}
@@ -57,15 +35,16 @@ func (a *applier) newChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, blocked
 }
 
 // createArrayTasks creates one child job for each index of an array job.
-func (a *applier) createArrayTasks(parent *pb.Job, blocked []string) *pb.Fault {
-	spec, outputs := childJobSpec(parent.Spec), outputIndex{}
+func (a *applier) createArrayTasks(parent *pb.Job, ticket admission.Ticket, blocked []string) *pb.Fault {
+	spec := ticket.Spec()
+	outputs := outputIndex{}
 	number, earlier := parent.Number, a.withSingletonBlocker(parent, nil)
 	for n := range a.arrayIndices(parent.Spec.Array).All() {
 		blockers := a.arrayTaskBlockers(spec, n, blocked)
 		if len(blockers) == 0 {
 			blockers = earlier
 		}
-		c := a.newChildJob(parent, spec, n, blockers)
+		c := a.newChildJob(parent, ticket, n, blockers)
 		if number != 0 {
 			number++
 			c.Number = number
@@ -145,19 +124,21 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 	}
 	next := state.CopyJob(job)
 	next.FiredMs = c.DueMs
-	spec, why := a.cronRunSpec(job)
-	if why != "" {
-		if f := a.txn.PutJob(next); f != nil {
-			return f
-		}
-		a.addEvent("cron.skipped", job.Id, "", "", "skipped the run scheduled for %s: %s", formatTime(c.DueMs), why)
-		return nil
+	if why := a.cronSkipReason(job); why != "" {
+		a.addCronSkippedEvent(job, c.DueMs, why)
+		return a.txn.PutJob(next)
 	}
-	replaced := a.waitForReplacedRuns(job, spec)
-	created, f := a.createChildJob(job, spec, a.nextChildNumber(job), replaced)
-	if f != nil {
+	ticket, replaced, rejection := a.admitCronRun(job)
+	if rejection != nil {
+		text := a.addCronSkippedEvent(job, c.DueMs, rejection.Message)
+		return cmp.Or(a.txn.PutJob(next), a.recordRejection(job.Id, "llmos "+text))
+	}
+	created := a.newChildJob(job, ticket, a.nextChildNumber(job), replaced)
+	created.Number = a.nextJobNumbers(1)
+	if f := a.txn.PutJob(created); f != nil {
 		return f
 	}
+	next.LastRejection = ""
 	next.Copies++
 	next.CopiesUnfinished++
 	if f := a.txn.PutJob(next); f != nil {
@@ -195,21 +176,33 @@ func (a *applier) waitForReplacedRuns(job *pb.Job, spec *pb.JobSpec) []string {
 	return ids
 }
 
-// cronRunSpec returns the spec of the next cron run, with its inputs resolved to the current
-// artifact versions. If no run can start, cronRunSpec returns the reason instead.
-func (a *applier) cronRunSpec(job *pb.Job) (*pb.JobSpec, string) {
-	if why := a.cronSkipReason(job); why != "" {
-		return nil, why
+// admitCronRun admits the next run of a cron job, with its inputs resolved to the current artifact
+// versions. It also returns the IDs of the runs for which the new run must wait.
+//
+// The messages are stored, so their wording and their precedence are part of the released formats.
+func (a *applier) admitCronRun(job *pb.Job) (ticket admission.Ticket, replaced []string, f *pb.Fault) {
+	if a.txn.UnfinishedJobCount() >= a.txn.MaxUnfinishedJobs() {
+		return ticket, nil, limitError("", "the cluster has too many unfinished jobs")
 	}
-	spec, f := a.resolveInputs(childJobSpec(job.Spec), jobActor(job))
-	if f != nil {
-		return nil, f.Message
+	spec := proto.CloneOf(job.Spec)
+	spec.Cron = nil
+	resolved, inputError := a.resolveInputs(spec, jobActor(job))
+	if inputError == nil {
+		spec = resolved
 	}
-	return spec, ""
+	replaced = a.waitForReplacedRuns(job, spec)
+	ticket, f = a.admit(admission.For(admission.CronRun, job, spec))
+	return ticket, replaced, cmp.Or(f, inputError)
 }
 
-// cronSkipReason returns the reason that a cron job cannot start a run now, or "" if a run can
-// start.
+// addCronSkippedEvent records that a cron job skipped a run, and returns the event's text.
+func (a *applier) addCronSkippedEvent(job *pb.Job, dueMS int64, why string) string {
+	text := a.txn.Textf("skipped the run scheduled for %s: %s", formatTime(dueMS), why)
+	a.txn.AddEvent(&pb.Event{Kind: "cron.skipped", JobId: job.Id, Message: text})
+	return text
+}
+
+// cronSkipReason returns the reason that a cron job needs no run now, or "".
 func (a *applier) cronSkipReason(job *pb.Job) string {
 	if job.Held {
 		return "the job is held"
@@ -217,12 +210,6 @@ func (a *applier) cronSkipReason(job *pb.Job) string {
 	overlap := job.Spec.Cron.Overlap
 	if overlap != pb.CronOverlap_CRON_OVERLAP_ALLOW && overlap != pb.CronOverlap_CRON_OVERLAP_REPLACE && job.CopiesUnfinished > 0 {
 		return a.txn.Text("the previous run has not finished")
-	}
-	if a.txn.UnfinishedJobCount() >= a.txn.MaxUnfinishedJobs() {
-		return "the cluster has too many unfinished jobs"
-	}
-	if f := a.admitToQueue(childJobSpec(job.Spec), 1, ""); f != nil {
-		return f.Message
 	}
 	return ""
 }

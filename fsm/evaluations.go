@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"llmos/fsm/access"
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
@@ -31,7 +31,7 @@ func (a *applier) resolveEvaluation(spec *pb.JobSpec, who actor) (*pb.JobSpec, *
 	derived := subjobs.Derive(spec, each)
 	f := checkJobSpec(derived)
 	if f == nil {
-		f = cmp.Or(checkSchedulingSpec(derived), access.CheckJobSecrets(a.txn, derived), a.checkJobDestination(derived, who.user))
+		f = cmp.Or(checkSchedulingSpec(derived), admission.CheckReleasedEvaluation(a.txn, derived, who.user))
 	}
 	if f == nil {
 		derived, f = a.resolveInputs(derived, who)
@@ -61,8 +61,9 @@ func (a *applier) evaluateCheckpoint(job *pb.Job, step *state.SavedStep) *pb.Fau
 	before := a.txn.Savepoint()
 	if f := a.submitEvaluation(job, step); f != nil {
 		a.txn.Rollback(before)
-		a.txn.ReplaceEvent(&pb.Event{Kind: "checkpoint.not_evaluated", JobId: job.Id,
-			Message: truncateText(a.txn.Textf("no job was submitted for the checkpoint at step %d: %s", step.Step, f.Message))})
+		text := truncateText(a.txn.Textf("no job was submitted for the checkpoint at step %d: %s", step.Step, f.Message))
+		a.txn.ReplaceEvent(&pb.Event{Kind: "checkpoint.not_evaluated", JobId: job.Id, Message: text})
+		return a.recordRejection(job.Id, a.txn.Textf("evaluation %q was rejected for the checkpoint at step %d: %s", state.JobName(job.Spec.EachCheckpoint), step.Step, f.Message))
 	}
 	return nil
 }
@@ -73,11 +74,8 @@ func (a *applier) submitEvaluation(job *pb.Job, step *state.SavedStep) *pb.Fault
 	}
 	spec := subjobs.Derive(job.Spec, job.Spec.EachCheckpoint)
 	spec.Resume, spec.StoreResume = &pb.ResumeSpec{Job: job.Id, Step: step.Step}, nil
-	if f := cmp.Or(access.CheckJobSecrets(a.txn, spec), a.admitJob(spec)); f != nil {
-		return f
-	}
 	created := &pb.Result{}
-	if f := a.createJob(submitRequest{by: jobActor(job), evaluates: job.Id}, spec, nil, created); f != nil {
+	if f := a.createJob(submitRequest{by: jobActor(job), origin: admission.Evaluation, evaluates: job.Id}, spec, nil, created); f != nil {
 		return f
 	}
 	return a.inheritCheckpoint(a.txn.Job(created.JobId), step.Ranks)

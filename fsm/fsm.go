@@ -38,7 +38,8 @@ type FSM struct {
 	diverged    error
 	hashHistory [hashHistoryLen]indexedHash
 	archive     ArchiveFunc
-	specs       specCache // used only by the goroutine that calls Apply
+	specs       specCache   // used only by the goroutine that calls Apply
+	access      accessCache // used only by the goroutine that calls Apply
 }
 
 // ArchiveFunc stores the finished jobs that a log entry deleted from the state, in deletion order.

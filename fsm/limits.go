@@ -13,9 +13,6 @@ import (
 // and reports the line in the job file. These checks keep the state bounded regardless of what a
 // command contains.
 const (
-	// maxJobNames limits the number of distinct job names before stateversion.Archive, when names were
-	// never deleted.
-	maxJobNames      = 1_000_000
 	retainedJobNames = 100_000      // above this count, a name is deleted with its last job
 	maxRoles         = limits.Roles // per job
 	maxTasks         = limits.Tasks // per job

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"llmos/fsm/access"
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
@@ -49,10 +49,10 @@ func (a *applier) createOwnedService(owner *pb.Job, inner *pb.JobSpec) *pb.Fault
 	if f := checkJobSpec(spec); f != nil { // the other checks need a role
 		return f
 	}
-	if f := cmp.Or(checkSchedulingSpec(spec), checkServiceFields(spec), access.CheckJobSecrets(a.txn, spec), a.admitJob(spec)); f != nil {
+	if f := cmp.Or(checkSchedulingSpec(spec), checkServiceFields(spec)); f != nil {
 		return f
 	}
-	request := submitRequest{by: jobActor(owner), serviceOwner: &pb.ServiceOwner{JobId: owner.Id, Name: inner.Name, Slots: make([]string, spec.Service.ReplicasMin)}}
+	request := submitRequest{by: jobActor(owner), origin: admission.OwnedService, serviceOwner: &pb.ServiceOwner{JobId: owner.Id, Name: inner.Name, Slots: make([]string, spec.Service.ReplicasMin)}}
 	spec, f := a.resolveInputs(spec, request.by)
 	if f != nil {
 		return f

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
@@ -139,16 +140,13 @@ func (a *applier) lookupReplicas(service *pb.Job, field string, ids []string) ([
 // child counts are updated.
 func (a *applier) startReplicas(service *pb.Job, spec *pb.JobSpec, revision uint64, n int32) *pb.Fault {
 	for started := range n {
-		f := a.checkPendingLimit(state.JobQueue(spec), 1, "")
-		if existing := a.txn.UnfinishedJobCount(); f == nil && existing >= a.txn.MaxUnfinishedJobs() {
-			f = limitError("wait until some jobs have finished", "the cluster already has %d unfinished jobs and cannot accept more", existing)
-		}
+		ticket, f := a.admit(admission.For(admission.Replica, service, spec))
 		if f != nil && started > 0 {
 			return nil
 		} else if f != nil {
 			return f
 		}
-		replica := a.newChildJob(service, spec, a.nextChildNumber(service), nil)
+		replica := a.newChildJob(service, ticket, a.nextChildNumber(service), nil)
 		replica.Replica = &pb.ReplicaStatus{Revision: revision, OwnerId: state.RunOwnerID(service)}
 		if f := a.txn.PutJob(replica); f != nil {
 			return f

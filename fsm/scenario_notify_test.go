@@ -102,7 +102,6 @@ func TestJobEventsAllocateNothingWithoutDestinations(t *testing.T) {
 	a := &applier{txn: state.Begin(state.New(), 1, 1)}
 	job := &pb.Job{Id: "train-1", Spec: &pb.JobSpec{}}
 	allocs := testing.AllocsPerRun(10, func() {
-		_ = a.checkJobDestination(job.Spec, "ann")
 		a.notifyEviction(job)
 		a.notifyJobEnd(job)
 	})

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -31,12 +32,12 @@ func (a *applier) createMissingSpares(gang *pb.Job) *pb.Fault {
 	}
 	for len(ids) < min(int(gang.Spec.Spares), limits.Spares) && len(gang.Spec.Roles) == 1 {
 		spec, created := state.SpareSpec(gang.Spec, state.JobName(gang.Spec)), &pb.Result{}
-		if f := a.admitJob(spec); f != nil {
+		request := submitRequest{by: jobActor(gang), origin: admission.Spare, standby: &pb.Standby{Of: gang.Id}}
+		before := a.txn.Savepoint()
+		if f := a.createJob(request, spec, nil, created); f != nil {
+			a.txn.Rollback(before)
 			a.addEvent("job.no_spare", gang.Id, "", "", "cannot create a spare for this attempt: %s", f.Message)
-			return nil
-		}
-		if f := a.createJob(submitRequest{by: jobActor(gang), standby: &pb.Standby{Of: gang.Id}}, spec, nil, created); f != nil {
-			return f
+			return a.recordRejection(gang.Id, "no spare was created at "+formatTime(a.txn.TimeMS())+": "+f.Message)
 		}
 		ids = append(ids, created.JobId)
 		gang = state.CopyJob(gang)

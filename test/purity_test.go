@@ -23,6 +23,7 @@ var purePackages = []string{
 	"cmd/llmos/daemonconfig",
 	"fsm",
 	"fsm/access",
+	"fsm/admission",
 	"fsm/btree",
 	"fsm/snapshotframes",
 	"fsm/state",

@@ -8,53 +8,49 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// ChangeJobOwner transfers a job and its active child jobs to another user. Finished child jobs
-// keep their owner. The current allocations are charged entirely to the new owner. The job does
-// not gain rights that the previous owner lacks.
-func ChangeJobOwner(txn *state.Txn, c *pb.GiveJob) (jobID string, f *pb.Fault) {
+// A Transfer is an authorized change of a job's owner.
+type Transfer struct {
+	Job         *pb.Job
+	Owner       string          // ID of the new owner
+	Limit       *pb.RightsLimit // keeps the job from gaining rights that the previous owner lacks
+	Description string          // for the job's event
+}
+
+// AuthorizeTransfer checks a GiveJob command, and returns the change that the command requests.
+func AuthorizeTransfer(txn *state.Txn, c *pb.GiveJob) (*Transfer, *pb.Fault) {
 	a, f := beginChange(txn, c.User)
 	if f != nil {
-		return "", f
+		return nil, f
 	}
 	job := txn.FindJob(c.JobId)
 	if job == nil {
-		return "", fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job_id", "to list the jobs, run: llmos ps", "there is no job %q", truncateText(c.JobId))
+		return nil, fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job_id", "to list the jobs, run: llmos ps", "there is no job %q", truncateText(c.JobId))
 	}
 	queue := state.JobQueue(job.Spec)
 	switch {
 	case !Allow(a.caller, ManageJobs, queue, job.User):
-		return "", a.before.DeniedError(a.caller, ManageJobs, queue)
+		return nil, a.before.DeniedError(a.caller, ManageJobs, queue)
 	case job.Parent != "":
-		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", fmt.Sprintf("transfer the parent job instead: llmos give %s %s", job.Parent, truncateText(c.Person)), "job %s always has the same owner as its parent job %s", job.Id, job.Parent)
+		return nil, fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", fmt.Sprintf("transfer the parent job instead: llmos give %s %s", job.Parent, truncateText(c.Person)), "job %s always has the same owner as its parent job %s", job.Id, job.Parent)
 	case state.RunOwnerID(job) != "" || len(job.Spec.Services) > 0 && txn.Supports(stateversion.OwnedServices):
-		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "submit the job again as the other user", "a job with services, and its services, cannot change their owner")
+		return nil, fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "submit the job again as the other user", "a job with services, and its services, cannot change their owner")
 	case job.Spec.EachCheckpoint != nil && txn.Supports(stateversion.Evaluations):
-		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "resume the job as the other user", "a job with checkpoint.each cannot change its owner")
+		return nil, fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "resume the job as the other user", "a job with checkpoint.each cannot change its owner")
 	case state.IsJobFinished(job.State):
-		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "", "cannot change the owner of job %s because the job has finished", job.Id)
+		return nil, fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "", "cannot change the owner of job %s because the job has finished", job.Id)
 	}
 	// Return the same error for an unknown user and a non-member, so that the caller cannot
 	// discover the users of other queues.
 	owner, f := a.resolveUser(c.Person)
 	if f != nil || !Allow(owner, SubmitJobs, queue, "") {
-		return "", a.before.notMemberError(truncateText(c.Person), queue)
+		return nil, a.before.notMemberError(truncateText(c.Person), queue)
 	}
-	if owner.ID == job.User {
-		return job.Id, nil
-	}
-	var limit *pb.RightsLimit
+	transfer := &Transfer{Job: job, Owner: owner.ID}
+	transfer.Description = txn.Textf("owner changed from %s to %s%s", a.displayName(job.User), owner.Name, a.byCallerSuffix())
 	if supportsLimits(txn) {
-		limit = authorLimit(a.before.JobActor(job))
+		transfer.Limit = authorLimit(a.before.JobActor(job))
 	}
-	for _, id := range append(txn.OpenChildIDs(job.Id, -1), job.Id) {
-		next := state.CopyJob(txn.Job(id))
-		next.User, next.Limit = owner.ID, limit
-		if f := txn.PutJob(next); f != nil {
-			return "", f
-		}
-	}
-	txn.AddEvent(&pb.Event{Kind: "job.given", JobId: job.Id, Message: txn.Textf("owner changed from %s to %s%s", a.displayName(job.User), owner.Name, a.byCallerSuffix())})
-	return job.Id, nil
+	return transfer, nil
 }
 
 // notMemberError returns the error for a user who is not a member of queue. The hint lists users

@@ -124,13 +124,27 @@ func (t *Table) Actor(id string, limit *pb.RightsLimit) *User {
 	return p.Within(limit)
 }
 
+// AdmittedActor is like Actor, but a revoked user keeps their own Unix account. A job that was admitted
+// needs the account in order to restart.
+func (t *Table) AdmittedActor(id string, limit *pb.RightsLimit) *User {
+	user := t.byID[id]
+	if user == nil {
+		return t.Actor(id, limit)
+	}
+	return user.Within(limit) // a revoked user has no roles
+}
+
 // JobActor returns the rights of a job and its tasks.
 func (t *Table) JobActor(job *pb.Job) *User { return t.Actor(job.GetUser(), JobLimit(job)) }
 
 // JobLimit returns the limit on the rights of a job. The limit always includes the job's own queue,
 // to which the owner may have moved the job.
 func JobLimit(job *pb.Job) *pb.RightsLimit {
-	limit, queue := job.GetLimit(), state.JobQueue(job.GetSpec())
+	return LimitWithQueue(job.GetLimit(), state.JobQueue(job.GetSpec()))
+}
+
+// LimitWithQueue returns limit, extended to a queue.
+func LimitWithQueue(limit *pb.RightsLimit, queue string) *pb.RightsLimit {
 	if limitIncludes(limit, queue) {
 		return limit
 	}

@@ -13,12 +13,17 @@ func HasManagePermission(spec *pb.JobSpec) bool {
 	return slices.Contains(spec.GetMay(), taskconventions.PermissionManage)
 }
 
-// ManagesJob reports whether the tasks of job may manage other, although job does not own other.
+// ManagesJob reports whether a task of job may manage other, although job does not own other.
 //
-// The permission covers the owner's jobs in the same queue. An operator of that queue can run
-// commands in the tasks, and must not reach another queue that way. The permission has no effect if
-// other users wrote the job or can run commands in it.
-func ManagesJob(job, other *pb.Job) bool {
-	return HasManagePermission(job.GetSpec()) && !job.Spec.Shared && !JobLimit(job).GetOtherAuthor() &&
-		other.GetUser() == job.User && state.JobQueue(other.GetSpec()) == state.JobQueue(job.Spec)
+// The permission covers the owner's jobs that have the task's queue and Unix account. An operator of
+// that queue can run commands in the task, and must not reach another queue or account that way. The
+// permission has no effect if other users wrote the job or can run commands in it.
+func ManagesJob(job *pb.Job, account state.TaskAccount, other *pb.Job) bool {
+	if !HasManagePermission(job.GetSpec()) || job.Spec.Shared || JobLimit(job).GetOtherAuthor() {
+		return false
+	}
+	if other.GetUser() != job.User || state.JobQueue(other.GetSpec()) != state.JobQueue(job.Spec) {
+		return false
+	}
+	return !slices.ContainsFunc(other.GetSpec().GetRoles(), func(role *pb.RoleSpec) bool { return !account.Is(role.User) })
 }

@@ -331,6 +331,7 @@ func CopyJob(m *pb.Job) *pb.Job {
 		Number:           m.Number,
 		SealedPayload:    m.SealedPayload,
 		SlurmSteps:       m.SlurmSteps,
+		LastRejection:    m.LastRejection,
 	}
 }
 
@@ -536,6 +537,7 @@ func CopyWeightsStatus(m *pb.WeightsStatus) *pb.WeightsStatus {
 		ChangedMs:      m.ChangedMs,
 		RejectedNumber: m.RejectedNumber,
 		RejectedReason: m.RejectedReason,
+		ArtifactSuffix: m.ArtifactSuffix,
 	}
 }
 

@@ -199,12 +199,22 @@ const (
 	legacyMaxUnfinishedJobs = 100_000
 )
 
+// UnfinishedJobCount returns the number of unfinished jobs.
+func (s *State) UnfinishedJobCount() int { return s.unfinished.Len() }
+
 // MaxUnfinishedJobs returns the limit on unfinished jobs for the active state version.
-func (t *Txn) MaxUnfinishedJobs() int {
-	if !t.Supports(stateversion.LargeQueue) {
-		return legacyMaxUnfinishedJobs
+func (s *State) MaxUnfinishedJobs() int {
+	return unfinishedJobLimit(s.Supports(stateversion.LargeQueue))
+}
+
+// MaxUnfinishedJobs is like State.MaxUnfinishedJobs.
+func (t *Txn) MaxUnfinishedJobs() int { return unfinishedJobLimit(t.Supports(stateversion.LargeQueue)) }
+
+func unfinishedJobLimit(largeQueue bool) int {
+	if largeQueue {
+		return maxUnfinishedJobs
 	}
-	return maxUnfinishedJobs
+	return legacyMaxUnfinishedJobs
 }
 
 // NextSubmitOrdinal returns the next sequence number for a job created by this log entry, starting

@@ -148,3 +148,8 @@ func (t *Txn) RemoveNotification(d *pb.Destination, index uint64, ordinal uint32
 	d.Pending--
 	return true
 }
+
+// UnknownDestinationFault returns the error for a destination that does not exist.
+func UnknownDestinationFault(name string) *pb.Fault {
+	return NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list your destinations, run: llmos notify ls", "there is no notification destination %.80q", name)
+}

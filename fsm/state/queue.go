@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/fsm/btree"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
@@ -28,18 +29,43 @@ func (t *Txn) DeleteQueue(name string) { t.queues.removeRecord([]byte(name)) }
 func (t *Txn) Queues() []*pb.Queue { return slices.Collect(t.queues.recordsWithPrefix(nil)) }
 
 // IsInnerQueue reports whether a queue has child queues. An inner queue accepts no jobs.
-func (t *Txn) IsInnerQueue(name string) bool {
-	return hasKeyWithPrefix(&t.queues.Editor, []byte(name+QueueSeparator))
+func (s *State) IsInnerQueue(name string) bool { return isInnerQueue(s.queues.Root(), name) }
+
+// IsInnerQueue is like State.IsInnerQueue.
+func (t *Txn) IsInnerQueue(name string) bool { return isInnerQueue(t.queues.Root(), name) }
+
+func isInnerQueue(queues *btree.Node[*row[*pb.Queue]], name string) bool {
+	for range queues.WithPrefix([]byte(name + QueueSeparator)) {
+		return true
+	}
+	return false
 }
 
 // LeafQueuesBelow returns the names of up to limit leaf queues under the named queue. An empty name
 // searches the whole tree.
+func (s *State) LeafQueuesBelow(name string, limit int) []string {
+	return leafQueuesBelow(s.queues.Root(), name, limit)
+}
+
+// LeafQueuesBelow is like State.LeafQueuesBelow.
 func (t *Txn) LeafQueuesBelow(name string, limit int) []string {
-	prefix := []byte(nil)
+	return leafQueuesBelow(t.queues.Root(), name, limit)
+}
+
+func leafQueuesBelow(queues *btree.Node[*row[*pb.Queue]], name string, limit int) (leaves []string) {
+	var prefix []byte
 	if name != "" {
 		prefix = []byte(name + QueueSeparator)
 	}
-	return t.queues.matchingKeys(prefix, limit, func(q *pb.Queue) bool { return !t.IsInnerQueue(q.Name) })
+	for queue := range queues.WithPrefix(prefix) {
+		if len(leaves) == limit {
+			break
+		}
+		if !isInnerQueue(queues, queue) {
+			leaves = append(leaves, queue)
+		}
+	}
+	return leaves
 }
 
 // QueueSeparator separates the segments of a queue path.

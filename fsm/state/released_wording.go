@@ -20,6 +20,9 @@ func (t *Txn) Textf(format string, args ...any) string {
 	return fmt.Sprintf(format, args...)
 }
 
+// Text returns text unchanged, because a reader of a State stores no text. See Txn.Text.
+func (s *State) Text(text string) string { return text }
+
 // Text is like Textf for text without arguments. Pass only constant text, never input from a command.
 func (t *Txn) Text(text string) string {
 	if t.UsesReleasedWording() {

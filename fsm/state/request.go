@@ -138,3 +138,9 @@ func (t *Txn) HasJobName(name string) bool { return t.sequences.record([]byte(na
 // JobNameCount returns the number of stored name sequences, including the buckets for deleted
 // names.
 func (t *Txn) JobNameCount() int { return t.sequences.Len() }
+
+// HasJobName is like Txn.HasJobName.
+func (s *State) HasJobName(name string) bool { return lookupRecord(s.sequences, []byte(name)) != nil }
+
+// JobNameCount is like Txn.JobNameCount.
+func (s *State) JobNameCount() int { return s.sequences.Len() }

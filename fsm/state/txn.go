@@ -24,6 +24,8 @@ type Txn struct {
 	base        *State
 	archived    []ArchivedJob
 
+	accessWrites int // counts the writes to users and the access policy, and the rollbacks after them
+
 	cluster     tableEditor[*pb.ClusterMeta]
 	jobs        tableEditor[*pb.Job]
 	attempts    tableEditor[*pb.Attempt]
@@ -161,6 +163,9 @@ func (t *Txn) Rollback(to Savepoint) {
 	t.eventCount, t.submitCount, t.archived = to.eventCount, to.submitCount, t.archived[:to.archived]
 	t.changedJobs, t.hash = t.changedJobs[:to.changedJobs], to.hash
 	t.notificationCount = to.notificationCount
+	if t.accessWrites > 0 {
+		t.accessWrites++
+	}
 }
 
 // Commit returns the new state. Afterwards, only NotifyWatchers may be called on the transaction.

@@ -43,7 +43,27 @@ func (t *Txn) ByUserSuffix(id string) string {
 }
 
 // PutUser stores a user record.
-func (t *Txn) PutUser(p *pb.Person) { t.users.putRecord([]byte(p.Id), p) }
+func (t *Txn) PutUser(p *pb.Person) {
+	t.accessWrites++
+	t.users.putRecord([]byte(p.Id), p)
+}
+
+// A TxnAccessVersion identifies the users and the access policy that a transaction sees.
+type TxnAccessVersion struct {
+	base   [2]any
+	index  uint64
+	writes int
+}
+
+// AccessVersion is like State.AccessVersion. Transactions that write no access records have equal
+// versions, if their states have.
+func (t *Txn) AccessVersion() TxnAccessVersion {
+	version := TxnAccessVersion{base: t.base.AccessVersion(), writes: t.accessWrites}
+	if t.accessWrites > 0 {
+		version.index = t.index
+	}
+	return version
+}
 
 // AccessPolicy returns the access policy, which holds the role grants. It returns nil if no policy
 // was ever stored.
@@ -52,5 +72,6 @@ func (t *Txn) AccessPolicy() *pb.AccessPolicy { return t.access.record(accessPol
 // PutAccessPolicy stores the access policy and sets its ModifyIndex.
 func (t *Txn) PutAccessPolicy(p *pb.AccessPolicy) {
 	p.ModifyIndex = t.index
+	t.accessWrites++
 	t.access.putRecord(accessPolicyKey, p)
 }

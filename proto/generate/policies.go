@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"go/format"
@@ -119,9 +118,9 @@ func allMethods(files linker.Files) []protoreflect.MethodDescriptor {
 // methodOptions holds the options of an RPC. Each string is the name of an enum value, or is empty
 // if the field is not set.
 type methodOptions struct {
-	callers, action                  string
-	needsRecentLeader                bool
-	route, retry, timeout, forwardAs string
+	callers, action       string
+	needsRecentLeader     bool
+	route, retry, timeout string
 }
 
 // readMethodOptions reads the options by reflection, because the generator must also build when
@@ -141,7 +140,6 @@ func readMethodOptions(m protoreflect.MethodDescriptor) methodOptions {
 			o.route = enumName(call, "route")
 			o.retry = enumName(call, "retry")
 			o.timeout = enumName(call, "timeout")
-			o.forwardAs = enumName(call, "forward_as")
 		}
 	}
 	return o
@@ -188,10 +186,10 @@ func (o methodOptions) serverFields() string {
 		fields += "needsRecentLeader: true,"
 	}
 	fields += routeFields[o.route]
-	if o.route != "LOCAL" && cmp.Or(o.forwardAs, o.retry) != "READ" {
+	if o.route != "LOCAL" && o.retry != "READ" {
 		fields += "write: true,"
 	}
-	if o.timeout == "LONG" || o.timeout == "LONG_WHEN_FORWARDED" {
+	if o.timeout == "LONG" {
 		fields += "longRunning: true,"
 	}
 	return fields

@@ -86,3 +86,15 @@ func ReplicaPort(service, slot int) string {
 func IsServicePort(name string) bool {
 	return name == GatewayPort || strings.HasPrefix(name, "llmos-service")
 }
+
+// WrapFault turns an error about inner, which is in the given field of its owner, into an error about
+// the owner. It modifies and returns f.
+func WrapFault(field string, inner *pb.JobSpec, f *pb.Fault) *pb.Fault {
+	kind := "service"
+	if field == EachCheckpointField {
+		kind = "evaluation"
+	}
+	f.Message = fmt.Sprintf("%s %.80q: %s", kind, inner.GetName()+inner.GetGenerateName(), f.Message)
+	f.Field = strings.TrimSuffix(field+"."+f.Field, ".")
+	return f
+}

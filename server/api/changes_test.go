@@ -43,7 +43,7 @@ func TestWatcherReceivesOnlyChangesItMayView(t *testing.T) {
 		for i := range n {
 			spec := simpleSpec(fmt.Sprintf("%s-new-%d-%d", queue, n, i), 1)
 			spec.Queue = queue
-			cmds = append(cmds, &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: spec.Name, Spec: spec, User: "somebody"}}})
+			cmds = append(cmds, &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: spec.Name, Spec: spec, User: "member-of-all"}}})
 		}
 		for _, res := range r.applyCommands(cmds...) {
 			ids = append(ids, res.JobId)

@@ -63,6 +63,9 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	if req.GetLogs() {
 		s.explainFailures(ctx, st, job, x)
 	}
+	if job.LastRejection != "" {
+		x.Reason += "; " + job.LastRejection
+	}
 	if job.Unkept != "" {
 		x.Reason += "; " + job.Unkept
 	}

@@ -194,7 +194,21 @@ func authorizeExec(ctx context.Context, st *state.State, job *pb.Job, task *pb.T
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot access the tasks of %s: the tasks can submit jobs and transfer data as the job's owner, who has permissions that you lack", job.Id).
 			Hint("the owner or a cluster operator can access the tasks; to share a job, submit it without may: [submit]")
 	}
-	return cmp.Or(authorizeUnconfinedMounts(p, job), callerRunAsPolicy(ctx, st, state.JobQueue(job.Spec)).AuthorizeExec(st, job, task))
+	return cmp.Or(authorizeCallingTaskAccount(p, st, task), authorizeUnconfinedMounts(p, job), callerRunAsPolicy(ctx, st, state.JobQueue(job.Spec)).AuthorizeExec(st, job, task))
+}
+
+// authorizeCallingTaskAccount keeps a calling task out of the tasks of other Unix accounts.
+func authorizeCallingTaskAccount(p *auth.Principal, st *state.State, target *pb.Task) error {
+	if p.TaskID() == "" {
+		return nil
+	}
+	own := state.AccountOfTask(st, st.Task(p.TaskID())).Name()
+	other := state.AccountOfTask(st, target).Name()
+	if state.IsSameAccount(own, other) {
+		return nil
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task that runs as %s cannot access a task that runs as %s", fault.Quoted(own), fault.Quoted(other)).
+		Hint("run the command with your own login")
 }
 
 // authorizeUnconfinedMounts requires a cluster operator if job is a cluster operator's job with

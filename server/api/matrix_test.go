@@ -182,7 +182,6 @@ func (r *fakeCluster) createQueuesUsersAndJobs() []testUser {
 			Version: &pb.ArtifactVersion{Artifact: "data-" + queue, ManifestSha256: digest[:], ContentName: "x", SizeBytes: 1, Files: 1}}}})
 	}
 	for _, c := range append(callers, testUser{name: "somebody"}) {
-		r.registerUser(c)
 		for _, queue := range []string{"vision", "language"} {
 			spec := simpleSpec(queue+"-of-"+c.name, 1)
 			spec.Queue = queue
@@ -194,6 +193,7 @@ func (r *fakeCluster) createQueuesUsersAndJobs() []testUser {
 				r.mustApply(&pb.Command{Op: &pb.Command_CreateAccessKey{CreateAccessKey: &pb.CreateAccessKey{Key: key}}})
 			}
 		}
+		r.registerUser(c) // until now, open access let the user submit to both queues
 	}
 	r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: "revoked"}}), newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Close{Close: true}}))
 	r.setClockOffset(2 * time.Hour)

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"llmos/fsm"
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
@@ -157,7 +156,7 @@ func (s *notifyService) RemoveDestination(ctx context.Context, req *pb.RemoveDes
 		}
 		user = access.MemberIDs(st, req.User)[0]
 	} else if !ownsDestination(caller, st.Destination(user, req.GetName())) {
-		return nil, fault.Of(fsm.UnknownDestinationFault(req.GetName()))
+		return nil, fault.Of(state.UnknownDestinationFault(req.GetName()))
 	}
 	change := &pb.ChangeDestination{RemoveUser: user, RemoveName: req.GetName()}
 	index, err := s.propose(ctx, &pb.Command{Op: &pb.Command_ChangeDestination{ChangeDestination: change}})
@@ -177,7 +176,7 @@ func (s *notifyService) TestDestination(ctx context.Context, req *pb.TestDestina
 	}
 	d := st.Destination(caller.UserID(), req.GetName())
 	if !ownsDestination(caller, d) {
-		return nil, fault.Of(fsm.UnknownDestinationFault(req.GetName()))
+		return nil, fault.Of(state.UnknownDestinationFault(req.GetName()))
 	}
 	if _, busy := s.testing.LoadOrStore(d.User, true); busy {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "your previous test message is still being sent").Hint("try again in a few seconds")

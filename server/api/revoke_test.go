@@ -22,8 +22,8 @@ import (
 func TestRevokingUserClosesTheirOpenStreams(t *testing.T) {
 	r := newFakeCluster(t)
 	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
-	r.createQueuesUsersAndJobs()
 	id := r.submitJob("long", 1) // The job is in the default queue.
+	r.createQueuesUsersAndJobs()
 	watch := func(at *fakeBackend, member string) grpc.ServerStreamingClient[pb.JobView] {
 		t.Helper()
 		stream, err := pb.NewClusterServiceClient(r.dialAs(at, roleUser, member)).WatchJob(testContext(t), &pb.WatchJobRequest{JobId: id})
@@ -224,10 +224,10 @@ func TestPartitionedServerDeniesExecIfAccessControlIsEnabled(t *testing.T) {
 	for _, divided := range []bool{true, false} {
 		r := newFakeCluster(t)
 		server := r.startServer("s-000000000001")
+		id := r.submitJob("x", 1)
 		if divided {
 			r.createQueuesUsersAndJobs()
 		}
-		id := r.submitJob("x", 1)
 		r.mustApply(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id}}})
 		api := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "u-admin"))
 		exec := func() error { return startExec(t, api, id) }

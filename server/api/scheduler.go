@@ -1,20 +1,19 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 	"llmos/server/jobspec"
-	"llmos/server/schedulerinput"
 	"llmos/server/securitycheck"
 )
 
@@ -122,6 +121,9 @@ func (s *clusterService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest
 // PlanJob predicts the outcome of submitting the job now, without changing anything. For a service,
 // it plans one replica.
 func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*pb.PlanJobResponse, error) {
+	if err := confineTaskSubmissions(ctx, s.b, &pb.SubmitJobRequest{Spec: req.GetSpec()}); err != nil {
+		return nil, err
+	}
 	if err := normalizeAndValidateSpec(req.GetSpec()); err != nil {
 		return nil, err
 	}
@@ -130,16 +132,13 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 		return nil, err
 	}
 	req.Spec.Queue = auth.QueueOrOnlyQueue(ctx, req.Spec.Queue)
-	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, req.Spec, false), checkFrameworkVersion(st, req.Spec), validateSpecAgainstState(ctx, s.nowMS(st), st, req.Spec)); err != nil {
+	if err := completeSpec(ctx, st, req.Spec, false); err != nil {
 		return nil, err
 	}
-	if _, err := applyRunAsPolicy(ctx, st, req.Spec, false); err != nil {
+	if err := checkDryRunReferences(ctx, s.nowMS(st), st, req.Spec); err != nil {
 		return nil, err
 	}
-	if err := schedulerinput.ExpandToWholeNodes(st, req.Spec); err != nil {
-		return nil, err
-	}
-	if err := checkInnerJobs(ctx, st, req.Spec, true); err != nil {
+	if err := admitSpec(ctx, st, s.nowMS(st), admission.DryRun, req.Spec, false); err != nil {
 		return nil, err
 	}
 	completeRoles(st, req.Spec)

@@ -205,7 +205,7 @@ func TestDryRunRejectsSameJobsAsSubmit(t *testing.T) {
 		{"", 0, func(*pb.JobSpec) {}},
 		{"priority", kindInvalid, func(s *pb.JobSpec) { s.Priority = 101 }},
 		{`queue: there is no queue "z"`, kindNotFound, func(s *pb.JobSpec) { s.Queue = "z" }},
-		{"such as a/b", kindInvalid, func(s *pb.JobSpec) { s.Queue = "a" }},
+		{"use a/b", kindInvalid, func(s *pb.JobSpec) { s.Queue = "a" }},
 		{"priority: priority 70", kindDenied, func(s *pb.JobSpec) { s.Queue, s.Priority = "a/b", 70 }},
 		{"after[0].job", kindNotFound, func(s *pb.JobSpec) { s.After = []*pb.Dependency{{Job: "y"}} }},
 		{"deadline", kindInvalid, func(s *pb.JobSpec) { s.DeadlineMs = 5 }},

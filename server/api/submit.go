@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
@@ -68,21 +69,61 @@ func completeRoles(st *state.State, spec *pb.JobSpec) {
 	jobspec.AddServicePorts(spec)
 }
 
-// checkInnerJobs authorizes the jobs that are defined inside spec, and sets their Unix accounts. If
-// checkNodes is true, it also checks that the cluster could run them.
-func checkInnerJobs(ctx context.Context, st *state.State, spec *pb.JobSpec, checkNodes bool) error {
+// completeSpec authorizes the data and the jobs that a valid spec refers to, and sets the fields that
+// depend on the caller or on the nodes. It does the same for the jobs that are defined inside spec.
+func completeSpec(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) error {
+	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, spec, update), checkFrameworkVersion(st, spec)); err != nil {
+		return err
+	}
+	if err := setAccounts(ctx, st, spec, update); err != nil {
+		return err
+	}
+	if err := schedulerinput.ExpandToWholeNodes(st, spec); err != nil {
+		return err
+	}
+	return forEachInnerJob(spec, func(inner *pb.JobSpec) error {
+		return cmp.Or(auth.AuthorizeSubmit(ctx, st, inner, false), setAccounts(ctx, st, inner, false))
+	})
+}
+
+// forEachInnerJob calls check for each job that is defined inside spec, and returns the first error.
+func forEachInnerJob(spec *pb.JobSpec, check func(*pb.JobSpec) error) error {
 	for field, inner := range subjobs.All(spec) {
-		derived := subjobs.Derive(spec, inner)
-		runAs, err := applyRunAsPolicy(ctx, st, derived, false)
-		if err = cmp.Or(auth.AuthorizeSubmit(ctx, st, derived, false), err); err == nil && checkNodes {
-			err = schedulerinput.ValidateJob(st, derived, runAs)
-		}
-		if err != nil {
-			f := fault.From(err)
-			return f.At(strings.TrimSuffix(field+"."+f.Fault.Field, "."), 0)
+		if err := check(subjobs.Derive(spec, inner)); err != nil {
+			return fault.Of(subjobs.WrapFault(field, inner, fault.From(err).Fault))
 		}
 	}
 	return nil
+}
+
+// admitSpec applies the admission rules to a completed spec of the caller. It also rejects inner jobs
+// that the nodes could never run.
+func admitSpec(ctx context.Context, st *state.State, now int64, stage admission.Stage, spec *pb.JobSpec, update bool) error {
+	p := auth.FromContext(ctx)
+	request := admission.Request{Origin: admission.Submission, Spec: spec, Owner: p.UserID(), Limit: p.UserRecord().Limit()}
+	if service := serviceToUpdate(st, spec, update); service != nil {
+		request = admission.For(admission.ServiceUpdate, service, spec)
+		request.Limit = access.LimitAfterUpdate(service, p.UserRecord())
+		request.Actor = p.UserID()
+	}
+	request.TaskID = p.TaskID()
+	cluster := admission.Cluster{State: st, Users: p.AccessTable(), TimeMS: now, Stage: stage}
+	if _, f := admission.Admit(cluster, request); f != nil {
+		return fault.Of(f)
+	}
+	return forEachInnerJob(spec, func(inner *pb.JobSpec) error { return schedulerinput.ValidateJob(st, inner) })
+}
+
+// serviceToUpdate returns the service that a submission would update, or nil.
+func serviceToUpdate(st *state.State, spec *pb.JobSpec, update bool) *pb.Job {
+	if !update {
+		return nil
+	}
+	job := st.UnfinishedJobByName(state.JobQueue(spec), spec.Name)
+	if !state.IsService(job) {
+		return nil
+	}
+	return job
 }
 
 // buildSubmitCommand validates and authorizes a submission at time now, and returns the command
@@ -104,14 +145,7 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	if keepReplicas {
 		inheritReplicaRange(st, req.Spec)
 	}
-	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, req.Spec, req.GetUpdate()), checkFrameworkVersion(st, req.Spec)); err != nil {
-		return nil, err
-	}
-	runAs, err := applyRunAsPolicy(ctx, st, req.Spec, req.GetUpdate())
-	if err != nil {
-		return nil, err
-	}
-	if err := schedulerinput.ExpandToWholeNodes(st, req.Spec); err != nil {
+	if err := completeSpec(ctx, st, req.Spec, req.GetUpdate()); err != nil {
 		return nil, err
 	}
 	p := auth.FromContext(ctx)
@@ -120,15 +154,11 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	}
 	// Skip these checks for a repeated request, which must return the original job ID even if the
 	// nodes have since been removed.
-	isNew := key == "" || !isRepeatedRequest(st, p.UserID(), key)
-	if err := checkInnerJobs(ctx, st, req.Spec, isNew); err != nil {
-		return nil, err
-	}
-	if isNew {
-		if err := checkDeadlineNotPassed(now, req.Spec); err != nil {
+	if key == "" || !isRepeatedRequest(st, p.UserID(), key) {
+		if err := admitSpec(ctx, st, now, admission.Proposal, req.Spec, req.GetUpdate()); err != nil {
 			return nil, err
 		}
-		if err := schedulerinput.ValidateJob(st, req.Spec, runAs); err != nil {
+		if err := schedulerinput.ValidateJob(st, req.Spec); err != nil {
 			return nil, err
 		}
 	}
@@ -136,9 +166,11 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 		key = newID()
 	}
 	completeRoles(st, req.Spec)
-	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{
-		RequestId: key, Spec: req.Spec, User: p.UserID(), Update: req.GetUpdate(), Limit: p.UserRecord().Limit(),
-	}}}, nil
+	submit := &pb.SubmitJob{RequestId: key, Spec: req.Spec, User: p.UserID(), Update: req.GetUpdate(), Limit: p.UserRecord().Limit()}
+	if st.Supports(stateversion.Admission) {
+		submit.TaskId = p.TaskID()
+	}
+	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: submit}}, nil
 }
 
 func isRepeatedRequest(st *state.State, user, key string) bool {
@@ -146,29 +178,28 @@ func isRepeatedRequest(st *state.State, user, key string) bool {
 	return seen != nil
 }
 
-// applyRunAsPolicy sets the default Unix account in spec, and returns the policy that spec must
-// meet. A job that a task submits keeps the task's account.
+// setAccounts sets the default Unix account in spec. A job that a task submits already has the task's
+// account.
 //
 // An updated service keeps its owner, so the policy is that of the owner within the caller's
 // rights. The service's current accounts must meet that policy too, because a rollback uses them.
-func applyRunAsPolicy(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) (schedulerinput.RunAsPolicy, error) {
-	p, queue := auth.FromContext(ctx), state.JobQueue(spec)
+func setAccounts(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) error {
+	p := auth.FromContext(ctx)
+	queue := state.JobQueue(spec)
 	runAs := callerRunAsPolicy(ctx, st, queue)
-	if update {
-		if service := st.UnfinishedJobByName(queue, spec.Name); state.IsService(service) {
-			table := p.AccessTable()
-			before := schedulerinput.RunAsPolicyFor(st, table, table.JobActor(service), queue)
-			after := schedulerinput.RunAsPolicyFor(st, table, table.Actor(service.User, access.LimitAfterUpdate(service, p.UserRecord())), queue)
-			if err := after.CheckRoles(service.Spec); err != nil && before.CheckRoles(service.Spec) == nil {
-				return runAs, fault.From(err).Hint("the service already runs as that account; its owner or a cluster operator can update it")
-			}
-			runAs = after
+	if service := serviceToUpdate(st, spec, update); service != nil {
+		table := p.AccessTable()
+		before := schedulerinput.RunAsPolicyFor(st, table, table.JobActor(service), queue)
+		runAs = schedulerinput.RunAsPolicyFor(st, table, table.Actor(service.User, access.LimitAfterUpdate(service, p.UserRecord())), queue)
+		if f := runAs.CheckRoles(service.Spec); f != nil && before.CheckRoles(service.Spec) == nil {
+			f.Hint = "the service already runs as that account; its owner or a cluster operator can update it"
+			return fault.Of(f)
 		}
 	}
 	if !p.ActsForJob() {
 		runAs.SetDefaultAccount(spec)
 	}
-	return runAs, runAs.UseSubmitterAccount(st, spec)
+	return runAs.UseSubmitterAccount(st, spec)
 }
 
 // Limits on one SubmitJobs request.

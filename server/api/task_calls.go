@@ -88,8 +88,7 @@ func principalForTask(by *auth.Principal, st *state.State, task, method string) 
 	return by.ForTask(a.job, task)
 }
 
-// confineTaskSubmissions applies the restrictions of SubmitForTask to jobs that a task submits
-// through SubmitJob or SubmitJobs. It does nothing for other callers.
+// confineTaskSubmissions restricts the jobs that a task submits. It does nothing for other callers.
 func confineTaskSubmissions(ctx context.Context, b Backend, reqs ...*pb.SubmitJobRequest) error {
 	task := auth.FromContext(ctx).TaskID()
 	if task == "" {

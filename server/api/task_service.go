@@ -1,10 +1,10 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -55,7 +55,7 @@ func (s *taskService) authenticateTask(ctx context.Context, of *pb.Attempted) (c
 	}
 	a, err := findCallingTask(st, auth.FromContext(ctx).MemberID(), of)
 	if err == nil {
-		ctx, err = auth.ContextAsJobOwner(ctx, a.job)
+		ctx, err = auth.ContextAsJobOwner(ctx, a.job, a.task.Id)
 	}
 	return ctx, a, err
 }
@@ -104,14 +104,7 @@ func (s *taskService) SubmitForTask(ctx context.Context, req *pb.SubmitForTaskRe
 		}
 		spec = file.Spec
 	}
-	if err := a.confineSubmittedSpec(spec); err != nil {
-		return nil, err
-	}
-	key := req.RequestId
-	if key == "" {
-		key = s.b.NewRequestID()
-	}
-	resp, err := s.jobs.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: taskScopedRequestID(a.job.Id, key), Spec: spec})
+	resp, err := s.jobs.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: req.RequestId, Spec: spec})
 	if err != nil {
 		return nil, err
 	}
@@ -145,8 +138,8 @@ func (c callingTask) checkSubmitPermission() error {
 }
 
 // confineSubmittedSpec restricts a job that a task submits. The job must use the same queue, and
-// may submit jobs itself only if the task has the manage permission. It must also run as the same OS user as the task, even if the owner
-// could choose a more privileged user.
+// may submit jobs itself only if the task has the manage permission. Roles get the task's Unix
+// account by default, and admission rejects any other account.
 func (c callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
 	own := state.JobQueue(c.job.Spec)
 	if spec.Queue == "" {
@@ -160,14 +153,10 @@ func (c callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a job that is submitted by a task cannot have permission to submit jobs").
 			Hint("omit the may field, and submit all jobs from this task").At("may", 0)
 	}
-	user := c.runAsUser()
-	for i, r := range spec.Roles {
-		if r.GetUser() != "" && r.User != user {
-			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a job that is submitted by a task must run as the same user as the task, not as %s", fault.Quoted(r.User)).
-				Hint("omit the user field").At(fmt.Sprintf("roles[%d].user", i), 0)
-		}
+	account := state.AccountOfTask(c.st, c.task)
+	for _, r := range spec.Roles {
 		if r != nil {
-			r.User = user
+			r.User = cmp.Or(r.User, account.Named)
 		}
 	}
 	c.inheritProject(spec)
@@ -208,16 +197,6 @@ func (c callingTask) inheritProject(spec *pb.JobSpec) {
 	if inherited {
 		jobspec.RequirePlatform(spec, c.st.Node(c.task.NodeId).GetTaskPlatform())
 	}
-}
-
-// runAsUser returns the OS user of the task's role, or "" for the node's default user.
-func (c callingTask) runAsUser() string {
-	for _, r := range c.job.Spec.Roles {
-		if r.Name == c.task.Role {
-			return r.User
-		}
-	}
-	return ""
 }
 
 // taskScopedRequestID converts a request ID chosen by a task to an ID that cannot collide with the

@@ -119,6 +119,12 @@ func TestCallsOnBehalfOfTaskAreLimitedToTaskPermissions(t *testing.T) {
 func TestTaskHasCurrentPermissionsOfJobOwner(t *testing.T) {
 	r := newFakeCluster(t)
 	server := r.startServer("s-000000000001")
+	r.mustApply(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}}}}})
+	r.registerNode("n-1", "gpu-1", "127.0.0.1:1", 0)
+	jobs := map[string]string{}
+	for _, owner := range []string{"member", "viewer", "revoked", "expired", "stranger"} {
+		jobs[owner] = r.startJobWithPermissions("of-"+owner, owner, "submit") // access is still open
+	}
 	r.createQueuesUsersAndJobs()
 	c := pb.NewTaskServiceClient(r.dialAs(server, roleAgent, "n-1"))
 	for _, owner := range []struct{ name, refusal string }{
@@ -128,7 +134,7 @@ func TestTaskHasCurrentPermissionsOfJobOwner(t *testing.T) {
 		{"expired", ""}, // The certificate has expired, but the user still exists.
 		{"stranger", `the owner "stranger" is not a registered user`},
 	} {
-		job := r.startJobWithPermissions("of-"+owner.name, owner.name, "submit")
+		job := jobs[owner.name]
 		_, err := c.SubmitForTask(testContext(t), &pb.SubmitForTaskRequest{Task: firstTaskOfAttempt(job, 1), File: []byte("command: [\"true\"]")})
 		if denied := fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED; denied != (owner.refusal != "") || denied && !strings.Contains(err.Error(), owner.refusal) {
 			t.Errorf("submitting from a task of %s returned %v, want the denial %q", owner.name, err, owner.refusal)

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -11,6 +12,7 @@ import (
 
 	"llmos/fsm"
 	"llmos/fsm/access"
+	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -75,9 +77,13 @@ func resolveJobsForUpdate(ctx context.Context, st *state.State, req *pb.UpdateJo
 		}
 		// Moving a job requires permission to submit to the new queue, and new dependencies must be
 		// visible to the caller.
-		spec := &pb.JobSpec{Queue: state.JobQueue(job.Spec), After: req.Change.GetAfter().GetAfter(), Roles: job.Spec.Roles, Reservation: job.Spec.Reservation}
-		if req.Change.GetQueue() != "" {
-			spec.Queue = req.Change.GetQueue()
+		spec := &pb.JobSpec{Queue: state.JobQueue(job.Spec), After: req.Change.GetAfter().GetAfter(), Roles: job.Spec.Roles}
+		if req.Change != nil && req.Change.Queue != nil {
+			spec.Queue = cmp.Or(*req.Change.Queue, state.DefaultQueue)
+		}
+		if spec.Queue != state.JobQueue(job.Spec) && auth.FromContext(ctx).ActsForJob() {
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task cannot move a job to another queue").
+				Hint("move the job with your own login").At("queue", 0)
 		}
 		if spec.Queue == state.JobQueue(job.Spec) && spec.After == nil {
 			continue
@@ -117,7 +123,11 @@ func checkJobsFitQueue(ctx context.Context, next *state.State, ids []string) err
 		if job.State == pb.JobState_JOB_STATE_RUNNING && job.Spec.Array == nil {
 			continue
 		}
-		if err := schedulerinput.ValidateJob(next, job.Spec, schedulerinput.RunAsPolicyFor(next, table, table.JobActor(job), state.JobQueue(job.Spec))); err != nil {
+		cluster := admission.Cluster{State: next, Users: table, TimeMS: next.TimeMS(), Stage: admission.Proposal}
+		if _, f := admission.Admit(cluster, admission.For(admission.Move, job, job.Spec)); f != nil {
+			return fault.Of(f)
+		}
+		if err := schedulerinput.ValidateJob(next, job.Spec); err != nil {
 			return err
 		}
 	}

@@ -47,7 +47,7 @@ func AuthorizeSubmit(ctx context.Context, st *state.State, spec *pb.JobSpec, upd
 		}
 		return err
 	}
-	if err := cmp.Or(checkReferencedJobsVisible(ctx, st, spec), authorizeInputsAndOutputs(ctx, st, spec), authorizeReservation(ctx, st, spec), authorizeStore(ctx, st, spec)); err != nil {
+	if err := cmp.Or(checkReferencedJobsVisible(ctx, st, spec), authorizeInputsAndOutputs(ctx, st, spec)); err != nil {
 		return err
 	}
 	job := st.UnfinishedJobByName(queue, spec.GetName())
@@ -88,26 +88,4 @@ func checkReferencedJobsVisible(ctx context.Context, st *state.State, spec *pb.J
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to resume from", r.Job).Hint("to list the jobs, run: llmos ps --all").At("resume", 0)
 	}
 	return nil
-}
-
-// authorizeReservation rejects a job that names the reservation of another team's queue.
-func authorizeReservation(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
-	if spec.GetReservation() == "" {
-		return nil
-	}
-	p, r := FromContext(ctx), st.Reservation(spec.Reservation)
-	if access.CanUseReservation(p.UserRecord(), state.JobQueue(spec), r) {
-		return nil
-	}
-	return fault.From(p.RequirePermission(access.SubmitJobs, r.Queue, "")).At("reservation", 0)
-}
-
-// authorizeStore rejects a job that names another store than that of its queue, unless the caller is a
-// cluster operator. The nodes write to a store as root and with their own credentials.
-func authorizeStore(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
-	if spec.GetStore() == "" || spec.Store == state.RulesForQueue(st, state.JobQueue(spec)).Store || FromContext(ctx).UserRecord().CanManageNodes() {
-		return nil
-	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a cluster operator can choose a job's store, because the nodes write to the store with their own credentials").
-		Hint("remove store from the job, and ask a cluster operator to set store for queue %s", state.JobQueue(spec)).At("store", 0)
 }

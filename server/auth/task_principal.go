@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -15,7 +16,7 @@ func (p *Principal) inTaskScope(job *pb.Job) bool {
 		return true
 	}
 	st := p.authorizer.src.LocalState()
-	return st.IsOwnedBy(job, p.job) || access.ManagesJob(st.Job(p.job), job)
+	return st.IsOwnedBy(job, p.job) || access.ManagesJob(st.Job(p.job), state.AccountOfTask(st, st.Task(p.task)), job)
 }
 
 // MemberID returns the member ID in the caller's certificate.
@@ -29,12 +30,12 @@ func (p *Principal) MemberID() string {
 // ContextAsJobOwner returns a context for a call that an agent makes on behalf of a task of job.
 // Handlers that receive the context check the job's current rights. It returns an error if the
 // owner's access was revoked.
-func ContextAsJobOwner(ctx context.Context, job *pb.Job) (context.Context, error) {
+func ContextAsJobOwner(ctx context.Context, job *pb.Job, task string) (context.Context, error) {
 	by := FromContext(ctx)
 	if by == nil {
 		return ctx, by.RequirePermission(nil, "", "")
 	}
-	p, err := by.ForTask(job, "")
+	p, err := by.ForTask(job, task)
 	return NewContext(ctx, p), err
 }
 

@@ -25,12 +25,12 @@ type PolicyEnforcer struct {
 // job's rights, or nil.
 func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *pb.JobSpec, limit *pb.RightsLimit) scheduler.Job {
 	table := e.accessTable(st)
-	runAs := RunAsPolicyFor(st, table, table.Actor(job.User, limit), job.Queue)
-	if runAs.rules.MultiTeam { // a job that was submitted before the setting was turned on can exceed the limit
-		job.Priority = min(job.Priority, cmp.Or(runAs.rules.PriorityMax, job.Priority))
+	runAs := RunAsPolicyFor(st, table, table.AdmittedActor(job.User, limit), job.Queue)
+	if runAs.Rules.MultiTeam { // a job that was submitted before the setting was turned on can exceed the limit
+		job.Priority = min(job.Priority, cmp.Or(runAs.Rules.PriorityMax, job.Priority))
 	}
-	all := slices.Concat(e.queueLimits.constraints(st, job.Queue), networkConstraints(runAs.rules, spec), runAs.nodeConstraints(spec))
-	if name := spec.GetReservation(); name != "" && !access.CanUseReservation(runAs.user, job.Queue, st.Reservation(name)) {
+	all := slices.Concat(e.queueLimits.constraints(st, job.Queue), networkConstraints(runAs.Rules, spec), runAs.nodeConstraints(spec))
+	if name := spec.GetReservation(); name != "" && !access.CanUseReservation(runAs.User, job.Queue, st.Reservation(name)) {
 		all = append(all, unsatisfiable("the job is allowed to use reservation "+name+" (the reservation belongs to another queue)",
 			"resubmit the job to the reservation's queue, or without the reservation; to list the reservations, run: llmos reserve ls"))
 	}
@@ -71,7 +71,7 @@ func unsatisfiable(description, remedy string) scheduler.NodeExpr {
 func (e *PolicyEnforcer) TaskPrivileges(st *state.State, j *pb.Job, role *pb.RoleSpec, node *pb.Node) *pb.Standing {
 	table := e.accessTable(st)
 	runAs := RunAsPolicyFor(st, table, table.JobActor(j), state.JobQueue(j.GetSpec()))
-	return &pb.Standing{Confined: !runAs.user.CanManageNodes(), AtHome: runAs.usesOwnHome(role, node)}
+	return &pb.Standing{Confined: !runAs.User.CanManageNodes(), AtHome: runAs.usesOwnHome(role, node)}
 }
 
 // UserName returns the name of the user with the given ID, or "" if no such user exists.

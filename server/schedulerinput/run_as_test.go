@@ -51,7 +51,7 @@ func TestUnixAccountMustBeAllowedByAllParentQueues(t *testing.T) {
 	} {
 		spec := &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Count: 1, User: c.user}}}
 		err := runAsPolicyFor(st, c.queue, true).CheckRoles(spec)
-		if (err != nil) != (c.wantError != "") || err != nil && !strings.Contains(err.Error(), c.wantError) {
+		if (err != nil) != (c.wantError != "") || err != nil && !strings.Contains(err.Message, c.wantError) {
 			t.Errorf("case %+v: CheckRoles() = %v, want error text %q", c, err, c.wantError)
 		}
 		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec, nil), nodes(c.taskUser)).Text

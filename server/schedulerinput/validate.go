@@ -9,12 +9,8 @@ import (
 	"llmos/server/scheduler"
 )
 
-// ValidateJob rejects a job that violates the run-as policy, or that the current nodes and quotas
-// could never run.
-func ValidateJob(st *state.State, spec *pb.JobSpec, runAs RunAsPolicy) error {
-	if err := runAs.CheckRoles(spec); err != nil {
-		return err
-	}
+// ValidateJob rejects a job that the current nodes and quotas could never run.
+func ValidateJob(st *state.State, spec *pb.JobSpec) error {
 	if err := checkTasksFit(st, spec); err != nil {
 		return err
 	}

@@ -1264,10 +1264,13 @@ func (x *ListPeopleResponse) GetNames() map[string]string {
 
 // PersonView is a user with the user's roles and job count.
 type PersonView struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Person        *Person                `protobuf:"bytes,360,opt,name=person,proto3" json:"person,omitempty"`
-	Roles         []*AccessGrant         `protobuf:"bytes,361,rep,name=roles,proto3" json:"roles,omitempty"` // The user's roles. The to field of each grant is empty.
-	Jobs          int32                  `protobuf:"varint,362,opt,name=jobs,proto3" json:"jobs,omitempty"`  // Number of unfinished jobs that the user owns.
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Person *Person                `protobuf:"bytes,360,opt,name=person,proto3" json:"person,omitempty"`
+	Roles  []*AccessGrant         `protobuf:"bytes,361,rep,name=roles,proto3" json:"roles,omitempty"` // The user's roles. The to field of each grant is empty.
+	Jobs   int32                  `protobuf:"varint,362,opt,name=jobs,proto3" json:"jobs,omitempty"`  // Number of unfinished jobs that the user owns.
+	// Number of things that act for the user, by kind: "job", "cron_run", "credential",
+	// "created_credential", "api_key", "service_key" and "destination".
+	Delegates     map[string]int32 `protobuf:"bytes,2100,rep,name=delegates,proto3" json:"delegates,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1321,6 +1324,13 @@ func (x *PersonView) GetJobs() int32 {
 		return x.Jobs
 	}
 	return 0
+}
+
+func (x *PersonView) GetDelegates() map[string]int32 {
+	if x != nil {
+		return x.Delegates
+	}
+	return nil
 }
 
 type GetAccessRequest struct {
@@ -1587,7 +1597,8 @@ type RevokeAccessRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Person   string                 `protobuf:"bytes,360,opt,name=person,proto3" json:"person,omitempty"`                      // User name or ID.
 	StopJobs bool                   `protobuf:"varint,361,opt,name=stop_jobs,json=stopJobs,proto3" json:"stop_jobs,omitempty"` // Also stop the user's jobs. By default the jobs keep running.
-	// Also revoke the API keys, tokens and logins that the user created for others.
+	// Also revoke the API keys, tokens and logins that the user created for others, and the service keys
+	// of the user's jobs. Also delete the user's notification destinations.
 	RevokeCreated bool `protobuf:"varint,930,opt,name=revoke_created,json=revokeCreated,proto3" json:"revoke_created,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1653,8 +1664,12 @@ type RevokeAccessResponse struct {
 	// Tokens that the user created for others, and the logins made with those tokens. They remain
 	// valid unless revoke_created was set.
 	CreatedCredentials []*CredentialView `protobuf:"bytes,930,rep,name=created_credentials,json=createdCredentials,proto3" json:"created_credentials,omitempty"`
-	// IDs of the API keys that the user created. They remain valid unless revoke_created was set.
-	CreatedKeys   []string `protobuf:"bytes,931,rep,name=created_keys,json=createdKeys,proto3" json:"created_keys,omitempty"`
+	// IDs of the API keys that the user created, and of the service keys of the user's jobs. They remain
+	// valid unless revoke_created was set.
+	CreatedKeys []string `protobuf:"bytes,931,rep,name=created_keys,json=createdKeys,proto3" json:"created_keys,omitempty"`
+	// Names of the user's notification destinations. They receive nothing while the user is revoked,
+	// and are deleted if revoke_created was set.
+	Destinations  []string `protobuf:"bytes,2100,rep,name=destinations,proto3" json:"destinations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1727,6 +1742,13 @@ func (x *RevokeAccessResponse) GetCreatedCredentials() []*CredentialView {
 func (x *RevokeAccessResponse) GetCreatedKeys() []string {
 	if x != nil {
 		return x.CreatedKeys
+	}
+	return nil
+}
+
+func (x *RevokeAccessResponse) GetDestinations() []string {
+	if x != nil {
+		return x.Destinations
 	}
 	return nil
 }
@@ -2317,12 +2339,16 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"NamesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"z\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfc\x01\n" +
 	"\n" +
 	"PersonView\x12)\n" +
 	"\x06person\x18\xe8\x02 \x01(\v2\x10.llmos.v1.PersonR\x06person\x12,\n" +
 	"\x05roles\x18\xe9\x02 \x03(\v2\x15.llmos.v1.AccessGrantR\x05roles\x12\x13\n" +
-	"\x04jobs\x18\xea\x02 \x01(\x05R\x04jobs\"\x12\n" +
+	"\x04jobs\x18\xea\x02 \x01(\x05R\x04jobs\x12B\n" +
+	"\tdelegates\x18\xb4\x10 \x03(\v2#.llmos.v1.PersonView.DelegatesEntryR\tdelegates\x1a<\n" +
+	"\x0eDelegatesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\x12\n" +
 	"\x10GetAccessRequest\"\x82\x01\n" +
 	"\x10SetAccessRequest\x12/\n" +
 	"\x06policy\x18\xe8\x02 \x01(\v2\x16.llmos.v1.AccessPolicyR\x06policy\x12\x18\n" +
@@ -2340,14 +2366,15 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\x13RevokeAccessRequest\x12\x17\n" +
 	"\x06person\x18\xe8\x02 \x01(\tR\x06person\x12\x1c\n" +
 	"\tstop_jobs\x18\xe9\x02 \x01(\bR\bstopJobs\x12&\n" +
-	"\x0erevoke_created\x18\xa2\a \x01(\bR\rrevokeCreated\"\xe8\x01\n" +
+	"\x0erevoke_created\x18\xa2\a \x01(\bR\rrevokeCreated\"\x8d\x02\n" +
 	"\x14RevokeAccessResponse\x12\x15\n" +
 	"\x05index\x18\xe8\x02 \x01(\x04R\x05index\x12\x13\n" +
 	"\x04name\x18\xe9\x02 \x01(\tR\x04name\x12\x19\n" +
 	"\astopped\x18\xea\x02 \x03(\tR\astopped\x12\x19\n" +
 	"\arunning\x18\xeb\x02 \x01(\x05R\arunning\x12J\n" +
 	"\x13created_credentials\x18\xa2\a \x03(\v2\x18.llmos.v1.CredentialViewR\x12createdCredentials\x12\"\n" +
-	"\fcreated_keys\x18\xa3\a \x03(\tR\vcreatedKeys\"\xd9\x02\n" +
+	"\fcreated_keys\x18\xa3\a \x03(\tR\vcreatedKeys\x12#\n" +
+	"\fdestinations\x18\xb4\x10 \x03(\tR\fdestinations\"\xd9\x02\n" +
 	"\x0eCredentialView\x12\x0f\n" +
 	"\x02id\x18\xa2\a \x01(\tR\x02id\x12\x15\n" +
 	"\x05login\x18\xa3\a \x01(\bR\x05login\x12)\n" +
@@ -2417,7 +2444,7 @@ func file_llmos_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_llmos_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_llmos_v1_access_proto_goTypes = []any{
 	(AccessRole)(0),                  // 0: llmos.v1.AccessRole
 	(*Person)(nil),                   // 1: llmos.v1.Person
@@ -2450,14 +2477,15 @@ var file_llmos_v1_access_proto_goTypes = []any{
 	(*GiveJobResponse)(nil),          // 28: llmos.v1.GiveJobResponse
 	(*GiveJob)(nil),                  // 29: llmos.v1.GiveJob
 	nil,                              // 30: llmos.v1.ListPeopleResponse.NamesEntry
-	(*RightsLimit)(nil),              // 31: llmos.v1.RightsLimit
-	(*JoinToken)(nil),                // 32: llmos.v1.JoinToken
-	(MemberRole)(0),                  // 33: llmos.v1.MemberRole
-	(*NodePresets)(nil),              // 34: llmos.v1.NodePresets
+	nil,                              // 31: llmos.v1.PersonView.DelegatesEntry
+	(*RightsLimit)(nil),              // 32: llmos.v1.RightsLimit
+	(*JoinToken)(nil),                // 33: llmos.v1.JoinToken
+	(MemberRole)(0),                  // 34: llmos.v1.MemberRole
+	(*NodePresets)(nil),              // 35: llmos.v1.NodePresets
 }
 var file_llmos_v1_access_proto_depIdxs = []int32{
 	2,  // 0: llmos.v1.Person.credentials:type_name -> llmos.v1.Credential
-	31, // 1: llmos.v1.Credential.limit:type_name -> llmos.v1.RightsLimit
+	32, // 1: llmos.v1.Credential.limit:type_name -> llmos.v1.RightsLimit
 	6,  // 2: llmos.v1.AccessPolicy.grants:type_name -> llmos.v1.AccessGrant
 	7,  // 3: llmos.v1.AccessPolicy.tests:type_name -> llmos.v1.AccessTest
 	5,  // 4: llmos.v1.AccessPolicy.provider:type_name -> llmos.v1.IdentityProvider
@@ -2469,42 +2497,43 @@ var file_llmos_v1_access_proto_depIdxs = []int32{
 	11, // 10: llmos.v1.ChangeAccess.enter:type_name -> llmos.v1.EnterByProvider
 	0,  // 11: llmos.v1.SetRole.role:type_name -> llmos.v1.AccessRole
 	0,  // 12: llmos.v1.AdmitPerson.role:type_name -> llmos.v1.AccessRole
-	32, // 13: llmos.v1.AdmitPerson.token:type_name -> llmos.v1.JoinToken
+	33, // 13: llmos.v1.AdmitPerson.token:type_name -> llmos.v1.JoinToken
 	14, // 14: llmos.v1.ListPeopleResponse.people:type_name -> llmos.v1.PersonView
 	30, // 15: llmos.v1.ListPeopleResponse.names:type_name -> llmos.v1.ListPeopleResponse.NamesEntry
 	1,  // 16: llmos.v1.PersonView.person:type_name -> llmos.v1.Person
 	6,  // 17: llmos.v1.PersonView.roles:type_name -> llmos.v1.AccessGrant
-	3,  // 18: llmos.v1.SetAccessRequest.policy:type_name -> llmos.v1.AccessPolicy
-	9,  // 19: llmos.v1.SetRoleRequest.change:type_name -> llmos.v1.SetRole
-	22, // 20: llmos.v1.RevokeAccessResponse.created_credentials:type_name -> llmos.v1.CredentialView
-	33, // 21: llmos.v1.CredentialView.role:type_name -> llmos.v1.MemberRole
-	31, // 22: llmos.v1.CredentialView.limit:type_name -> llmos.v1.RightsLimit
-	34, // 23: llmos.v1.CredentialView.reusable:type_name -> llmos.v1.NodePresets
-	22, // 24: llmos.v1.ListCredentialsResponse.credentials:type_name -> llmos.v1.CredentialView
-	22, // 25: llmos.v1.RevokeCredentialResponse.credential:type_name -> llmos.v1.CredentialView
-	12, // 26: llmos.v1.AccessService.ListPeople:input_type -> llmos.v1.ListPeopleRequest
-	15, // 27: llmos.v1.AccessService.GetAccess:input_type -> llmos.v1.GetAccessRequest
-	16, // 28: llmos.v1.AccessService.SetAccess:input_type -> llmos.v1.SetAccessRequest
-	17, // 29: llmos.v1.AccessService.SetRole:input_type -> llmos.v1.SetRoleRequest
-	20, // 30: llmos.v1.AccessService.RevokeAccess:input_type -> llmos.v1.RevokeAccessRequest
-	23, // 31: llmos.v1.AccessService.ListCredentials:input_type -> llmos.v1.ListCredentialsRequest
-	25, // 32: llmos.v1.AccessService.RevokeCredential:input_type -> llmos.v1.RevokeCredentialRequest
-	18, // 33: llmos.v1.AccessService.CloseAccess:input_type -> llmos.v1.CloseAccessRequest
-	27, // 34: llmos.v1.AccessService.GiveJob:input_type -> llmos.v1.GiveJobRequest
-	13, // 35: llmos.v1.AccessService.ListPeople:output_type -> llmos.v1.ListPeopleResponse
-	3,  // 36: llmos.v1.AccessService.GetAccess:output_type -> llmos.v1.AccessPolicy
-	19, // 37: llmos.v1.AccessService.SetAccess:output_type -> llmos.v1.AccessChanges
-	19, // 38: llmos.v1.AccessService.SetRole:output_type -> llmos.v1.AccessChanges
-	21, // 39: llmos.v1.AccessService.RevokeAccess:output_type -> llmos.v1.RevokeAccessResponse
-	24, // 40: llmos.v1.AccessService.ListCredentials:output_type -> llmos.v1.ListCredentialsResponse
-	26, // 41: llmos.v1.AccessService.RevokeCredential:output_type -> llmos.v1.RevokeCredentialResponse
-	19, // 42: llmos.v1.AccessService.CloseAccess:output_type -> llmos.v1.AccessChanges
-	28, // 43: llmos.v1.AccessService.GiveJob:output_type -> llmos.v1.GiveJobResponse
-	35, // [35:44] is the sub-list for method output_type
-	26, // [26:35] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	31, // 18: llmos.v1.PersonView.delegates:type_name -> llmos.v1.PersonView.DelegatesEntry
+	3,  // 19: llmos.v1.SetAccessRequest.policy:type_name -> llmos.v1.AccessPolicy
+	9,  // 20: llmos.v1.SetRoleRequest.change:type_name -> llmos.v1.SetRole
+	22, // 21: llmos.v1.RevokeAccessResponse.created_credentials:type_name -> llmos.v1.CredentialView
+	34, // 22: llmos.v1.CredentialView.role:type_name -> llmos.v1.MemberRole
+	32, // 23: llmos.v1.CredentialView.limit:type_name -> llmos.v1.RightsLimit
+	35, // 24: llmos.v1.CredentialView.reusable:type_name -> llmos.v1.NodePresets
+	22, // 25: llmos.v1.ListCredentialsResponse.credentials:type_name -> llmos.v1.CredentialView
+	22, // 26: llmos.v1.RevokeCredentialResponse.credential:type_name -> llmos.v1.CredentialView
+	12, // 27: llmos.v1.AccessService.ListPeople:input_type -> llmos.v1.ListPeopleRequest
+	15, // 28: llmos.v1.AccessService.GetAccess:input_type -> llmos.v1.GetAccessRequest
+	16, // 29: llmos.v1.AccessService.SetAccess:input_type -> llmos.v1.SetAccessRequest
+	17, // 30: llmos.v1.AccessService.SetRole:input_type -> llmos.v1.SetRoleRequest
+	20, // 31: llmos.v1.AccessService.RevokeAccess:input_type -> llmos.v1.RevokeAccessRequest
+	23, // 32: llmos.v1.AccessService.ListCredentials:input_type -> llmos.v1.ListCredentialsRequest
+	25, // 33: llmos.v1.AccessService.RevokeCredential:input_type -> llmos.v1.RevokeCredentialRequest
+	18, // 34: llmos.v1.AccessService.CloseAccess:input_type -> llmos.v1.CloseAccessRequest
+	27, // 35: llmos.v1.AccessService.GiveJob:input_type -> llmos.v1.GiveJobRequest
+	13, // 36: llmos.v1.AccessService.ListPeople:output_type -> llmos.v1.ListPeopleResponse
+	3,  // 37: llmos.v1.AccessService.GetAccess:output_type -> llmos.v1.AccessPolicy
+	19, // 38: llmos.v1.AccessService.SetAccess:output_type -> llmos.v1.AccessChanges
+	19, // 39: llmos.v1.AccessService.SetRole:output_type -> llmos.v1.AccessChanges
+	21, // 40: llmos.v1.AccessService.RevokeAccess:output_type -> llmos.v1.RevokeAccessResponse
+	24, // 41: llmos.v1.AccessService.ListCredentials:output_type -> llmos.v1.ListCredentialsResponse
+	26, // 42: llmos.v1.AccessService.RevokeCredential:output_type -> llmos.v1.RevokeCredentialResponse
+	19, // 43: llmos.v1.AccessService.CloseAccess:output_type -> llmos.v1.AccessChanges
+	28, // 44: llmos.v1.AccessService.GiveJob:output_type -> llmos.v1.GiveJobResponse
+	36, // [36:45] is the sub-list for method output_type
+	27, // [27:36] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_access_proto_init() }
@@ -2534,7 +2563,7 @@ func file_llmos_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_access_proto_rawDesc), len(file_llmos_v1_access_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

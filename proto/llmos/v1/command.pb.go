@@ -1205,6 +1205,7 @@ type SubmitJob struct {
 	// The checkpoint that spec.store_resume selects.
 	Stored        *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
 	SealedPayload []byte         `protobuf:"bytes,1800,opt,name=sealed_payload,json=sealedPayload,proto3" json:"sealed_payload,omitempty"` // See Job.sealed_payload.
+	TaskId        string         `protobuf:"bytes,2100,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`                      // The task that submits the job, if any.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1286,6 +1287,13 @@ func (x *SubmitJob) GetSealedPayload() []byte {
 		return x.SealedPayload
 	}
 	return nil
+}
+
+func (x *SubmitJob) GetTaskId() string {
+	if x != nil {
+		return x.TaskId
+	}
+	return ""
 }
 
 // StopJob stops a job permanently.
@@ -4114,7 +4122,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x11content_key_epoch\x18\x92\t \x01(\x04B\x04\xc0\xf3\x18\bR\x0fcontentKeyEpoch\"<\n" +
 	"\fRaiseVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\"\x9b\x02\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\"\xbb\x02\n" +
 	"\tSubmitJob\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
@@ -4123,7 +4131,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x06update\x18\x04 \x01(\bR\x06update\x122\n" +
 	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\x126\n" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionB\x04\xc0\xf3\x18\aR\x06stored\x120\n" +
-	"\x0esealed_payload\x18\x88\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\"\x92\x01\n" +
+	"\x0esealed_payload\x18\x88\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\x12\x1e\n" +
+	"\atask_id\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\x06taskId\"\x92\x01\n" +
 	"\aStopJob\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +

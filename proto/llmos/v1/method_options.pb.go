@@ -325,8 +325,7 @@ const (
 	MethodCall_DEFAULT_TIMEOUT MethodCall_Timeout = 0
 	// The call may take minutes. The client sets no per-attempt timeout, and a forwarding server
 	// extends its timeout.
-	MethodCall_LONG                MethodCall_Timeout = 1
-	MethodCall_LONG_WHEN_FORWARDED MethodCall_Timeout = 2 // Only a forwarding server extends its timeout.
+	MethodCall_LONG MethodCall_Timeout = 1
 )
 
 // Enum value maps for MethodCall_Timeout.
@@ -334,12 +333,10 @@ var (
 	MethodCall_Timeout_name = map[int32]string{
 		0: "DEFAULT_TIMEOUT",
 		1: "LONG",
-		2: "LONG_WHEN_FORWARDED",
 	}
 	MethodCall_Timeout_value = map[string]int32{
-		"DEFAULT_TIMEOUT":     0,
-		"LONG":                1,
-		"LONG_WHEN_FORWARDED": 2,
+		"DEFAULT_TIMEOUT": 0,
+		"LONG":            1,
 	}
 )
 
@@ -437,13 +434,10 @@ func (x *MethodAccess) GetNeedsRecentLeader() bool {
 
 // MethodCall defines which server handles an RPC, and how a failed call is retried.
 type MethodCall struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Route   MethodCall_Route       `protobuf:"varint,1,opt,name=route,proto3,enum=llmos.v1.MethodCall_Route" json:"route,omitempty"` // Required.
-	Retry   MethodCall_Retry       `protobuf:"varint,2,opt,name=retry,proto3,enum=llmos.v1.MethodCall_Retry" json:"retry,omitempty"` // Required.
-	Timeout MethodCall_Timeout     `protobuf:"varint,3,opt,name=timeout,proto3,enum=llmos.v1.MethodCall_Timeout" json:"timeout,omitempty"`
-	// Overrides retry for a server that forwards the call. That server treats every value except READ
-	// as a write, whose outcome is unknown after a broken connection.
-	ForwardAs     MethodCall_Retry `protobuf:"varint,4,opt,name=forward_as,json=forwardAs,proto3,enum=llmos.v1.MethodCall_Retry" json:"forward_as,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Route         MethodCall_Route       `protobuf:"varint,1,opt,name=route,proto3,enum=llmos.v1.MethodCall_Route" json:"route,omitempty"` // Required.
+	Retry         MethodCall_Retry       `protobuf:"varint,2,opt,name=retry,proto3,enum=llmos.v1.MethodCall_Retry" json:"retry,omitempty"` // Required.
+	Timeout       MethodCall_Timeout     `protobuf:"varint,3,opt,name=timeout,proto3,enum=llmos.v1.MethodCall_Timeout" json:"timeout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -497,13 +491,6 @@ func (x *MethodCall) GetTimeout() MethodCall_Timeout {
 		return x.Timeout
 	}
 	return MethodCall_DEFAULT_TIMEOUT
-}
-
-func (x *MethodCall) GetForwardAs() MethodCall_Retry {
-	if x != nil {
-		return x.ForwardAs
-	}
-	return MethodCall_RETRY_UNSPECIFIED
 }
 
 var file_llmos_v1_method_options_proto_extTypes = []protoimpl.ExtensionInfo{
@@ -580,14 +567,12 @@ const file_llmos_v1_method_options_proto_rawDesc = "" +
 	"\x11VIEW_SECRET_NAMES\x10\x14\x12\x11\n" +
 	"\rVIEW_SETTINGS\x10\x15\x12\x0e\n" +
 	"\n" +
-	"VIEW_USAGE\x10\x16\"\xa5\x04\n" +
+	"VIEW_USAGE\x10\x16\"\xd1\x03\n" +
 	"\n" +
 	"MethodCall\x120\n" +
 	"\x05route\x18\x01 \x01(\x0e2\x1a.llmos.v1.MethodCall.RouteR\x05route\x120\n" +
 	"\x05retry\x18\x02 \x01(\x0e2\x1a.llmos.v1.MethodCall.RetryR\x05retry\x126\n" +
-	"\atimeout\x18\x03 \x01(\x0e2\x1c.llmos.v1.MethodCall.TimeoutR\atimeout\x129\n" +
-	"\n" +
-	"forward_as\x18\x04 \x01(\x0e2\x1a.llmos.v1.MethodCall.RetryR\tforwardAs\"\x9b\x01\n" +
+	"\atimeout\x18\x03 \x01(\x0e2\x1c.llmos.v1.MethodCall.TimeoutR\atimeout\"\x9b\x01\n" +
 	"\x05Route\x12\x15\n" +
 	"\x11ROUTE_UNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05LOCAL\x10\x01\x12\n" +
@@ -602,11 +587,10 @@ const file_llmos_v1_method_options_proto_rawDesc = "" +
 	"\x04READ\x10\x01\x12\x14\n" +
 	"\x10IDEMPOTENT_WRITE\x10\x02\x12\x10\n" +
 	"\fAT_MOST_ONCE\x10\x03\x12\r\n" +
-	"\tBY_CALLER\x10\x04\"A\n" +
+	"\tBY_CALLER\x10\x04\"(\n" +
 	"\aTimeout\x12\x13\n" +
 	"\x0fDEFAULT_TIMEOUT\x10\x00\x12\b\n" +
-	"\x04LONG\x10\x01\x12\x17\n" +
-	"\x13LONG_WHEN_FORWARDED\x10\x02:P\n" +
+	"\x04LONG\x10\x01:P\n" +
 	"\x06access\x12\x1e.google.protobuf.MethodOptions\x18\xac\x92\x03 \x01(\v2\x16.llmos.v1.MethodAccessR\x06access:J\n" +
 	"\x04call\x12\x1e.google.protobuf.MethodOptions\x18\xad\x92\x03 \x01(\v2\x14.llmos.v1.MethodCallR\x04callB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
@@ -635,21 +619,20 @@ var file_llmos_v1_method_options_proto_goTypes = []any{
 	(*descriptorpb.MethodOptions)(nil), // 7: google.protobuf.MethodOptions
 }
 var file_llmos_v1_method_options_proto_depIdxs = []int32{
-	0,  // 0: llmos.v1.MethodAccess.callers:type_name -> llmos.v1.MethodAccess.Callers
-	1,  // 1: llmos.v1.MethodAccess.action:type_name -> llmos.v1.MethodAccess.Action
-	2,  // 2: llmos.v1.MethodCall.route:type_name -> llmos.v1.MethodCall.Route
-	3,  // 3: llmos.v1.MethodCall.retry:type_name -> llmos.v1.MethodCall.Retry
-	4,  // 4: llmos.v1.MethodCall.timeout:type_name -> llmos.v1.MethodCall.Timeout
-	3,  // 5: llmos.v1.MethodCall.forward_as:type_name -> llmos.v1.MethodCall.Retry
-	7,  // 6: llmos.v1.access:extendee -> google.protobuf.MethodOptions
-	7,  // 7: llmos.v1.call:extendee -> google.protobuf.MethodOptions
-	5,  // 8: llmos.v1.access:type_name -> llmos.v1.MethodAccess
-	6,  // 9: llmos.v1.call:type_name -> llmos.v1.MethodCall
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	8,  // [8:10] is the sub-list for extension type_name
-	6,  // [6:8] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	0, // 0: llmos.v1.MethodAccess.callers:type_name -> llmos.v1.MethodAccess.Callers
+	1, // 1: llmos.v1.MethodAccess.action:type_name -> llmos.v1.MethodAccess.Action
+	2, // 2: llmos.v1.MethodCall.route:type_name -> llmos.v1.MethodCall.Route
+	3, // 3: llmos.v1.MethodCall.retry:type_name -> llmos.v1.MethodCall.Retry
+	4, // 4: llmos.v1.MethodCall.timeout:type_name -> llmos.v1.MethodCall.Timeout
+	7, // 5: llmos.v1.access:extendee -> google.protobuf.MethodOptions
+	7, // 6: llmos.v1.call:extendee -> google.protobuf.MethodOptions
+	5, // 7: llmos.v1.access:type_name -> llmos.v1.MethodAccess
+	6, // 8: llmos.v1.call:type_name -> llmos.v1.MethodCall
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	7, // [7:9] is the sub-list for extension type_name
+	5, // [5:7] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_method_options_proto_init() }

@@ -291,7 +291,8 @@ type ServiceOwner struct {
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // Name of the service within the job.
 	// For each stable address of the service, the ID of the replica to which the address leads, or "".
 	Slots         []string   `protobuf:"bytes,3,rep,name=slots,proto3" json:"slots,omitempty"`
-	Key           *AccessKey `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"` // The API key of the job's tasks. Unset until the job is placed.
+	Key           *AccessKey `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`                                  // The API key of the job's tasks. Unset until the job is placed.
+	KeyRevoked    bool       `protobuf:"varint,5,opt,name=key_revoked,json=keyRevoked,proto3" json:"key_revoked,omitempty"` // If true, key stays unset.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -352,6 +353,13 @@ func (x *ServiceOwner) GetKey() *AccessKey {
 		return x.Key
 	}
 	return nil
+}
+
+func (x *ServiceOwner) GetKeyRevoked() bool {
+	if x != nil {
+		return x.KeyRevoked
+	}
+	return false
 }
 
 // Probe is a health check of a task. Exactly one of http_path, tcp and command is set.
@@ -3115,12 +3123,14 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	" \x01(\v2\x13.llmos.v1.ScaleSpecR\x05scale\x12/\n" +
 	"\atraffic\x18\v \x01(\v2\x15.llmos.v1.TrafficSpecR\atraffic\x12\x19\n" +
 	"\bdrain_ms\x18\f \x01(\x03R\adrainMs\x126\n" +
-	"\aweights\x18\xa4\r \x01(\v2\x15.llmos.v1.WeightsSpecB\x04\xc0\xf3\x18\bR\aweights\"v\n" +
+	"\aweights\x18\xa4\r \x01(\v2\x15.llmos.v1.WeightsSpecB\x04\xc0\xf3\x18\bR\aweights\"\x9d\x01\n" +
 	"\fServiceOwner\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05slots\x18\x03 \x03(\tR\x05slots\x12%\n" +
-	"\x03key\x18\x04 \x01(\v2\x13.llmos.v1.AccessKeyR\x03key\"\xda\x01\n" +
+	"\x03key\x18\x04 \x01(\v2\x13.llmos.v1.AccessKeyR\x03key\x12%\n" +
+	"\vkey_revoked\x18\x05 \x01(\bB\x04\xc0\xf3\x18\tR\n" +
+	"keyRevoked\"\xda\x01\n" +
 	"\x05Probe\x12\x1b\n" +
 	"\thttp_path\x18\x01 \x01(\tR\bhttpPath\x12\x10\n" +
 	"\x03tcp\x18\x02 \x01(\bR\x03tcp\x12\x18\n" +

@@ -3377,7 +3377,10 @@ type Job struct {
 	// The encrypted SubmitJobRequest.payload, until the job finishes. The API never returns this field.
 	SealedPayload []byte `protobuf:"bytes,1801,opt,name=sealed_payload,json=sealedPayload,proto3" json:"sealed_payload,omitempty"`
 	// The steps of a Slurm job's last attempt, recorded when the attempt ends.
-	SlurmSteps    []*SlurmStep `protobuf:"bytes,1802,rep,name=slurm_steps,json=slurmSteps,proto3" json:"slurm_steps,omitempty"`
+	SlurmSteps []*SlurmStep `protobuf:"bytes,1802,rep,name=slurm_steps,json=slurmSteps,proto3" json:"slurm_steps,omitempty"`
+	// Why the job last failed to create an evaluation, a spare or a cron run. The next run of a cron job
+	// clears the field.
+	LastRejection string `protobuf:"bytes,2100,opt,name=last_rejection,json=lastRejection,proto3" json:"last_rejection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3781,6 +3784,13 @@ func (x *Job) GetSlurmSteps() []*SlurmStep {
 		return x.SlurmSteps
 	}
 	return nil
+}
+
+func (x *Job) GetLastRejection() string {
+	if x != nil {
+		return x.LastRejection
+	}
+	return ""
 }
 
 // JobChange is an update to a submitted job. Unset fields keep the current values.
@@ -9469,7 +9479,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x92\x0f\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xc0\x0f\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -9535,7 +9545,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06number\x18\x88\x0e \x01(\x04B\x04\xc0\xf3\x18\bR\x06number\x120\n" +
 	"\x0esealed_payload\x18\x89\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\x12;\n" +
 	"\vslurm_steps\x18\x8a\x0e \x03(\v2\x13.llmos.v1.SlurmStepB\x04\xc0\xf3\x18\bR\n" +
-	"slurmSteps\"\x8b\x04\n" +
+	"slurmSteps\x12,\n" +
+	"\x0elast_rejection\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\rlastRejection\"\x8b\x04\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +

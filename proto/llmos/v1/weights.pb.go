@@ -248,6 +248,8 @@ type WeightsStatus struct {
 	// The last version that was not accepted, and why. Cleared when a later version is accepted.
 	RejectedNumber int64  `protobuf:"varint,9,opt,name=rejected_number,json=rejectedNumber,proto3" json:"rejected_number,omitempty"`
 	RejectedReason string `protobuf:"bytes,10,opt,name=rejected_reason,json=rejectedReason,proto3" json:"rejected_reason,omitempty"`
+	// Ends the name of the artifact with the extracted weights, if the usual name was taken.
+	ArtifactSuffix string `protobuf:"bytes,11,opt,name=artifact_suffix,json=artifactSuffix,proto3" json:"artifact_suffix,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -348,6 +350,13 @@ func (x *WeightsStatus) GetRejectedNumber() int64 {
 func (x *WeightsStatus) GetRejectedReason() string {
 	if x != nil {
 		return x.RejectedReason
+	}
+	return ""
+}
+
+func (x *WeightsStatus) GetArtifactSuffix() string {
+	if x != nil {
+		return x.ArtifactSuffix
 	}
 	return ""
 }
@@ -781,7 +790,7 @@ var File_llmos_v1_weights_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/weights.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\"\xd6\x01\n" +
+	"\x16llmos/v1/weights.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/since.proto\"\xd6\x01\n" +
 	"\vWeightsSpec\x12\x16\n" +
 	"\x06follow\x18\x01 \x01(\tR\x06follow\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\tR\x03job\x121\n" +
@@ -793,7 +802,7 @@ const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\rWeightVersion\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\x04R\x06serial\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x03R\x06number\x12/\n" +
-	"\acontent\x18\x03 \x01(\v2\x15.llmos.v1.ArtifactRefR\acontent\"\xe5\x02\n" +
+	"\acontent\x18\x03 \x01(\v2\x15.llmos.v1.ArtifactRefR\acontent\"\x94\x03\n" +
 	"\rWeightsStatus\x121\n" +
 	"\acurrent\x18\x01 \x01(\v2\x17.llmos.v1.WeightVersionR\acurrent\x12+\n" +
 	"\x04next\x18\x02 \x01(\v2\x17.llmos.v1.WeightVersionR\x04next\x12\x16\n" +
@@ -806,7 +815,8 @@ const file_llmos_v1_weights_proto_rawDesc = "" +
 	"changed_ms\x18\b \x01(\x03R\tchangedMs\x12'\n" +
 	"\x0frejected_number\x18\t \x01(\x03R\x0erejectedNumber\x12'\n" +
 	"\x0frejected_reason\x18\n" +
-	" \x01(\tR\x0erejectedReason\"\xc6\x01\n" +
+	" \x01(\tR\x0erejectedReason\x12-\n" +
+	"\x0fartifact_suffix\x18\v \x01(\tB\x04\xc0\xf3\x18\tR\x0eartifactSuffix\"\xc6\x01\n" +
 	"\x0eReplicaWeights\x12/\n" +
 	"\x06target\x18\x01 \x01(\v2\x17.llmos.v1.WeightVersionR\x06target\x12/\n" +
 	"\x06loaded\x18\x02 \x01(\v2\x17.llmos.v1.WeightVersionR\x06loaded\x12\x16\n" +
@@ -898,6 +908,7 @@ func file_llmos_v1_weights_proto_init() {
 		return
 	}
 	file_llmos_v1_artifact_proto_init()
+	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

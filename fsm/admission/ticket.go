@@ -1,0 +1,41 @@
+package admission
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// A Ticket proves that Admit accepted a spec for an owner. The zero value has no spec.
+type Ticket struct {
+	spec  *pb.JobSpec
+	owner string
+	limit *pb.RightsLimit
+}
+
+// Spec returns the admitted spec, which must not be modified.
+func (t Ticket) Spec() *pb.JobSpec { return t.spec }
+
+// NewJob returns the record of a new pending job.
+func (t Ticket) NewJob(id string) *pb.Job {
+	return &pb.Job{Id: id, Spec: t.spec, User: t.owner, Limit: t.limit, State: pb.JobState_JOB_STATE_PENDING, RetriesLeft: t.spec.Retries}
+}
+
+// SetSpec stores the admitted spec and limit in job, which must be a mutable copy.
+func (t Ticket) SetSpec(job *pb.Job) {
+	job.Spec = t.spec
+	job.Limit = t.limit
+}
+
+// SetOwner stores the admitted owner and limit in job, which must be a mutable copy.
+func (t Ticket) SetOwner(job *pb.Job) {
+	job.User = t.owner
+	job.Limit = t.limit
+}
+
+// ForElements returns the ticket that all elements of an admitted array share.
+func (t Ticket) ForElements() Ticket {
+	t.spec = proto.CloneOf(t.spec)
+	t.spec.Array = nil
+	return t
+}
