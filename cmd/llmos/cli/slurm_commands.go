@@ -47,7 +47,11 @@ func (a *app) connectForSlurm(ctx context.Context) (*slurmcli.Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &slurmcli.Cluster{Client: s.Client, Login: login, ContextQueue: s.contextQueue(), DefaultQueue: s.defaultQueue, Diagnose: s.diagnoseError, Finish: s.close,
+	var taskJob string
+	if s.taskSocket != "" {
+		taskJob = a.getenv("LLMOS_JOB_ID")
+	}
+	return &slurmcli.Cluster{Client: s.Client, Login: login, TaskJob: taskJob, ContextQueue: s.contextQueue(), DefaultQueue: s.defaultQueue, Diagnose: s.diagnoseError, Finish: s.close,
 		NameUsers: func(ctx context.Context, ids []*string) {
 			replaceUserIDs(ctx, s, ids, func(id *string) *string { return id })
 		}}, nil

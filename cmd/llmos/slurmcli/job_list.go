@@ -3,7 +3,7 @@ package slurmcli
 import (
 	"context"
 	"fmt"
-	"os"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -69,17 +69,25 @@ func setPendingReasons(jobs []*job) {
 
 // nameOwners sets the user of the jobs that no Slurm command submitted.
 func (c *command) nameOwners(ctx context.Context, jobs []*job) {
-	var unnamed []*string
+	unnamed := slices.DeleteFunc(slices.Clone(jobs), func(j *job) bool { return j.user != "" })
+	names := c.ownerNames(ctx, unnamed)
+	for _, j := range unnamed {
+		j.user = *names[j.User]
+	}
+}
+
+// ownerNames returns the names of the llmos users who own the jobs, by user ID.
+func (c *command) ownerNames(ctx context.Context, jobs []*job) map[string]*string {
+	names := map[string]*string{}
 	for _, j := range jobs {
-		if j.user == "" {
-			j.user, unnamed = j.User, append(unnamed, &j.user)
+		if names[j.User] == nil {
+			names[j.User] = new(j.User)
 		}
 	}
-	if len(unnamed) > 0 {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-		c.cluster.NameUsers(ctx, unnamed)
-	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	c.cluster.NameUsers(ctx, slices.Collect(maps.Values(names)))
+	return names
 }
 
 func (c *command) nameHosts(ctx context.Context, jobs []*job) error {
@@ -168,14 +176,17 @@ func withoutSteps(ids []string) []string {
 type jobFilter struct {
 	users, names, partitions, accounts, qos, hosts []string
 	states                                         []int // positions in jobStates
+	own                                            bool  // matches the caller's jobs, in addition to the jobs of users
 }
 
 // newJobFilter reads the filter options, which have different names in different commands.
 func (c *command) newJobFilter(stateOption, accountOption string) (f jobFilter, err error) {
 	v := c.options
 	f = jobFilter{users: v.List("user"), names: v.List("name"), partitions: v.List("partition"), accounts: v.List(accountOption), qos: v.List("qos")}
+	f.own = v.Has("me") || slices.ContainsFunc(f.users, c.namesCaller)
+	f.users = slices.DeleteFunc(f.users, c.namesCaller)
 	if v.Has("me") {
-		f.users = []string{c.userName()}
+		f.users = nil
 	}
 	for _, name := range v.List(stateOption) {
 		if strings.EqualFold(name, "all") {
@@ -191,21 +202,55 @@ func (c *command) newJobFilter(stateOption, accountOption string) (f jobFilter, 
 	return f, err
 }
 
-// onlyOwnJobs limits a filter without users to the caller's jobs, unless the caller is root.
-func (c *command) onlyOwnJobs(f *jobFilter) {
-	if len(f.users) == 0 && os.Getuid() != 0 {
-		f.users = []string{c.userName()}
+func (f *jobFilter) hasUsers() bool { return f.own || len(f.users) > 0 }
+
+// onlyOwnJobs limits a filter without users to the caller's jobs, unless the caller is a superuser.
+func (c *command) onlyOwnJobs(ctx context.Context, f *jobFilter) error {
+	if f.hasUsers() {
+		return nil
 	}
+	isSuperuser, err := c.isSuperuser(ctx)
+	f.own = !isSuperuser
+	return err
 }
 
-func (f *jobFilter) apply(jobs []*job) []*job {
+// filterJobs returns the jobs that match f.
+func (c *command) filterJobs(ctx context.Context, f jobFilter, jobs []*job) ([]*job, error) {
 	has := func(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
-	return slices.DeleteFunc(jobs, func(j *job) bool {
-		return !(has(f.users, j.user) || j.Spec.Slurm != nil && has(f.users, j.uid())) || !has(f.names, j.name()) || !has(f.accounts, j.option("account")) || !has(f.qos, j.qos()) ||
+	jobs = slices.DeleteFunc(jobs, func(j *job) bool {
+		return !has(f.names, j.name()) || !has(f.accounts, j.option("account")) || !has(f.qos, j.qos()) ||
 			len(f.partitions) > 0 && !slices.ContainsFunc(strings.Split(j.partition(), ","), func(p string) bool { return has(f.partitions, p) }) ||
 			len(f.states) > 0 && !slices.Contains(f.states, stateIndex(j.state())) ||
 			len(f.hosts) > 0 && !slices.ContainsFunc(j.hosts, func(host string) bool { return has(f.hosts, host) })
 	})
+	return c.filterByUser(ctx, f, jobs)
+}
+
+// filterByUser applies the filter's users. A name matches the Unix account that submitted a job, or
+// the llmos user who owns the job.
+func (c *command) filterByUser(ctx context.Context, f jobFilter, jobs []*job) (selected []*job, err error) {
+	if !f.hasUsers() || len(jobs) == 0 {
+		return jobs, nil
+	}
+	var caller string
+	if f.own {
+		if caller, err = c.callerID(ctx); err != nil {
+			return nil, err
+		}
+	}
+	var owners map[string]*string
+	if len(f.users) > 0 {
+		owners = c.ownerNames(ctx, jobs)
+	}
+	for _, j := range jobs {
+		isNamed := slices.ContainsFunc(f.users, func(name string) bool {
+			return name == j.user || name == *owners[j.User] || j.Spec.Slurm != nil && name == j.uid()
+		})
+		if isNamed || f.own && j.User == caller {
+			selected = append(selected, j)
+		}
+	}
+	return selected, nil
 }
 
 // steps returns the batch script and the steps of a job's latest attempt.

@@ -5,13 +5,11 @@ package slurmcli
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"os/user"
 	"strconv"
 	"strings"
 	"time"
@@ -31,6 +29,7 @@ const callTimeout = 30 * time.Second
 type Cluster struct {
 	*client.Client
 	Login        string // identifies the user's credential; see slurmnode.EnvLogin
+	TaskJob      string // the ID of the job whose rights the connection has; empty for a login
 	ContextQueue string // the default queue of the user's context, if any
 	DefaultQueue func(context.Context) (string, error)
 	NameUsers    func(ctx context.Context, ids []*string) // replaces user IDs with names
@@ -159,12 +158,4 @@ func call[Req, Resp, Option any](ctx context.Context, c *command, method func(*c
 	}
 	resp, err = method(c.cluster.Client, ctx, req)
 	return resp, withoutField(err)
-}
-
-// userName returns the name of the caller's Unix account.
-func (c *command) userName() string {
-	if u, err := user.Current(); err == nil {
-		return u.Username
-	}
-	return cmp.Or(c.env["USER"], strconv.Itoa(os.Getuid()))
 }

@@ -251,10 +251,16 @@ func (c *command) listAccountedJobs(ctx context.Context, ids []string) ([]*job, 
 		return nil, err
 	}
 	if len(ids) == 0 && !v.Has("allusers") {
-		c.onlyOwnJobs(&filter)
+		if err := c.onlyOwnJobs(ctx, &filter); err != nil {
+			return nil, err
+		}
 	}
 	jobs, err := c.listJobs(ctx, &pb.ListJobsRequest{Jobs: withoutSteps(ids), FinishedSinceMs: max(1, start.UnixMilli())})
-	return slices.DeleteFunc(filter.apply(jobs), func(j *job) bool { return j.SubmittedMs/1000 > end.Unix() }), err
+	if err != nil {
+		return nil, err
+	}
+	jobs, err = c.filterJobs(ctx, filter, jobs)
+	return slices.DeleteFunc(jobs, func(j *job) bool { return j.SubmittedMs/1000 > end.Unix() }), err
 }
 
 // records returns the rows of a job and its steps. If ids names steps of the job, it omits the others.

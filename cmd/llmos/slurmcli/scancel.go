@@ -37,13 +37,19 @@ func (c *command) scancel(ctx context.Context) error {
 			//lint:ignore ST1005 Slurm's words
 			return errors.New("No job identification provided")
 		}
-		c.onlyOwnJobs(&filter)
+		if err := c.onlyOwnJobs(ctx, &filter); err != nil {
+			return err
+		}
 	}
 	jobs, err := c.listJobs(ctx, &pb.ListJobsRequest{Jobs: withoutSteps(ids)})
 	if err != nil {
 		return err
 	}
-	jobs = slices.DeleteFunc(filter.apply(jobs), func(j *job) bool {
+	jobs, err = c.filterJobs(ctx, filter, jobs)
+	if err != nil {
+		return err
+	}
+	jobs = slices.DeleteFunc(jobs, func(j *job) bool {
 		return j.isFinished() || len(ids) == 0 && j.Replica != nil // a filter must not stop a service
 	})
 	var result error

@@ -123,7 +123,11 @@ func (c *command) squeue(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if jobs = filter.apply(jobs); v.Has("steps") {
+	jobs, err = c.filterJobs(ctx, filter, jobs)
+	if err != nil {
+		return err
+	}
+	if v.Has("steps") {
 		return c.printSteps(ctx, jobs)
 	}
 	t, err := chooseTable(c, format, fields)
