@@ -63,6 +63,19 @@ func (e Env) Export(option string) (Env, error) {
 	}
 	all := slices.ContainsFunc(items, func(item string) bool { return strings.EqualFold(item, "ALL") })
 	exported := e.Without(func(name string) bool { return !all && !strings.HasPrefix(name, "SLURM_") })
+	maps.Copy(exported, e.selectNamed(items))
+	return exported, nil
+}
+
+// ExportNamed returns only the variables that --export lists by name. ALL selects no variable.
+func (e Env) ExportNamed(option string) (Env, error) {
+	items, err := splitExport(option)
+	return e.selectNamed(items), err
+}
+
+// selectNamed returns the variables for items of the form NAME or NAME=VALUE.
+func (e Env) selectNamed(items []string) Env {
+	exported := Env{}
 	for _, item := range items {
 		if name, value, hasValue := strings.Cut(item, "="); hasValue {
 			exported[name] = value
@@ -70,7 +83,7 @@ func (e Env) Export(option string) (Env, error) {
 			exported[name] = value
 		}
 	}
-	return exported, nil
+	return exported
 }
 
 // splitExport splits at the commas that are outside quotes, and removes the quotes.

@@ -60,3 +60,34 @@ func TestSlurmCommandsSelectJobsOfLlmosUser(t *testing.T) {
 	c.wantWords(nil, "scancel -p red")
 	c.wantWords(nil, "squeue -h")
 }
+
+func TestSrunKeepsEnvironmentOutOfOtherUsersJob(t *testing.T) {
+	c := startSlurmCluster(t)
+	rita, olga := c.users["rita"], c.users["olga"]
+	job := c.sbatchInRed(rita, "echo ready; sleep 3600")
+	c.WaitForLog(job, "ready")
+	t.Setenv("TOKEN", "token")
+	t.Setenv("SLURM_JWT", "jwt")
+	t.Setenv("NAMED", "named")
+	check := func(u *loggedInUser, options, want string) {
+		t.Helper()
+		args := strings.Fields("srun --overlap --chdir=/ " + options)
+		args = append(args, "sh", "-c", "echo $SLURM_JOB_ID $TOKEN $SLURM_JWT $NAMED $SET ${LLMOS_SLURM_LOGIN:+login}")
+		if got := c.mustRunCLI(u, args...); got != want {
+			t.Errorf("srun %s by %s printed %q, want %q", options, u.name, got, want)
+		}
+	}
+	note := "srun: job " + job + " is another user's job, so the step gets only the environment variables that you name with --export\n"
+	check(rita, "--jobid="+job, job+" token jwt named login")
+	check(olga, "--jobid="+job, note+job)
+
+	t.Setenv("SLURM_JOB_ID", job)
+	check(olga, "", note+job)
+	check(olga, "--quiet --export=ALL,NAMED,SET=set", job+" named set")
+
+	t.Setenv("SLURM_EXPORT_ENV", "TOKEN")
+	check(olga, "", note+job)
+
+	c.mustRunCLI(nil, "give", job, "olga")
+	check(olga, "", note+job)
+}

@@ -131,17 +131,25 @@ func (c *command) isOwnJob(number string) bool {
 	return strings.HasPrefix(c.env[slurmnode.EnvJob], number+" ")
 }
 
-// connectToNumber returns a client for the running Slurm job with the given number.
-func (c *command) connectToNumber(ctx context.Context, number string) (*slurmnode.Client, error) {
+// connectToNumber returns a client for the running Slurm job with the given number. isForeign is
+// true if this process runs outside the job, and another user owns the job or wrote its script.
+func (c *command) connectToNumber(ctx context.Context, number string) (job *slurmnode.Client, isForeign bool, err error) {
 	if c.isOwnJob(number) {
-		return slurmnode.LocalClient()
+		job, err = slurmnode.LocalClient()
+		return job, false, err
 	}
 	view, err := call(ctx, c, (*client.Client).GetJob, &pb.GetJobRequest{JobId: number})
 	if err != nil {
 		//lint:ignore ST1005 Slurm's words
-		return nil, fmt.Errorf("Unable to confirm allocation for job %s: %w", number, err)
+		return nil, false, fmt.Errorf("Unable to confirm allocation for job %s: %w", number, err)
 	}
-	return c.connectToJob(ctx, view)
+	caller, err := c.callerID(ctx)
+	if err != nil {
+		return nil, false, err
+	}
+	isForeign = view.Job.User != caller || view.Job.Limit.GetOtherAuthor()
+	job, err = c.connectToJob(ctx, view)
+	return job, isForeign, err
 }
 
 // connectToJob returns a client for a running Slurm job. Outside the job, the client connects through

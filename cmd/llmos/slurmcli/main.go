@@ -40,6 +40,7 @@ type Cluster struct {
 // command is one invocation of a Slurm command.
 type command struct {
 	kind     slurm.Command
+	args     []string
 	options  slurm.Values // from flags and variables
 	operands []string
 	env      slurm.Env
@@ -61,8 +62,8 @@ func Main(kind slurm.Command, args []string, connect func(context.Context) (*Clu
 	if term.IsTerminal(int(os.Stdout.Fd())) { // job names and comments come from other users
 		stdout = &logview.SafeTerminal{Raw: os.Stdout}
 	}
-	c := &command{kind: kind, env: slurm.ParseEnv(os.Environ()), now: time.Now(), out: bufio.NewWriter(stdout), connect: connect}
-	err := c.run(context.Background(), args)
+	c := &command{kind: kind, args: args, env: slurm.ParseEnv(os.Environ()), now: time.Now(), out: bufio.NewWriter(stdout), connect: connect}
+	err := c.run(context.Background())
 	if flushErr := c.out.Flush(); err == nil {
 		err = flushErr
 	}
@@ -77,8 +78,8 @@ func Main(kind slurm.Command, args []string, connect func(context.Context) (*Clu
 	return 1
 }
 
-func (c *command) run(ctx context.Context, args []string) (err error) {
-	if c.options, c.operands, err = slurm.Parse(c.kind, args, c.env.Lookup); err != nil {
+func (c *command) run(ctx context.Context) (err error) {
+	if c.options, c.operands, err = slurm.Parse(c.kind, c.args, c.env.Lookup); err != nil {
 		return err
 	}
 	switch {

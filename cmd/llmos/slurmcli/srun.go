@@ -47,7 +47,7 @@ func (c *command) srun(ctx context.Context) error {
 	if c.options.Has("test-only") {
 		return errors.New("--test-only applies only to a new job, not to a step")
 	}
-	job, err := c.connectToNumber(ctx, number)
+	job, isForeign, err := c.connectToNumber(ctx, number)
 	if err != nil {
 		return err
 	}
@@ -56,7 +56,32 @@ func (c *command) srun(ctx context.Context) error {
 		v = slurm.Merge(c.inheritedCounts(), v)
 	}
 	c.env["SLURM_JOB_ID"] = number
-	return c.runStep(ctx, job, slurmnode.StepConfig{Options: v, Command: c.operands, Signals: signals})
+	conf := slurmnode.StepConfig{Options: v, Command: c.operands, Signals: signals}
+	if isForeign {
+		return c.runForeignStep(ctx, job, conf)
+	}
+	return c.runStep(ctx, job, conf)
+}
+
+// runForeignStep runs a step in another user's job. That user can read the step's environment, so
+// the step gets only the variables that the command line names.
+func (c *command) runForeignStep(ctx context.Context, job *slurmnode.Client, conf slurmnode.StepConfig) error {
+	flags, _, err := slurm.Parse(c.kind, c.args, slurm.Env{}.Lookup)
+	if err != nil {
+		return err
+	}
+	conf.Env, err = c.env.ExportNamed(flags["export"])
+	if err != nil {
+		return err
+	}
+	delete(conf.Options, "export") // the job receives the options, and SLURM_EXPORT_ENV can hold values
+	number := c.env["SLURM_JOB_ID"]
+	conf.Env["SLURM_JOB_ID"] = number
+	if conf.Options.Has("pty") && c.env["TERM"] != "" {
+		conf.Env["TERM"] = cmp.Or(conf.Env["TERM"], c.env["TERM"])
+	}
+	c.notef("job %s is another user's job, so the step gets only the environment variables that you name with --export", number)
+	return runAttached(ctx, job, conf)
 }
 
 // isHeterogeneous reports whether a command line has the form "A : OPTIONS B".
@@ -103,16 +128,21 @@ func codeOf(err error) int {
 	return int(code)
 }
 
-// runStep completes conf, runs the step and returns its exit code as an error.
+// runStep runs a step with the caller's environment, and returns its exit code as an error.
 func (c *command) runStep(ctx context.Context, job *slurmnode.Client, conf slurmnode.StepConfig) (err error) {
 	if conf.Env, err = c.env.Export(conf.Options["export"]); err != nil {
 		return err
 	}
-	if conf.Dir, err = filepath.Abs(conf.Options["chdir"]); err != nil {
-		return fmt.Errorf("cannot determine the working directory: %w", err)
-	}
 	if c.cluster != nil {
 		conf.Env[slurmnode.EnvLogin] = c.cluster.Login
+	}
+	return runAttached(ctx, job, conf)
+}
+
+// runAttached runs a step with the standard streams of this process.
+func runAttached(ctx context.Context, job *slurmnode.Client, conf slurmnode.StepConfig) (err error) {
+	if conf.Dir, err = filepath.Abs(conf.Options["chdir"]); err != nil {
+		return fmt.Errorf("cannot determine the working directory: %w", err)
 	}
 	conf.Stdin, conf.Stdout, conf.Stderr = os.Stdin, os.Stdout, os.Stderr
 	code, err := job.RunStep(ctx, conf)
