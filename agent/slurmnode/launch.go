@@ -166,7 +166,7 @@ func (l *launch) reportStartError(id int, err error) exit {
 	if failed := new(os.PathError); errors.As(err, &failed) && errors.As(err, &code) && failed.Op == "fork/exec" {
 		text = fmt.Sprintf("execve(): %s: %s", l.Command[0], capitalize(code.Error()))
 	}
-	_ = l.conn.send(&message{Kind: kindStderr, Task: id, Data: fmt.Appendf(nil, "slurmstepd: error: %s\n", text)})
+	_ = l.conn.send(&message{Kind: kindStderr, Task: id, Data: fmt.Appendf(nil, "slurmstepd: error: %s\n", slurm.Printable(text))})
 	return exit{Code: int(code)}
 }
 

@@ -113,7 +113,7 @@ func (r *stepRun) usesMPI() bool { return strings.HasPrefix(r.Options["mpi"], "p
 
 func (r *stepRun) notef(format string, args ...any) {
 	if !r.Options.Has("quiet") || strings.HasPrefix(format, "error") {
-		fmt.Fprintf(r.Stderr, "srun: "+format+"\n", args...)
+		fmt.Fprintf(r.Stderr, "srun: %s\n", slurm.Printable(fmt.Sprintf(format, args...)))
 	}
 }
 

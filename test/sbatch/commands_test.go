@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -103,6 +104,24 @@ exit 7`)
 		s.run("scontrol update NodeName=" + node + " State=DOWN Reason=test")
 		s.waitFor("sacct -XnP -o state --name b; sinfo -Rh -o %E", "PREEMPTED test")
 		s.run("scontrol update NodeName=" + node + " State=RESUME")
+	})
+	s.subtest("control characters", func(s *shell) {
+		const text, shown = "a\x1b]0;b\a\u009b2J\b\x1b[8mé\x1b]", "a?]0;b??2J??[8mé?]"
+		s.env = append(slices.Clone(s.env), "TEXT="+text)
+		job := s.run(`mkdir "$TEXT"; sbatch --parsable -J "$TEXT" --comment "$TEXT" -A "$TEXT" -D "$TEXT" --wrap 'srun -J "$TEXT" sleep 600'`)
+		s.waitFor("squeue -h -s -o %j -j "+job, "batch "+shown)
+		s.want("squeue -h -o '%j|%k|%i' -j "+job, shown+"|"+shown+"|"+job)
+		for _, script := range []string{"squeue -o %all", "squeue -O stdout:500", "sacct -P -o all", "sacct -o jobname%30", "scontrol show job", "scontrol show step",
+			`scontrol show partition "$TEXT"`, `sbatch -p "$TEXT" --wrap true`, `srun "$TEXT"`, `llmos slurm check "$TEXT"`} {
+			out, _, _ := s.try(script + " 2>&1")
+			if strings.ContainsAny(out, "\x1b\a\b\u009b") || !strings.Contains(out, shown) {
+				s.Errorf("%s printed %q, want %q and no control characters", script, out, shown)
+			}
+		}
+		s.want(`srun printf '%s\377' "$TEXT"`, text+"\xff")
+		s.want(`squeue -h -o $'\e[1m%i' -j `+job, "\x1b[1m"+job)
+		s.want(`sacct -XnP --delimiter=$'\1' -o jobid,state -j `+job, job+"\x01RUNNING")
+		s.run("scancel " + job)
 	})
 	s.subtest("bad input", func(s *shell) {
 		s.write("job.sh", "#!/bin/sh\n#SBATCH -N1 --hint=x\n#SBATCH --licenses=a\nsrun \\\n --container-image=b c\n")

@@ -108,7 +108,7 @@ To also check that the cluster can run a script, use "llmos sbatch --test-only".
 				}
 				lines, ok := slurmcli.CheckScript(name, path)
 				for _, line := range lines {
-					a.printData("%s\n", line)
+					a.printData("%s\n", slurm.Printable(line))
 				}
 				if !ok {
 					result = exitStatus(1)

@@ -8,18 +8,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strconv"
 	"strings"
 	"time"
 
-	"golang.org/x/term"
-
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/slurm"
-	"llmos/server/logview"
 )
 
 // callTimeout limits one request to the servers. It is longer than a leader election.
@@ -58,11 +54,7 @@ func (e exitCode) Error() string { return "exit status " + strconv.Itoa(int(e)) 
 
 // Main runs a command and returns its exit code.
 func Main(kind slurm.Command, args []string, connect func(context.Context) (*Cluster, error)) int {
-	var stdout io.Writer = os.Stdout
-	if term.IsTerminal(int(os.Stdout.Fd())) { // job names and comments come from other users
-		stdout = &logview.SafeTerminal{Raw: os.Stdout}
-	}
-	c := &command{kind: kind, args: args, env: slurm.ParseEnv(os.Environ()), now: time.Now(), out: bufio.NewWriter(stdout), connect: connect}
+	c := &command{kind: kind, args: args, env: slurm.ParseEnv(os.Environ()), now: time.Now(), out: bufio.NewWriter(os.Stdout), connect: connect}
 	err := c.run(context.Background())
 	if flushErr := c.out.Flush(); err == nil {
 		err = flushErr
@@ -122,7 +114,7 @@ func (c *command) printf(format string, args ...any) { fmt.Fprintf(c.out, format
 // notef prints a line to standard error, unless --quiet is set.
 func (c *command) notef(format string, args ...any) {
 	if !c.options.Has("quiet") {
-		fmt.Fprintf(os.Stderr, "%s: %s\n", c.kind, fmt.Sprintf(format, args...))
+		fmt.Fprintf(os.Stderr, "%s: %s\n", c.kind, slurm.Printable(fmt.Sprintf(format, args...)))
 	}
 }
 
@@ -130,7 +122,7 @@ func (c *command) printError(err error) {
 	if c.cluster != nil {
 		err = c.cluster.Diagnose(err)
 	}
-	fmt.Fprintf(os.Stderr, "%s: error: %v\n", c.kind, err)
+	fmt.Fprintf(os.Stderr, "%s: error: %s\n", c.kind, slurm.Printable(err.Error()))
 }
 
 // withoutField removes the job file field from a server's error, because a Slurm user wrote no such

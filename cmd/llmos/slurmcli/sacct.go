@@ -210,7 +210,7 @@ func (c *command) sacct(ctx context.Context) error {
 				if f.jobOnly && r.isStep {
 					return ""
 				}
-				return oneLine(f.value(r))
+				return safeField(f.value(r))
 			})
 		}
 	}

@@ -28,7 +28,7 @@ func (c *command) show(ctx context.Context, args []string) error {
 			err = errors.New("host list is empty")
 		}
 		for _, host := range hosts {
-			c.printf("%s\n", host)
+			c.printf("%s\n", safeField(host))
 		}
 		return err
 	case "hostlist", "hostlistsorted":
@@ -37,7 +37,7 @@ func (c *command) show(ctx context.Context, args []string) error {
 			slices.SortFunc(hosts, compareHosts)
 		}
 		if err == nil {
-			c.printf("%s\n", slurm.FoldHosts(hosts))
+			c.printf("%s\n", safeField(slurm.FoldHosts(hosts)))
 		}
 		return err
 	case "job", "jobid":
@@ -58,7 +58,7 @@ func (c *command) show(ctx context.Context, args []string) error {
 func (c *command) printRecord(lines ...string) {
 	lines = slices.DeleteFunc(lines, func(line string) bool { return line == "" })
 	for i, line := range lines {
-		lines[i] = oneLine(line)
+		lines[i] = safeField(line)
 	}
 	if c.options.Has("oneliner") {
 		c.printf("%s\n", strings.Join(lines, " "))
@@ -160,7 +160,7 @@ func (c *command) showNodes(ctx context.Context, list string) error {
 	}
 	for _, host := range hosts {
 		if !slices.ContainsFunc(nodes, func(n *pb.NodeView) bool { return n.Node.Name == host }) {
-			c.printf("Node %s not found\n", host)
+			c.printf("Node %s not found\n", safeField(host))
 			return exitCode(1)
 		}
 	}
@@ -206,7 +206,7 @@ func describeNode(n *pb.NodeView, partitions []*partition) []string {
 func (c *command) showPartitions(ctx context.Context, name string) error {
 	_, partitions, err := c.describePartitions(ctx)
 	if err == nil && name != "" && findPartition(partitions, name) == nil {
-		c.printf("Partition %s not found\n", name)
+		c.printf("Partition %s not found\n", safeField(name))
 		return exitCode(1)
 	}
 	for _, p := range partitions {
@@ -234,7 +234,7 @@ func (c *command) showConfig(ctx context.Context) error {
 		return err
 	}
 	c.printf("Configuration data as of %s\n", c.now.Format(slurm.TimeLayout))
-	for _, s := range [][2]any{{"AccountingStorageEnforce", "none"}, {"AccountingStorageType", "accounting_storage/slurmdbd"}, {"ClusterName", status.Name}, {"GresTypes", "gpu"},
+	for _, s := range [][2]any{{"AccountingStorageEnforce", "none"}, {"AccountingStorageType", "accounting_storage/slurmdbd"}, {"ClusterName", safeField(status.Name)}, {"GresTypes", "gpu"},
 		{"JobRequeue", 1}, {"KillWait", fmt.Sprint(stopGrace.Seconds(), " sec")}, {"MaxArraySize", limits.ArraySize}, {"MaxTasksPerNode", slurm.MaxTasksPerNode},
 		{"MinJobAge", fmt.Sprint(minJobAge.Seconds(), " sec")}, {"MpiDefault", "none"}, {"SelectType", "select/cons_tres"}, {"SelectTypeParameters", "CR_CPU_MEMORY"}, {"SLURM_VERSION", slurm.Version}} {
 		c.printf("%-23s = %v\n", s[0], s[1])

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"llmos/proto/slurm"
 )
 
 // This file implements the --format and --Format options of squeue and sinfo.
@@ -117,11 +119,15 @@ func (c column[R]) fit(text string) string {
 	case isTooLong && c.right && strings.HasPrefix(c.header, "TIME") && text != c.header:
 		return text
 	}
-	return pad(oneLine(text), c.width, c.right)
+	return pad(safeField(text), c.width, c.right)
 }
 
-// oneLine keeps a user's text from adding rows to a table that a program parses.
-var oneLine = strings.NewReplacer("\n", " ", "\r", " ").Replace
+var lineBreaksToSpaces = strings.NewReplacer("\n", " ", "\r", " ")
+
+// safeField keeps a user's text from adding rows to a table and from controlling a terminal. The
+// commands filter fields instead of their whole output, because the caller's own format and
+// delimiter can contain control characters.
+func safeField(text string) string { return slurm.Printable(lineBreaksToSpaces.Replace(text)) }
 
 func (t table[R]) print(c *command, rows []R) {
 	printLine := func(value func(column[R]) string) {
