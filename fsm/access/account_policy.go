@@ -59,7 +59,7 @@ func (p AccountPolicy) DenialHint() string {
 	case p.Rules.Account != "":
 		return "submit the job to this queue without a user"
 	case len(shared) == 0:
-		return "omit the user field; a cluster operator can add a shared account to the queue's run_as, and an administrator can set your own account with llmos user account"
+		return "omit the user field; a cluster operator can add an unprivileged shared account to the queue's run_as, and an administrator can set your own unprivileged account with llmos user account"
 	}
 	return "omit the user field, or use " + strings.Join(shared, " or ")
 }

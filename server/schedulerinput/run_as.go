@@ -54,6 +54,9 @@ func (p RunAsPolicy) UseSubmitterAccount(st *state.State, spec *pb.JobSpec) erro
 			if r.User != "" {
 				return e.Hint("to accept that account, add --uid=%s", r.User)
 			}
+			if state.IsSameAccount(submitter, state.RootAccount) {
+				return e.Hint("submit the job from an unprivileged Unix account, or add --uid=ACCOUNT with an account that you may use, such as the nodes' default user")
+			}
 			return e.Hint("ask an administrator to run: llmos user account NAME %s", submitter)
 		}
 	}

@@ -19,6 +19,9 @@ func (r *report) checkAccess(f Facts) {
 			"Assign a role to each user. Use the role admin and the queue / for an administrator."},
 			"user", f.ImplicitAdmins, commandForEach("llmos user role {} ROLE --queue QUEUE", f.ImplicitAdmins)...)
 	}
+	r.add(rule{"user-mapped-to-root", gap, "Users who are not administrators are mapped to the Unix account root, so their tasks run as root on the nodes.",
+		"Remove each mapping, or map the user to an unprivileged account. Then stop the user's running jobs, which keep their account."},
+		"user", f.RootUsers, commandForEach("llmos user account {} --remove", f.RootUsers)...)
 }
 
 func (r *report) checkCredentials(f Facts) {

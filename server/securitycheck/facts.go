@@ -2,6 +2,7 @@ package securitycheck
 
 import (
 	"slices"
+	"strings"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -16,6 +17,7 @@ type Facts struct {
 	MultiTeam            bool
 	AccessOpen           bool     // certificates without a user record have administrator rights
 	ImplicitAdmins       []string // users who are administrators because they have no assigned role
+	RootUsers            []string // users other than administrators whose own Unix account is root
 	SharesDefaultOutputs bool
 
 	Nodes          []*pb.Node
@@ -49,6 +51,11 @@ func Gather(st *state.State, status *pb.ClusterStatus, nowMS int64) Facts {
 			f.ImplicitAdmins = append(f.ImplicitAdmins, u.Name)
 		}
 	}
+	for u := range table.Users() {
+		if isRoot(u.Account) && st.User(u.ID).RevokedMs == 0 && !access.Allow(u, access.Administer, access.RootQueue, "") {
+			f.RootUsers = append(f.RootUsers, u.Name)
+		}
+	}
 	for k := range st.Tokens() {
 		if k.Reusable != nil {
 			f.ReusableTokens = append(f.ReusableTokens, k)
@@ -62,6 +69,11 @@ func Gather(st *state.State, status *pb.ClusterStatus, nowMS int64) Facts {
 		}
 	}
 	return f
+}
+
+// isRoot reports whether account is root or a spelling of UID 0. Container runtimes accept a sign.
+func isRoot(account string) bool {
+	return state.IsSameAccount(strings.TrimPrefix(account, "+"), state.RootAccount)
 }
 
 func gatherQueues(st *state.State, table *access.Table) (leaves []Queue) {

@@ -29,12 +29,24 @@ func (r *report) checkQueues(f Facts) {
 		"Create a Unix account for each team on all nodes, and set it on the team's queue. You can instead map each user with llmos user account."},
 		"queue", sharing, commandForEach("llmos queue set {} --account ACCOUNT", sharing)...)
 
+	r.add(rule{"queue-allows-root", gap, "Queues have root as their account or in run_as, so their members can run tasks as root on the nodes.",
+		"In your queue file, replace root with an unprivileged account in these queues and their parents. Then stop the jobs that run as root."},
+		"queue", namesWhere(f.Queues, func(q Queue) string { return q.Name }, allowsRoot), "llmos queue apply FILE")
+
 	urgent := teamsWhere(f, func(q Queue) bool { return q.Rules.PriorityMax > limits.DefaultPriority })
 	r.add(rule{"queue-high-priority", note, "Queues allow a priority above the default, so their jobs can preempt other teams' jobs.", "Lower the limit unless you intend this."},
 		"queue", urgent, commandForAll("llmos queue set {} --priority-max normal", urgent))
 	if !f.MultiTeam {
 		r.addForCluster(rule{"multi-team-off", note, "The setting " + state.MultiTeamSetting + " is off, so a new queue is not isolated and has no priority limit.", multiTeamFix}, multiTeamCommand)
 	}
+}
+
+// allowsRoot reports whether a queue lets all its members run tasks as root.
+func allowsRoot(q Queue) bool {
+	if q.Rules.Account != "" {
+		return isRoot(q.Rules.Account)
+	}
+	return slices.ContainsFunc(q.Rules.RunAs, isRoot)
 }
 
 // teamsWhere returns the top-level queues that contain a matching queue. A fix on the top-level queue

@@ -50,7 +50,4 @@ func (c *tenantCluster) checkSlurmJobIsolation() {
 		}
 		c.mustRunCLI(nil, "scancel", number)
 	}
-	if out, err := c.runCLI(c.users["rita"], "sbatch", "-p", "red", "--wrap", "true"); err == nil || !strings.Contains(out, "llmos user account NAME root") {
-		c.T.Errorf("sbatch by a member without a Unix account printed %q, want an error that suggests llmos user account", out)
-	}
 }
