@@ -81,7 +81,15 @@ func (d Dir) SaveState(s State) error { return d.save(stateFile, s) }
 
 // LoadShapes returns the tensors of the version with which the task has started.
 func (d Dir) LoadShapes() (s Shapes, err error) {
-	_, err = datadir.ReadJSON(filepath.Join(d.Private(), shapesFile), &s)
+	// The file can be too large for datadir.ReadJSON. The limits of ReadShapes bound its size.
+	data, err := os.ReadFile(filepath.Join(d.Private(), shapesFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	err = json.Unmarshal(data, &s)
 	return s, err
 }
 

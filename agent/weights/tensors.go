@@ -2,6 +2,7 @@
 package weights
 
 import (
+	"bytes"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -19,6 +20,21 @@ const (
 	maxHeaderBytes = 100 << 20 // the limit of the safetensors format
 )
 
+// These limits bound the agent's memory for one model. A quantized model with 60 layers of 384
+// experts has about 280,000 tensors, and each tensor needs about 130 bytes in a header.
+const (
+	maxTotalHeaderBytes = 128 << 20
+	maxTensors          = 1_000_000
+	maxNameBytes        = 1024
+	maxDimensions       = 16
+)
+
+var (
+	errTooManyTensors    = invalidf("the model has more than %d tensors; save only the model's weights, without the optimizer state", maxTensors)
+	errNameTooLong       = invalidf("the name of a tensor or file is longer than %d bytes; save the model with shorter names", maxNameBytes)
+	errTooManyDimensions = invalidf("a tensor has more than %d dimensions; save the tensor with fewer dimensions", maxDimensions)
+)
+
 // InvalidError describes weights that an engine must not load, or has failed to load.
 type InvalidError struct{ Reason string }
 
@@ -30,30 +46,30 @@ func invalidf(format string, args ...any) error { return &InvalidError{fmt.Sprin
 type Shapes map[string][]int64
 
 // ReadShapes returns the tensors of the model in dir. The result is empty if the model has another format.
-// The error is an *InvalidError if a file is missing or malformed.
+// The error is an *InvalidError if a file is missing or malformed, or the model exceeds a limit.
 func ReadShapes(dir fs.FS) (Shapes, error) {
 	files, listed, err := listFiles(dir)
 	if err != nil {
 		return nil, err
 	}
-	shapes := Shapes{}
+	r := &headerReader{shapes: Shapes{}}
 	for _, name := range files {
-		if err := readHeader(dir, name, shapes); err != nil {
+		if err := r.read(dir, name); err != nil {
 			return nil, err
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(listed)) {
-		if _, found := shapes[name]; !found {
+		if _, found := r.shapes[name]; !found {
 			return nil, invalidf("the tensor %s is in %s, but not in %s", name, indexFile, listed[name])
 		}
 	}
-	return shapes, nil
+	return r.shapes, nil
 }
 
 // listFiles returns the files that engines load, and the file of each tensor if the model has an index.
 func listFiles(dir fs.FS) (files []string, listed map[string]string, err error) {
 	var index struct {
-		WeightMap map[string]string `json:"weight_map"`
+		WeightMap weightMap `json:"weight_map"`
 	}
 	switch err := readJSON(dir, indexFile, &index); {
 	case err == nil:
@@ -73,14 +89,87 @@ func readJSON(dir fs.FS, name string, into any) error {
 		return err
 	}
 	defer f.Close()
-	if err := json.NewDecoder(io.LimitReader(f, maxHeaderBytes)).Decode(into); err != nil {
+	limited := &io.LimitedReader{R: f, N: maxHeaderBytes}
+	switch err := json.NewDecoder(limited).Decode(into); {
+	case errors.Is(err, io.ErrUnexpectedEOF) && limited.N == 0:
+		return invalidf("%s is larger than %d MiB; remove the entries that the model does not need", name, maxHeaderBytes>>20)
+	case err != nil:
 		return invalidf("%s is not valid: %v", name, err)
 	}
 	return nil
 }
 
-// readHeader adds the tensors of one safetensors file to shapes.
-func readHeader(dir fs.FS, name string, shapes Shapes) error {
+// forEachMember calls decode for each key of a JSON object, and decode must read the key's value.
+// A caller can thus enforce a limit before the whole object is in memory. null is an empty object.
+func forEachMember(d *json.Decoder, decode func(key string) error) error {
+	token, err := d.Token()
+	if err != nil || token == nil {
+		return err
+	}
+	if token != json.Delim('{') {
+		return errors.New("expected a JSON object")
+	}
+	for d.More() {
+		token, err := d.Token()
+		if err != nil {
+			return err
+		}
+		key, _ := token.(string)
+		if len(key) > maxNameBytes {
+			return errNameTooLong
+		}
+		if err := decode(key); err != nil {
+			return err
+		}
+	}
+	_, err = d.Token()
+	return err
+}
+
+// weightMap maps the tensors in an index to their files.
+type weightMap map[string]string
+
+func (m *weightMap) UnmarshalJSON(data []byte) error {
+	*m = weightMap{}
+	d := json.NewDecoder(bytes.NewReader(data))
+	return forEachMember(d, func(tensor string) error {
+		var file string
+		switch err := d.Decode(&file); {
+		case err != nil:
+			return err
+		case len(file) > maxNameBytes:
+			return errNameTooLong
+		case len(*m) == maxTensors:
+			return errTooManyTensors
+		}
+		(*m)[tensor] = file
+		return nil
+	})
+}
+
+// boundedShape is a shape with at most maxDimensions dimensions.
+type boundedShape []int64
+
+func (s *boundedShape) UnmarshalJSON(data []byte) error {
+	if bytes.Count(data, []byte(",")) >= maxDimensions {
+		return errTooManyDimensions
+	}
+	return json.Unmarshal(data, (*[]int64)(s))
+}
+
+// ignoredValue accepts any JSON value, and does not store it.
+type ignoredValue struct{}
+
+func (*ignoredValue) UnmarshalJSON([]byte) error { return nil }
+
+// headerReader collects the tensors of a model's safetensors files.
+type headerReader struct {
+	shapes      Shapes
+	headerBytes uint64
+}
+
+// read adds the tensors of one file.
+func (r *headerReader) read(dir fs.FS, name string) error {
 	f, err := dir.Open(name)
 	if errors.Is(err, fs.ErrNotExist) || !fs.ValidPath(name) {
 		return invalidf("the file %s is missing", name)
@@ -93,25 +182,39 @@ func readHeader(dir fs.FS, name string, shapes Shapes) error {
 		return err
 	}
 	var length uint64
-	var header map[string]json.RawMessage
-	if binary.Read(f, binary.LittleEndian, &length) != nil || length > maxHeaderBytes || json.NewDecoder(io.LimitReader(f, int64(length))).Decode(&header) != nil {
-		return invalidf("%s is not a safetensors file", name)
+	errFormat := invalidf("%s is not a safetensors file", name)
+	if binary.Read(f, binary.LittleEndian, &length) != nil || length > maxHeaderBytes {
+		return errFormat
 	}
-	delete(header, "__metadata__")
-	for tensor, raw := range header {
-		var t struct {
-			Shape   []int64  `json:"shape"`
-			Offsets [2]int64 `json:"data_offsets"`
+	r.headerBytes += length
+	if r.headerBytes > maxTotalHeaderBytes {
+		return invalidf("the safetensors headers total more than %d MiB at the file %s; save only the model's weights, without large metadata", maxTotalHeaderBytes>>20, name)
+	}
+	d := json.NewDecoder(io.LimitReader(f, int64(length)))
+	err = forEachMember(d, func(tensor string) error {
+		if tensor == "__metadata__" {
+			return d.Decode(&ignoredValue{})
 		}
-		if json.Unmarshal(raw, &t) != nil {
-			return invalidf("%s is not a safetensors file", name)
+		var t struct {
+			Shape   boundedShape `json:"shape"`
+			Offsets [2]int64     `json:"data_offsets"`
+		}
+		if err := d.Decode(&t); err != nil {
+			return err
 		}
 		if t.Offsets[1] > info.Size()-8-int64(length) {
 			return invalidf("the file %s is truncated", name)
 		}
-		shapes[tensor] = t.Shape
+		r.shapes[tensor] = t.Shape
+		if len(r.shapes) > maxTensors {
+			return errTooManyTensors
+		}
+		return nil
+	})
+	if _, hasReason := errors.AsType[*InvalidError](err); err != nil && !hasReason {
+		return errFormat
 	}
-	return nil
+	return err
 }
 
 // derivedSuffixes selects the buffers that older checkpoints contain, and that libraries compute instead.

@@ -1,16 +1,30 @@
 package slurm
 
 import (
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
+
+	"llmos/proto/fault"
 )
 
-// maxHosts limits the names that a host list expands to.
-const maxHosts = 1 << 16
+// Limits on the expansion of one host list.
+const (
+	maxHosts         = 1 << 16
+	maxHostNameBytes = 255 // also limits the depth of the recursion
+	// MaxExpandedBytes limits the total length of the names.
+	MaxExpandedBytes = 4 << 20
+)
+
+// ErrListTooLarge means that the expansion of a list exceeds a limit.
+var ErrListTooLarge = errors.New("the list is too large")
+
+var errNameTooLong = fmt.Errorf("%w: a name or range is longer than %d bytes; separate the names with commas", ErrListTooLarge, maxHostNameBytes)
 
 // ExpandHosts returns the names of a host list such as gpu[08-10,12],login, in order.
-func ExpandHosts(list string) (hosts []string, err error) {
+func ExpandHosts(list string) ([]string, error) {
+	var e expansion
 	depth, start := 0, 0
 	for i, c := range list + "," {
 		switch {
@@ -20,30 +34,52 @@ func ExpandHosts(list string) (hosts []string, err error) {
 			depth--
 		case depth == 0 && strings.ContainsRune(", \t\n", c):
 			if i > start {
-				if hosts, err = appendExpanded(hosts, "", list[start:i]); err != nil {
-					return nil, fmt.Errorf("invalid host list %q: %w", list, err)
+				if err := e.expand("", list[start:i]); err != nil {
+					return nil, fmt.Errorf("invalid host list %s: %w", fault.Quoted(list), err)
 				}
 			}
 			start = i + 1
 		}
 	}
 	if depth != 0 {
-		return nil, fmt.Errorf("invalid host list %q: the brackets do not match", list)
+		return nil, fmt.Errorf("invalid host list %s: the brackets do not match", fault.Quoted(list))
 	}
-	return hosts, nil
+	return e.hosts, nil
 }
 
-// appendExpanded appends the names that start with prefix and continue as pattern describes.
-func appendExpanded(hosts []string, prefix, pattern string) (_ []string, err error) {
+// expansion collects the names of a host list.
+type expansion struct {
+	hosts []string
+	bytes int
+}
+
+func (e *expansion) add(name string) error {
+	const fix = "use smaller ranges"
+	e.bytes += len(name)
+	switch {
+	case len(e.hosts) == maxHosts:
+		return fmt.Errorf("%w: it has more than %d names; %s", ErrListTooLarge, maxHosts, fix)
+	case e.bytes > MaxExpandedBytes:
+		return fmt.Errorf("%w: its names total more than %d MiB; %s", ErrListTooLarge, MaxExpandedBytes>>20, fix)
+	}
+	e.hosts = append(e.hosts, name)
+	return nil
+}
+
+// expand adds the names that start with prefix and continue as pattern describes.
+func (e *expansion) expand(prefix, pattern string) error {
 	before, rest, found := strings.Cut(pattern, "[")
+	if len(prefix)+len(before) > maxHostNameBytes {
+		return errNameTooLong
+	}
 	if !found {
-		if len(hosts) == maxHosts {
-			return nil, fmt.Errorf("it has more than %d names", maxHosts)
-		}
-		return append(hosts, prefix+pattern), nil
+		return e.add(prefix + pattern)
 	}
 	ranges, after, _ := strings.Cut(rest, "]")
 	for r := range strings.SplitSeq(ranges, ",") {
+		if len(r) > maxHostNameBytes {
+			return errNameTooLong
+		}
 		from, to, isRange := strings.Cut(r, "-")
 		if !isRange {
 			to = from
@@ -51,15 +87,15 @@ func appendExpanded(hosts []string, prefix, pattern string) (_ []string, err err
 		first, err1 := strconv.ParseUint(from, 10, 63)
 		last, err2 := strconv.ParseUint(to, 10, 63)
 		if err1 != nil || err2 != nil || last < first {
-			return nil, fmt.Errorf("%q is not a number or an ascending range", r)
+			return fmt.Errorf("%q is not a number or an ascending range", r)
 		}
 		for n := first; n <= last; n++ {
-			if hosts, err = appendExpanded(hosts, fmt.Sprintf("%s%s%0*d", prefix, before, len(from), n), after); err != nil {
-				return nil, err
+			if err := e.expand(fmt.Sprintf("%s%s%0*d", prefix, before, len(from), n), after); err != nil {
+				return err
 			}
 		}
 	}
-	return hosts, nil
+	return nil
 }
 
 // splitHost separates the digits at the end of a name. An IP address has no such suffix, because

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"llmos/proto/fault"
 )
 
 func TestHostListsFoldAndExpand(t *testing.T) {
@@ -24,6 +26,26 @@ func TestHostListsFoldAndExpand(t *testing.T) {
 	for _, list := range []string{"gpu[1-", "gpu[3-1]", "gpu[0-99999999999]"} {
 		if hosts, err := ExpandHosts(list); err == nil {
 			t.Errorf("ExpandHosts(%q) returned %d hosts, want an error", list, len(hosts))
+		}
+	}
+}
+
+func TestHostListsAreBounded(t *testing.T) {
+	largestCluster := strings.Repeat("a", 248) + "[00001-16384]"
+	if hosts, err := ExpandHosts(largestCluster); err != nil || len(hosts) != 16384 {
+		t.Errorf("ExpandHosts() returned %d hosts and %v, want 16384 hosts", len(hosts), err)
+	}
+	const longName = "a name or range is longer than 255 bytes; separate the names with commas"
+	for _, c := range []struct{ list, cause string }{
+		{"a[0-65536]", "it has more than 65536 names; use smaller ranges"},
+		{largestCluster + "," + largestCluster, "its names total more than 4 MiB; use smaller ranges"},
+		{strings.Repeat("a", 100_000) + "[1-65536]", longName},
+		{strings.Repeat("[1]", 100_000), longName},
+		{"a[1-" + strings.Repeat("0", 100_000) + "1]", longName},
+	} {
+		want := "invalid host list " + fault.Quoted(c.list) + ": the list is too large: " + c.cause
+		if _, err := ExpandHosts(c.list); err == nil || err.Error() != want {
+			t.Errorf("ExpandHosts() = %v, want %q", err, want)
 		}
 	}
 }

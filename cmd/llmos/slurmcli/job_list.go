@@ -2,6 +2,7 @@ package slurmcli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -149,11 +150,18 @@ func collapseArrays(jobs []*job) (rows []*job) {
 
 // expandJobIDs expands ranges of array elements, as in 12_[1-3], and splits comma-separated IDs.
 func expandJobIDs(lists ...string) (ids []string, _ error) {
+	size := 0
 	for _, list := range lists {
 		if before, limit, hasLimit := strings.Cut(list, "%"); hasLimit { // as squeue prints a pending array
 			list = before + strings.TrimLeft(limit, "0123456789")
 		}
 		expanded, err := slurm.ExpandHosts(strings.ReplaceAll(list, "_*", ""))
+		for _, id := range expanded {
+			size += len(id)
+		}
+		if errors.Is(err, slurm.ErrListTooLarge) || size > slurm.MaxExpandedBytes {
+			return nil, errors.New("the list of job IDs is too large; use smaller ranges, or select a whole array by its number")
+		}
 		if err != nil {
 			//lint:ignore ST1005 Slurm's words
 			return nil, fmt.Errorf("Invalid job id %s", list)
