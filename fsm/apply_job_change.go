@@ -13,6 +13,7 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 )
 
 // The ChangeJob command modifies submitted jobs: priority, queue, time limit, deadline,
@@ -95,7 +96,7 @@ func (jc *jobChanger) applyToJob(job *pb.Job) *pb.Fault {
 	if job.Spec.Array != nil {
 		return cmp.Or(jc.putJob(job, next, nil), jc.changeArrayTasks(next))
 	}
-	return cmp.Or(jc.putJob(job, next, jc.blocked), jc.applier.passPriorityToServices(jc.txn.Job(job.Id)))
+	return jc.putJob(job, next, jc.blocked)
 }
 
 // changeArrayTasks applies an admitted change to the tasks of an array.
@@ -264,7 +265,9 @@ func (jc *jobChanger) applyToSpec(spec *pb.JobSpec) *pb.JobSpec {
 		return next
 	}
 	next, c := proto.CloneOf(spec), jc.change
-	if c.Priority != nil {
+	if c.Priority != nil && jc.txn.Supports(stateversion.InnerJobs) {
+		subjobs.SetPriority(next, *c.Priority)
+	} else if c.Priority != nil {
 		next.Priority = *c.Priority
 	}
 	if c.Queue != nil {
@@ -333,10 +336,15 @@ func (jc *jobChanger) putJob(job, next *pb.Job, blocked []string) *pb.Fault {
 	if next.Held || len(next.BlockedBy) > 0 || c.GetStartAfterMs() > 0 {
 		next.Claim = nil // a job that cannot start must not reserve capacity
 	}
-	if f := jc.txn.PutJob(next); f != nil || !c.Requeue {
+	if f := jc.txn.PutJob(next); f != nil {
 		return f
 	}
-	return jc.applier.requeueRunning(next, jc.user)
+	if c.Requeue {
+		if f := jc.applier.requeueRunning(next, jc.user); f != nil {
+			return f
+		}
+	}
+	return jc.applier.passPriorityToInnerJobs(next, job.Spec.Priority)
 }
 
 // describeJobChange returns a human-readable summary of a job change.

@@ -17,8 +17,17 @@ import (
 // This file submits JobSpec.each_checkpoint for each checkpoint. Such a job is an evaluation. It has its
 // own records of the checkpoint, so the checkpoint stays until the evaluation has finished.
 
-// resolveEvaluation checks the evaluation in spec, and returns spec with the evaluation's inputs resolved.
-// That keeps the inputs until the job has finished.
+// deriveEvaluation returns the spec under which the evaluation in spec runs.
+func (a *applier) deriveEvaluation(spec *pb.JobSpec) *pb.JobSpec {
+	derived := subjobs.Derive(spec, spec.EachCheckpoint)
+	if !a.txn.Supports(stateversion.InnerJobs) {
+		derived.Labels = spec.EachCheckpoint.Labels
+	}
+	return derived
+}
+
+// resolveEvaluation checks the evaluation in spec. Before stateversion.InnerJobs, it also resolves the
+// evaluation's inputs, without regard to the job's dependencies.
 func (a *applier) resolveEvaluation(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.Fault) {
 	each := spec.EachCheckpoint
 	if each == nil || !a.txn.Supports(stateversion.Evaluations) {
@@ -28,10 +37,16 @@ func (a *applier) resolveEvaluation(spec *pb.JobSpec, who actor) (*pb.JobSpec, *
 		each.Checkpoint != nil || each.EachCheckpoint != nil {
 		return nil, invalidFieldError(subjobs.EachCheckpointField, "the job for each checkpoint must be a single batch job without dependencies, services or checkpoints")
 	}
-	derived := subjobs.Derive(spec, each)
+	derived := a.deriveEvaluation(spec)
 	f := checkJobSpec(derived)
 	if f == nil {
 		f = cmp.Or(checkSchedulingSpec(derived), admission.CheckReleasedEvaluation(a.txn, derived, who.user))
+	}
+	if a.txn.Supports(stateversion.InnerJobs) {
+		if f != nil {
+			return nil, subjobs.WrapFault(subjobs.EachCheckpointField, each, f)
+		}
+		return spec, nil
 	}
 	if f == nil {
 		derived, f = a.resolveInputs(derived, who)
@@ -72,8 +87,14 @@ func (a *applier) submitEvaluation(job *pb.Job, step *state.SavedStep) *pb.Fault
 	if len(a.txn.UnfinishedOwnedJobs(state.OwnerLink{JobID: job.Id, Relation: state.Evaluation})) >= limits.Evaluations {
 		return limitError("", "the jobs for %d earlier checkpoints have not finished", limits.Evaluations)
 	}
-	spec := subjobs.Derive(job.Spec, job.Spec.EachCheckpoint)
+	spec := a.deriveEvaluation(job.Spec)
 	spec.Resume, spec.StoreResume = &pb.ResumeSpec{Job: job.Id, Step: step.Step}, nil
+	if a.txn.Supports(stateversion.InnerJobs) {
+		// The inputs have versions, but the owner may have lost access to them.
+		if _, f := a.resolveInputs(spec, jobActor(job)); f != nil {
+			return f
+		}
+	}
 	created := &pb.Result{}
 	if f := a.createJob(submitRequest{by: jobActor(job), origin: admission.Evaluation, evaluates: job.Id}, spec, nil, created); f != nil {
 		return f

@@ -12,6 +12,7 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 )
 
 // Limits on the number of inputs and outputs per role.
@@ -29,20 +30,20 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 	if f != nil {
 		return nil, f
 	}
-	if !slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs)+len(r.Outputs) > 0 }) {
+	if !slices.ContainsFunc(a.rolesWithInputs(spec), func(r *pb.RoleSpec) bool { return len(r.Inputs)+len(r.Outputs) > 0 }) {
 		return spec, nil
 	}
 	if !a.txn.Supports(stateversion.Artifacts) {
 		return nil, a.storableError(pb.ErrorKind_ERROR_KIND_CONFLICT, "upgrade every server", "the cluster's state version does not support artifacts yet")
 	}
 	next := proto.CloneOf(spec)
-	for i, role := range next.Roles {
+	for i, role := range a.rolesWithInputs(next) {
 		for k, in := range role.Inputs {
 			if a.isUpstreamInput(spec, in.Artifact) {
 				continue
 			}
 			if f := a.pinInput(in, in.Artifact, who); f != nil {
-				return nil, withField(f, fmt.Sprintf("roles[%d].inputs[%d].artifact", i, k))
+				return nil, subjobs.WrapRoleFault(spec, i, withField(f, fmt.Sprintf("inputs[%d].artifact", k)))
 			}
 		}
 		for k, out := range role.Outputs {
@@ -53,7 +54,7 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 				_, f = a.claimArtifactName(out.Artifact, who.queue, who)
 			}
 			if f != nil {
-				return nil, withField(f, fmt.Sprintf("roles[%d].outputs[%d].artifact", i, k))
+				return nil, subjobs.WrapRoleFault(spec, i, withField(f, fmt.Sprintf("outputs[%d].artifact", k)))
 			}
 		}
 	}

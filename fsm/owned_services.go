@@ -32,7 +32,7 @@ func (a *applier) createOwnedServices(owner *pb.Job) *pb.Fault {
 	}
 	for i, inner := range owner.Spec.Services {
 		if f := a.createOwnedService(owner, inner); f != nil {
-			return withField(f, fmt.Sprintf("services[%d].%s", i, cmp.Or(f.Field, "name")))
+			return subjobs.WrapFault(fmt.Sprintf("services[%d]", i), inner, withField(f, cmp.Or(f.Field, "name")))
 		}
 	}
 	return nil
@@ -53,7 +53,10 @@ func (a *applier) createOwnedService(owner *pb.Job, inner *pb.JobSpec) *pb.Fault
 		return f
 	}
 	request := submitRequest{by: jobActor(owner), origin: admission.OwnedService, serviceOwner: &pb.ServiceOwner{JobId: owner.Id, Name: inner.Name, Slots: make([]string, spec.Service.ReplicasMin)}}
-	spec, f := a.resolveInputs(spec, request.by)
+	var f *pb.Fault
+	if !a.txn.Supports(stateversion.InnerJobs) {
+		spec, f = a.resolveInputs(spec, request.by)
+	}
 	if f != nil {
 		return f
 	}
@@ -150,19 +153,4 @@ func (a *applier) restartsInPlace(job *pb.Job, attempt *pb.Attempt) bool {
 	r := job.Replica
 	return r.GetOwnerId() != "" && state.IsActiveReplica(job) && r.ReadyMs >= attempt.PlacedMs &&
 		(job.Fruitless == 0 || a.txn.TimeMS()-attempt.PlacedMs >= minReadyForRestartMS)
-}
-
-// passPriorityToServices copies a job's priority to the job's services and their replicas.
-func (a *applier) passPriorityToServices(owner *pb.Job) (f *pb.Fault) {
-	for _, service := range a.unfinishedServices(owner) {
-		for _, job := range append(a.txn.Replicas(service.Id), service) {
-			if job.Spec.Priority != owner.Spec.Priority {
-				next := state.CopyJob(job)
-				next.Spec = proto.CloneOf(job.Spec)
-				next.Spec.Priority = owner.Spec.Priority
-				f = cmp.Or(f, a.txn.PutJob(next))
-			}
-		}
-	}
-	return f
 }

@@ -26,7 +26,7 @@ func (a *applier) resolveWeights(spec *pb.JobSpec, by actor, owner *pb.Job) (*pb
 	switch {
 	case w.Update < pb.WeightsUpdate_WEIGHTS_UPDATE_ROLLING || w.Update > pb.WeightsUpdate_WEIGHTS_UPDATE_RESTART:
 		return nil, invalidFieldError("service.weights.update", "unknown value %d", w.Update)
-	case w.Initial != "" && state.InitialWeights(spec).GetArtifact().GetVersion() == 0:
+	case w.Initial != "" && state.InitialWeights(spec) == nil:
 		return nil, invalidFieldError("service.weights.initial", "the first role has no input with the path %q", truncateText(w.Initial))
 	}
 	if f := a.resolveFollow(w, by, owner); f != nil {
@@ -115,7 +115,7 @@ func (a *applier) syncWeights(service *pb.Job, old *pb.JobSpec) *pb.Fault {
 	case isNewModel && v != nil:
 		status.Current, status.Proven = newWeightVersion(status, int64(v.Version), v), false
 		status.Source = state.ContentIdentity(int64(v.Version), v.ManifestSha256)
-	case isNewModel && initial != nil:
+	case isNewModel && initial.GetVersion() > 0:
 		status.Current, status.Proven = newWeightVersion(status, 0, a.txn.ArtifactVersion(initial.Name, initial.Version)), false
 	}
 	return nil

@@ -52,7 +52,7 @@ func (a *applier) recordUse(v *pb.ArtifactVersion) {
 // recordInputUse restarts the retention period of a finished job's inputs, so that the job can be
 // submitted again.
 func (a *applier) recordInputUse(job *pb.Job) {
-	for _, role := range job.Spec.GetRoles() {
+	for _, role := range a.rolesWithInputs(job.Spec) {
 		for _, in := range role.Inputs {
 			a.recordUse(a.txn.ArtifactVersion(in.Artifact.GetName(), in.Artifact.GetVersion()))
 		}

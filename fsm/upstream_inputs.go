@@ -11,6 +11,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 )
 
 // This file resolves upstream inputs: inputs that are outputs of a job in the spec's after list.
@@ -38,7 +39,7 @@ func (a *applier) checkNewDependencies(job *pb.Job, after []*pb.Dependency) *pb.
 		if slices.ContainsFunc(job.Spec.After, func(old *pb.Dependency) bool { return old.Job == d.Job }) {
 			continue
 		}
-		for in := range state.JobInputs(job.Spec) {
+		for in := range state.JobInputs(&pb.JobSpec{Roles: a.rolesWithInputs(job.Spec)}) {
 			if ref := in.Artifact; ref.GetVersion() > 0 && a.upstreamOutputName(d, &pb.ArtifactRef{Name: ref.Name, Tag: ref.Tag}, job.ArrayIndex) != "" {
 				return fieldConflictError("after", "stop the job, and submit it again with the new dependency",
 					"job %s writes artifact %s, but job %s already uses version %d of that artifact", d.Job, ref.Name, job.Id, ref.Version)
@@ -131,7 +132,11 @@ func (a *applier) bindUpstreamInputs(job *pb.Job, outputs outputIndex) *pb.Fault
 		return nil
 	}
 	shared := job.Spec
-	for i, role := range shared.Roles {
+	roles := a.rolesWithInputs(shared)
+	if job.Epoch > 0 { // the services have versions, even if state version 8 did not store them in the spec
+		roles = shared.Roles
+	}
+	for i, role := range roles {
 		for k, in := range role.Inputs {
 			if in.Artifact.GetVersion() > 0 {
 				continue
@@ -141,18 +146,21 @@ func (a *applier) bindUpstreamInputs(job *pb.Job, outputs outputIndex) *pb.Fault
 				if job.Spec == shared {
 					job.Spec = proto.CloneOf(shared)
 				}
-				bound := job.Spec.Roles[i].Inputs[k]
+				bound := a.rolesWithInputs(job.Spec)[i].Inputs[k]
 				if bound.Path == "" && ref.Name != in.Artifact.Name {
 					bound.Path = in.Artifact.Name // the same directory for every array index
 				}
 				f = a.pinInput(bound, ref, jobActor(job))
 			}
 			if f != nil {
-				return withField(f, fmt.Sprintf("roles[%d].inputs[%d].artifact", i, k))
+				return subjobs.WrapRoleFault(shared, i, withField(f, fmt.Sprintf("inputs[%d].artifact", k)))
 			}
 		}
 	}
-	return nil
+	if job.Spec == shared {
+		return nil
+	}
+	return a.passInputsToServices(job)
 }
 
 // findUpstreamVersion returns the version that a job's dependencies published for an input, or nil

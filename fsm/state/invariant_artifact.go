@@ -28,9 +28,12 @@ func checkArtifacts(c *invariantChecker) {
 		checkArtifactVersion(c, v)
 	}
 	for j := range c.s.UnfinishedJobs() {
+		// A service waits for the dependencies of its owner, and stops if the owner never starts.
+		owner := c.s.Job(RunOwnerID(j))
+		waitsForOwner := RunOwnerID(j) != "" && (owner == nil || len(owner.BlockedBy) > 0 || IsJobFinished(owner.State))
 		for in := range JobInputs(j.Spec) {
 			ref := in.Artifact
-			if j.Spec.Cron != nil || ref.GetVersion() == 0 && (len(j.BlockedBy) > 0 || j.Spec.Array != nil) {
+			if j.Spec.Cron != nil || ref.GetVersion() == 0 && (len(j.BlockedBy) > 0 || j.Spec.Array != nil || waitsForOwner) {
 				continue // resolved later
 			}
 			if v := c.s.ArtifactVersion(ref.GetName(), ref.GetVersion()); v == nil || string(v.ManifestSha256) != string(ref.ManifestSha256) {

@@ -102,6 +102,9 @@ const (
 // State version 9, which is not released yet.
 const (
 	Admission = 9 // the rights rules of package admission, Job.last_rejection and the transfer of spares
+	// InnerJobs resolves the inputs of services and evaluations with those of their owner, and passes the
+	// owner's labels and priority changes to evaluations.
+	InnerJobs = 9
 	// KeeperRanks adds Attempt.keeper_ranks and Node.restore_support, and prunes the tree that a live attempt
 	// resumed from once no task can need it.
 	KeeperRanks = 9

@@ -42,12 +42,16 @@ func Roles(spec *pb.JobSpec) []*pb.RoleSpec {
 }
 
 // Derive returns the spec under which inner, one of the specs inside owner, runs. The result shares
-// its roles with inner.
+// its roles with inner. docs/jobs/post-training.md lists what an inner job inherits.
 func Derive(owner, inner *pb.JobSpec) *pb.JobSpec {
 	name := owner.Name + owner.GenerateName + "-" + inner.Name + inner.GenerateName
 	if inner == owner.EachCheckpoint {
 		spec := proto.CloneOf(inner)
 		spec.Name, spec.GenerateName, spec.Queue, spec.Roles = "", name, owner.Queue, inner.Roles
+		if len(owner.Labels) > 0 {
+			spec.Labels = maps.Clone(owner.Labels)
+			maps.Copy(spec.Labels, inner.Labels)
+		}
 		return spec
 	}
 	spec := &pb.JobSpec{GenerateName: name, Kind: inner.Kind, Roles: inner.Roles, Framework: inner.Framework,
@@ -60,6 +64,14 @@ func Derive(owner, inner *pb.JobSpec) *pb.JobSpec {
 		spec.Placement = &pb.PlacementSpec{Where: where}
 	}
 	return spec
+}
+
+// SetPriority changes the priority of a job, and that of its evaluation if the two were equal.
+func SetPriority(spec *pb.JobSpec, priority int32) {
+	if spec.EachCheckpoint != nil && spec.EachCheckpoint.Priority == spec.Priority {
+		spec.EachCheckpoint.Priority = priority
+	}
+	spec.Priority = priority
 }
 
 // allOf returns the condition that both a and b hold. Either can be nil.
@@ -96,5 +108,19 @@ func WrapFault(field string, inner *pb.JobSpec, f *pb.Fault) *pb.Fault {
 	}
 	f.Message = fmt.Sprintf("%s %.80q: %s", kind, inner.GetName()+inner.GetGenerateName(), f.Message)
 	f.Field = strings.TrimSuffix(field+"."+f.Field, ".")
+	return f
+}
+
+// WrapRoleFault turns an error about the role with the given index in Roles(spec) into an error about
+// spec. It modifies and returns f.
+func WrapRoleFault(spec *pb.JobSpec, index int, f *pb.Fault) *pb.Fault {
+	rest := index - len(spec.Roles)
+	for field, inner := range All(spec) {
+		if rest >= 0 && rest < len(inner.GetRoles()) {
+			return WrapFault(field, inner, WrapRoleFault(inner, rest, f))
+		}
+		rest -= len(inner.GetRoles())
+	}
+	f.Field = fmt.Sprintf("roles[%d].%s", index, f.Field)
 	return f
 }

@@ -17,7 +17,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/rankaddr"
 	"llmos/proto/subjobs"
-	"llmos/proto/taskconventions"
 	"llmos/server/auth"
 	"llmos/server/jobspec"
 )
@@ -181,15 +180,12 @@ func (c callingTask) inheritProject(spec *pb.JobSpec) {
 		return
 	}
 	own, inherited := c.job.Spec.Roles[i], false
-	isProject := func(in *pb.InputSpec) bool {
-		return in.GetUse() != pb.InputUse_INPUT_USE_UNSPECIFIED || in.GetPath() == taskconventions.WorkspaceInput
-	}
 	for _, r := range spec.Roles {
-		if r == nil || r.Image != own.Image || slices.ContainsFunc(r.Inputs, isProject) {
+		if r == nil || r.Image != own.Image || slices.ContainsFunc(r.Inputs, jobspec.IsProjectInput) {
 			continue
 		}
 		for _, in := range own.Inputs {
-			if isProject(in) && (r.Workdir == "" || r.Workdir == own.Workdir) {
+			if jobspec.IsProjectInput(in) && (r.Workdir == "" || r.Workdir == own.Workdir) {
 				r.Inputs, inherited = append(r.Inputs, proto.CloneOf(in)), true
 			}
 		}

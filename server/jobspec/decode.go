@@ -38,6 +38,8 @@ type decoder struct {
 
 	// onMapping, if set, receives the rules of every mapping. Tests use it to list the known fields.
 	onMapping func(prefix string, rules []fieldRule)
+
+	evaluationInheritsPriority bool // checkpoint.each omits the priority
 }
 
 // nestedSection describes a mapping-valued field, for suggestions about misplaced fields.
@@ -123,6 +125,10 @@ func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
 	d.resolveProjects(spec)
 	for _, r := range spec.Roles {
 		r.Inputs = append(r.Inputs, d.sharedInputs...)
+	}
+	d.passCodeToInnerJobs(spec)
+	if d.evaluationInheritsPriority {
+		spec.EachCheckpoint.Priority = spec.Priority
 	}
 	if spec.Name == "" && !slices.Contains(d.invalidFields, "name") {
 		base := path.Base(strings.ReplaceAll(d.path, `\`, "/"))

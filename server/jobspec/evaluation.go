@@ -26,6 +26,7 @@ func (d *decoder) decodeEachCheckpoint(n *yamlNode, field string, s *pb.JobSpec)
 		inner := &decoder{path: d.path, lines: map[string]int{}, sourceLines: d.sourceLines, isEvaluation: true}
 		each := inner.decodeJob(n)
 		s.EachCheckpoint, each.Name, each.GenerateName = each, cmp.Or(each.Name, defaultEvaluationName), ""
+		d.evaluationInheritsPriority = inner.lines["priority"] == 0
 		d.mergeInner(field, inner)
 	case kindString:
 		d.readEachCheckpoint(n, field, s)
@@ -61,6 +62,7 @@ func (d *decoder) readEachCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 		return
 	}
 	s.EachCheckpoint, each.Name, each.GenerateName = each, each.Name+each.GenerateName, ""
+	d.evaluationInheritsPriority = inner.lines["priority"] == 0
 	clear(inner.lines) // the lines are in another file
 	d.mergeInner(field, inner)
 }

@@ -22,7 +22,7 @@ const defaultCheckpointsKept = 3
 // parses its own output to detect them, and returns an error.
 func Format(spec *pb.JobSpec) (name string, text []byte, err error) {
 	want := canonicalSpec(spec)
-	name, text = want.Name+want.GenerateName+".yaml", jobFields(want).marshal()
+	name, text = want.Name+want.GenerateName+".yaml", jobFields(want, &pb.JobSpec{Priority: DefaultPriority}).marshal()
 	got, err := Parse(name, text)
 	if err != nil || !proto.Equal(canonicalSpec(got), want) {
 		return "", nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the job has settings that a job file cannot express").Hint("use the job's spec in JSON format")
@@ -104,26 +104,30 @@ func nilIfEmpty[M proto.Message](m M) (empty M) {
 	return m
 }
 
-func jobFields(s *pb.JobSpec) (m yamlMapping) {
+// jobFields returns the fields of a job. owner has the settings that the job inherits if it omits them.
+func jobFields(s, owner *pb.JobSpec) (m yamlMapping) {
+	ownerHasCode := slices.ContainsFunc(owner.Roles, hasCode)
 	m.text("name", s.Name)
 	m.text("queue", s.Queue)
-	if s.Priority != DefaultPriority {
+	if s.Priority != owner.Priority {
 		m.literal("priority", strconv.Itoa(int(s.Priority)))
 	}
 	m.textMap("labels", s.Labels)
 	if len(s.Roles) == 1 && s.Roles[0].Name == DefaultRoleName && s.Roles[0].Framework == pb.Framework_FRAMEWORK_UNSPECIFIED {
-		m = append(m, roleFields(s.Roles[0])...)
+		m = append(m, roleFields(s.Roles[0], ownerHasCode)...)
 	} else {
 		m.mappings("roles", mapEach(s.Roles, func(r *pb.RoleSpec) (role yamlMapping) {
 			role.text("name", r.Name)
 			role.text("framework", FrameworkName(r.Framework))
-			return append(role, roleFields(r)...)
+			return append(role, roleFields(r, ownerHasCode)...)
 		}))
 	}
 	if s.Service != nil {
 		m.mapping("service", serviceMapping(s.Service))
 	}
-	m.mappings("services", mapEach(s.Services, ownedServiceMapping))
+	m.mappings("services", mapEach(s.Services, func(service *pb.JobSpec) yamlMapping {
+		return jobFields(service, &pb.JobSpec{Roles: s.Roles}) // a service has no priority of its own
+	}))
 	if s.Framework != DetectFramework(s) {
 		m.text("framework", FrameworkName(s.Framework))
 	}
@@ -173,7 +177,7 @@ func failureFields(s *pb.JobSpec) (m yamlMapping) {
 	c.text("restore", enumWord(s.Checkpoint.GetRestore(), "all", "own"))
 	c.duration("restart", s.RestartMs)
 	if s.EachCheckpoint != nil {
-		c.mapping("each", jobFields(s.EachCheckpoint))
+		c.mapping("each", jobFields(s.EachCheckpoint, s))
 	}
 	m.mapping("checkpoint", c)
 	m.text("resume", formatResume(s))
@@ -232,7 +236,7 @@ func placementFields(p *pb.PlacementSpec) (m yamlMapping) {
 	return m
 }
 
-func roleFields(r *pb.RoleSpec) (m yamlMapping) {
+func roleFields(r *pb.RoleSpec, ownerHasCode bool) (m yamlMapping) {
 	if r.CountMin > 0 {
 		m.literal("count", fmt.Sprintf("%d..%d", r.CountMin, r.Count))
 	} else if r.Count != 1 {
@@ -244,6 +248,9 @@ func roleFields(r *pb.RoleSpec) (m yamlMapping) {
 	m.list("args", r.Args)
 	m.textMap("env", r.Env)
 	m.text("workdir", r.Workdir)
+	if ownerHasCode && canInheritCode(r) {
+		m.text("code", string(CodeShared))
+	}
 	m.text("user", r.User)
 	m.mapping("resources", resourceMapping(r.Resources))
 	m.list("ports", r.Ports)

@@ -47,7 +47,7 @@ time_limit: 1h30m
 func checkFormatRoundTrip(t interface{ Errorf(string, ...any) }, spec *pb.JobSpec) {
 	name, text, err := Format(spec)
 	if err != nil {
-		t.Errorf("Format(%v) failed: %v\n%s", spec, err, jobFields(canonicalSpec(spec)).marshal())
+		t.Errorf("Format(%v) failed: %v\n%s", spec, err, jobFields(canonicalSpec(spec), &pb.JobSpec{Priority: DefaultPriority}).marshal())
 		return
 	}
 	if got, err := Parse(name, text); err != nil || !proto.Equal(canonicalSpec(got), canonicalSpec(spec)) {
@@ -110,7 +110,7 @@ func TestJobFileFormatterWritesEveryDocumentedField(t *testing.T) {
 			dep.Job = "prepare"
 		}
 		want = canonicalSpec(want)
-		text := jobFields(want).marshal()
+		text := jobFields(want, &pb.JobSpec{Priority: DefaultPriority}).marshal()
 		if got := decode(string(text)); !proto.Equal(got, want) {
 			t.Errorf("field %s: the formatted job file\n%s\nparses as %v, want %v", f.path, text, got, want)
 		}

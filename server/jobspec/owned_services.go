@@ -188,10 +188,3 @@ func AddServicePorts(spec *pb.JobSpec) {
 func removeServicePorts(role *pb.RoleSpec) {
 	role.Ports = slices.DeleteFunc(role.Ports, subjobs.IsServicePort)
 }
-
-// ownedServiceMapping returns the fields of an entry of services.
-func ownedServiceMapping(s *pb.JobSpec) yamlMapping {
-	s = proto.CloneOf(s)
-	s.Priority = DefaultPriority
-	return jobFields(s)
-}

@@ -40,6 +40,8 @@ type Project struct {
 	Extras       []string // optional dependencies to install
 	Groups       []string // dependency groups to install, in addition to the default groups
 	Setup        string   // script
+	// InheritsFrom is set for a role of an inner job that uses the code of that role of its owner.
+	InheritsFrom *pb.RoleSpec
 }
 
 // NamesDependencies reports whether the user has explicitly requested an environment.

@@ -50,6 +50,13 @@ func (p *projectFlags) addFlags(f *pflag.FlagSet) {
 // setProject applies the flags to the project of a role, and records the result for prepareJobs.
 // defaultDir is uploaded if the user requests an upload and the role has no working directory.
 func (s *specFlags) setProject(role *pb.RoleSpec, p jobspec.Project, defaultDir string) (errs jobspec.ErrorList) {
+	if s.projects == nil {
+		s.projects = map[*pb.RoleSpec]jobspec.Project{}
+	}
+	if p.InheritsFrom != nil { // the flags apply through the owner's role
+		s.projects[role] = p
+		return nil
+	}
 	p.Code = cmp.Or(jobspec.CodeMode(s.project.code), p.Code)
 	p.Requirements, p.Setup = cmp.Or(filepath.ToSlash(s.project.requirements), p.Requirements), cmp.Or(s.project.setup, p.Setup)
 	if len(s.project.extras) > 0 {
@@ -74,9 +81,6 @@ func (s *specFlags) setProject(role *pb.RoleSpec, p jobspec.Project, defaultDir 
 			return jobspec.ErrorList{errorAtField(err, "roles[0].code_limit")}
 		}
 	}
-	if s.projects == nil {
-		s.projects = map[*pb.RoleSpec]jobspec.Project{}
-	}
 	s.projects[role] = p
 	return nil
 }
@@ -100,6 +104,13 @@ type jobPreparer struct {
 	imported  map[string]*pb.ArtifactRef            // by request
 
 	sharedGitStates map[string]gitState // by directory
+	roles           map[*pb.RoleSpec]preparedRole
+}
+
+// preparedRole holds the results of prepareRole, for the inner jobs that inherit the role's code.
+type preparedRole struct {
+	nodes        *pb.InspectWorkdirResponse
+	usesLocalEnv bool
 }
 
 func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPreparer {
@@ -111,22 +122,26 @@ func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPr
 func (p *jobPreparer) prepareJobs(ctx context.Context, specs ...*pb.JobSpec) error {
 	p.inspected, p.projects = map[string]*pb.InspectWorkdirResponse{}, map[string]*localProject{}
 	p.sharedGitStates = map[string]gitState{}
+	p.roles = map[*pb.RoleSpec]preparedRole{}
 	for _, spec := range specs {
 		spec.Queue = cmp.Or(spec.Queue, p.s.contextQueue())
-		if err := p.prepareInnerJobs(ctx, spec); err != nil {
-			return err
-		}
-		if err := p.prepareJob(ctx, spec, false); err != nil {
+		if err := p.prepareRun(ctx, spec); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// prepareInnerJobs prepares the jobs that are defined inside spec. Such a job cannot depend on a build
-// job, so the command waits for the environment.
-func (p *jobPreparer) prepareInnerJobs(ctx context.Context, spec *pb.JobSpec) error {
+// prepareRun prepares a job and then the jobs that are defined inside it. An inner job cannot depend on
+// a build job, so the command waits for every environment that an inner job uses.
+func (p *jobPreparer) prepareRun(ctx context.Context, spec *pb.JobSpec) error {
 	defer func(wait bool) { p.waitForBuilds = wait }(p.waitForBuilds)
+	for _, role := range subjobs.Roles(spec) {
+		p.waitForBuilds = p.waitForBuilds || p.flags.projects[role].InheritsEnvironment()
+	}
+	if err := p.prepareJob(ctx, spec, false); err != nil {
+		return err
+	}
 	p.waitForBuilds = true
 	for _, inner := range subjobs.All(spec) {
 		p.resolveQueue(ctx, spec)
@@ -157,6 +172,7 @@ func (p *jobPreparer) prepareJob(ctx context.Context, spec *pb.JobSpec, isInner 
 		if err != nil {
 			return p.s.diagnoseError(err)
 		}
+		p.roles[role] = preparedRole{nodes, usesLocalEnv}
 		p.labelSharedWorkdir(ctx, spec, role)
 		if platform = cmp.Or(platform, nodes.GetPlatform()); usesLocalEnv {
 			inPlace = append(inPlace, role)
@@ -177,6 +193,13 @@ func (p *jobPreparer) prepareJob(ctx context.Context, spec *pb.JobSpec, isInner 
 // prepareRole prepares one role. usesLocalEnv is true if the role sees the user's own files.
 func (p *jobPreparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec) (nodes *pb.InspectWorkdirResponse, usesLocalEnv bool, err error) {
 	local := p.flags.projects[role]
+	if local.InheritsFrom != nil {
+		local.InheritCode(role)
+		if !local.NamesDependencies() {
+			source := p.roles[local.InheritsFrom]
+			return source.nodes, source.usesLocalEnv, nil
+		}
+	}
 	onWindows := jobspec.IsWindowsPath(local.Dir) // no node can share the directory
 	if onWindows && (local.Code == jobspec.CodeShared || role.Image != "" && local.Code != jobspec.CodeUpload) {
 		return nil, false, invalidInputf("the nodes cannot access %s, because it is a directory on a Windows machine", filepath.Clean(local.Dir)).

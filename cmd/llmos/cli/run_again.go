@@ -9,6 +9,7 @@ import (
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 )
 
 // earlierJob returns the flag that names a job to resubmit, and the flag's value.
@@ -64,7 +65,7 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
 		return err
 	}
-	if cmd.Flags().Changed("after") && slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
+	if cmd.Flags().Changed("after") && slices.ContainsFunc(subjobs.Roles(spec), func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
 		if err := submit.UnpinUpstreamInputs(ctx, s, spec); err != nil {
 			return s.diagnoseError(err)
 		}

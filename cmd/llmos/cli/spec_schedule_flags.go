@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/pflag"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/server/jobspec"
 )
 
@@ -94,7 +95,7 @@ func (s *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) 
 	if set.Changed("priority") {
 		p, err := jobspec.ParsePriority(s.priority)
 		fault(err, "priority")
-		spec.Priority = p
+		subjobs.SetPriority(spec, p)
 	}
 	if set.Changed("deadline") {
 		ms, err := jobspec.ParseTime(s.deadline, a.location)

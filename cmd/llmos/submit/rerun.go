@@ -15,6 +15,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 )
 
 // JobQuerier is the subset of the cluster API that BuildRerunSpec uses.
@@ -57,7 +58,30 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, now time.Tim
 	if spec.DeadlineMs <= now.UnixMilli() {
 		spec.DeadlineMs = 0 // the deadline has passed
 	}
+	if err := copyServiceInputs(ctx, c, view.ServiceIds, spec); err != nil {
+		return nil, err
+	}
 	return spec, dropMissingDependencies(ctx, c, spec)
+}
+
+// copyServiceInputs takes missing input versions from the services with the given IDs. Before state
+// version 9, only the services stored their versions.
+func copyServiceInputs(ctx context.Context, c JobQuerier, ids []string, spec *pb.JobSpec) error {
+	if unresolvedInput(spec) == "" {
+		return nil
+	}
+	for _, id := range ids {
+		view, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: id})
+		if err != nil {
+			return err
+		}
+		for _, service := range spec.Services {
+			if service.Name == view.Job.Serving.GetOwner().GetName() {
+				service.Roles = view.Job.Spec.Roles
+			}
+		}
+	}
+	return nil
 }
 
 // arraySpecForFailedIndices returns an array spec with only the indices that finished without
@@ -136,7 +160,7 @@ func UnpinUpstreamInputs(ctx context.Context, c JobQuerier, spec *pb.JobSpec) er
 		if err != nil {
 			return err
 		}
-		for _, role := range spec.Roles {
+		for _, role := range subjobs.Roles(spec) {
 			for _, in := range role.Inputs {
 				if ref := in.Artifact; writesArtifact(view.GetJob().GetSpec(), ref) {
 					in.Artifact = &pb.ArtifactRef{Name: ref.Name, Tag: ref.Tag}
@@ -165,7 +189,7 @@ func writesArtifact(spec *pb.JobSpec, ref *pb.ArtifactRef) bool {
 // unresolvedInput returns the name of an input that has no version, or "" if there is none. The
 // servers resolve such an input through the job's dependencies.
 func unresolvedInput(spec *pb.JobSpec) string {
-	for _, role := range spec.Roles {
+	for _, role := range subjobs.Roles(spec) {
 		for _, in := range role.Inputs {
 			if in.Artifact.GetVersion() == 0 {
 				return in.Artifact.GetName()
@@ -200,7 +224,7 @@ func ApplyRoleOverrides(spec *pb.JobSpec, given *pb.RoleSpec, changed func(flag 
 		{"memory", func() { to.MemoryBytes = from.MemoryBytes }},
 		{"disk", func() { to.DiskBytes = from.DiskBytes }},
 		{"image", func() { role.Image = given.Image }},
-		{"workdir", func() { role.Workdir = given.Workdir }},
+		{"workdir", func() { replaceWorkdir(spec, given.Workdir) }},
 		{"user", func() { role.User = given.User }},
 		{"mount", func() { role.Mounts = mergeByKey(role.Mounts, given.Mounts, mountTarget) }},
 		{"secret", func() { role.Secrets = mergeByKey(role.Secrets, given.Secrets, (*pb.SecretUse).GetName) }},
@@ -222,6 +246,17 @@ func ApplyRoleOverrides(spec *pb.JobSpec, given *pb.RoleSpec, changed func(flag 
 		f.put()
 	}
 	return nil
+}
+
+// replaceWorkdir changes the working directory of a job's only role, and of the inner jobs that share
+// the directory.
+func replaceWorkdir(spec *pb.JobSpec, dir string) {
+	old := spec.Roles[0].Workdir
+	for i, role := range subjobs.Roles(spec) {
+		if i == 0 || old != "" && role.Workdir == old && role.Image == "" {
+			role.Workdir = dir
+		}
+	}
 }
 
 // mergeByKey returns the elements of old whose key is not in added, followed by added.

@@ -1,0 +1,79 @@
+package fsm
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
+)
+
+// This file keeps the services and the evaluations of a job in line with that job. From
+// stateversion.InnerJobs on, the job's spec holds the input versions of the whole run.
+
+// rolesWithInputs returns the roles whose input versions are stored in spec.
+func (a *applier) rolesWithInputs(spec *pb.JobSpec) []*pb.RoleSpec {
+	if a.txn.Supports(stateversion.InnerJobs) {
+		return subjobs.Roles(spec)
+	}
+	return spec.GetRoles()
+}
+
+// passInputsToServices copies the input versions of a job that has not started to the job's services
+// and their replicas. The versions change when a dependency of the job publishes an input.
+func (a *applier) passInputsToServices(owner *pb.Job) *pb.Fault {
+	if !a.txn.Supports(stateversion.InnerJobs) {
+		return nil
+	}
+	for _, old := range a.unfinishedServices(owner) {
+		i := slices.IndexFunc(owner.Spec.Services, func(s *pb.JobSpec) bool { return s.Name == old.Serving.Owner.Name })
+		service := state.CopyJob(old)
+		service.Spec = proto.CloneOf(old.Spec)
+		service.Spec.Roles = owner.Spec.Services[i].Roles
+		service.Serving = state.CopyServiceStatus(old.Serving)
+		if service.Serving.Previous != nil { // the revisions of an owned service differ only in their weights
+			service.Serving.Previous = service.Spec
+		}
+		if f := cmp.Or(a.syncWeights(service, old.Spec), a.txn.PutJob(service)); f != nil {
+			return f
+		}
+		for _, replica := range a.txn.Replicas(service.Id) {
+			replica = state.CopyJob(replica)
+			replica.Spec = service.Spec
+			if f := a.txn.PutJob(replica); f != nil {
+				return f
+			}
+		}
+	}
+	return nil
+}
+
+// passPriorityToInnerJobs copies the admitted priority of a job to the job's services and their
+// replicas, and to the evaluations that had the job's old priority.
+func (a *applier) passPriorityToInnerJobs(owner *pb.Job, oldPriority int32) (f *pb.Fault) {
+	var jobs []*pb.Job
+	for _, service := range a.unfinishedServices(owner) {
+		jobs = append(jobs, a.txn.Replicas(service.Id)...)
+		jobs = append(jobs, service)
+	}
+	if owner.Spec.EachCheckpoint != nil && a.txn.Supports(stateversion.InnerJobs) {
+		for _, job := range a.txn.UnfinishedOwnedJobs(state.OwnerLink{JobID: owner.Id, Relation: state.Evaluation}) {
+			if job.Spec.Priority == oldPriority && job.User == owner.User && job.Spec.Queue == owner.Spec.Queue {
+				jobs = append(jobs, job)
+			}
+		}
+	}
+	for _, job := range jobs {
+		if job.Spec.Priority != owner.Spec.Priority {
+			next := state.CopyJob(job)
+			next.Spec = proto.CloneOf(job.Spec)
+			next.Spec.Priority = owner.Spec.Priority
+			f = cmp.Or(f, a.txn.PutJob(next))
+		}
+	}
+	return f
+}
