@@ -159,7 +159,7 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 	case *pb.Command_CreateAccessKey:
 		return a.createAccessKey(op.CreateAccessKey)
 	case *pb.Command_RemoveAccessKey:
-		return access.RemoveKey(a.txn, op.RemoveAccessKey)
+		return a.removeAccessKey(op.RemoveAccessKey)
 	case *pb.Command_ChangeJob:
 		return a.changeJob(op.ChangeJob, r)
 	case *pb.Command_RecordUpload:

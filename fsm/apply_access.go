@@ -20,6 +20,16 @@ func (a *applier) createAccessKey(c *pb.CreateAccessKey) *pb.Fault {
 	return access.CreateKey(a.txn, c.GetKey(), admission.FormatLeafQueues(a.txn, ""))
 }
 
+// removeAccessKey revokes an API key, or the key of a job's services.
+func (a *applier) removeAccessKey(c *pb.RemoveAccessKey) *pb.Fault {
+	if c.Id != "" && a.txn.Supports(stateversion.ServiceKeyRevocation) {
+		if services := a.servicesWithKey(c.Id); len(services) > 0 {
+			return a.revokeServiceKey(services, c)
+		}
+	}
+	return access.RemoveKey(a.txn, c)
+}
+
 // checkRateLimit validates a requests-per-minute and tokens-per-minute limit.
 func checkRateLimit(field string, l *pb.RateLimit) *pb.Fault {
 	if !isValidQuantity(l.GetRequestsPerMin()) || !isValidQuantity(l.GetTokensPerMin()) {

@@ -114,6 +114,9 @@ func queueOrDefault(name string) string {
 // artifact. If no such artifact exists, artifactForWrite returns a new record that is not yet
 // stored.
 func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact, *pb.Fault) {
+	if f := a.checkNotWeightsName(name); f != nil {
+		return nil, f
+	}
 	if existing := a.txn.Artifact(name); existing != nil {
 		return existing, a.checkArtifactAccess(existing, by.actor)
 	}

@@ -1,10 +1,13 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -37,7 +40,7 @@ func (a *applier) changeArtifact(c *pb.ChangeArtifact, r *pb.Result) *pb.Fault {
 		if q := c.Scope.Queue; q != "" && a.txn.Queue(q) == nil {
 			return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the queues, run: llmos queue ls", "there is no queue %q", truncateText(q)), "queue")
 		}
-		if f := a.checkArtifactMove(artifact.Name, c.Scope.Queue); f != nil {
+		if f := cmp.Or(a.checkNotWeightsName(artifact.Name), a.checkArtifactMove(artifact.Name, c.Scope.Queue)); f != nil {
 			return f
 		}
 		artifact.Queue = c.Scope.Queue
@@ -108,6 +111,12 @@ func (a *applier) formatRemovedVersions(all []*pb.ArtifactVersion) string {
 	return a.txn.Textf("artifact %s and its %d versions were", all[0].Artifact, len(all))
 }
 
+// isArtifactHidden reports whether an error must not reveal an artifact, its queue or its owner to the
+// actor.
+func (a *applier) isArtifactHidden(artifact *pb.Artifact, by actor) bool {
+	return a.txn.Supports(stateversion.HiddenArtifacts) && !state.IsQueueWithin(by.queue, artifact.Queue) && !access.CanListArtifact(a.rightsOf(by), artifact)
+}
+
 // resolveArtifactRef returns the version that ref refers to, or an error if the version does not
 // exist or the actor has no access.
 func (a *applier) resolveArtifactRef(ref *pb.ArtifactRef, who actor) (*pb.ArtifactVersion, *pb.Fault) {
@@ -115,7 +124,7 @@ func (a *applier) resolveArtifactRef(ref *pb.ArtifactRef, who actor) (*pb.Artifa
 		return nil, f
 	}
 	artifact := a.txn.Artifact(ref.Name)
-	if artifact == nil {
+	if artifact == nil || a.isArtifactHidden(artifact, who) {
 		return nil, a.storableError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the artifacts, run: llmos data ls; to create one, run: llmos data push PATH NAME", "there is no artifact %q", ref.Name)
 	}
 	if f := a.checkArtifactAccess(artifact, who); f != nil {

@@ -3,7 +3,6 @@ package fsm
 import (
 	"bytes"
 	"cmp"
-	"fmt"
 
 	"google.golang.org/protobuf/proto"
 
@@ -106,11 +105,6 @@ func (a *applier) offeredContent(service *pb.Job, offer *pb.WeightsOffer) (v *pb
 		return nil, f.Message
 	}
 	return a.storeExtractedWeights(service, content, offer.Number)
-}
-
-// weightsArtifactName returns the name of the artifact with the weights that a service takes from checkpoints.
-func weightsArtifactName(service *pb.Job) string {
-	return fmt.Sprintf("%s.weights-%d", service.Id, service.SubmitIndex)
 }
 
 func (a *applier) storeExtractedWeights(service *pb.Job, content *pb.ArtifactVersion, step int64) (v *pb.ArtifactVersion, problem string) {

@@ -109,12 +109,40 @@ func (a *applier) placeRun(g *pb.GangPlacement) *pb.Fault {
 	}
 	owner := a.txn.Job(g.JobId)
 	for _, service := range a.unfinishedServices(owner) {
+		if service.Serving.Owner.KeyRevoked {
+			continue
+		}
 		key := &pb.AccessKey{Id: g.ServiceKey.GetId(), SecretSha256: g.ServiceKey.GetSecretSha256(), Name: "job " + owner.Id, Queue: state.JobQueue(owner.Spec),
 			User: owner.User, Control: true, JobId: owner.Id}
 		if f := a.changeServiceOwner(service, func(o *pb.ServiceOwner) { o.Key = key }); f != nil {
 			return f
 		}
 	}
+	return nil
+}
+
+func (a *applier) servicesWithKey(id string) (services []*pb.Job) {
+	for service := range a.txn.Services() {
+		if service.Serving.GetOwner().GetKey().GetId() == id {
+			services = append(services, service)
+		}
+	}
+	return services
+}
+
+// revokeServiceKey removes the key from the services of one job. Later attempts get no key either,
+// because all attempts share one key.
+func (a *applier) revokeServiceKey(services []*pb.Job, c *pb.RemoveAccessKey) *pb.Fault {
+	revoke := func(o *pb.ServiceOwner) {
+		o.Key = nil
+		o.KeyRevoked = true
+	}
+	for _, service := range services {
+		if f := a.changeServiceOwner(service, revoke); f != nil {
+			return f
+		}
+	}
+	a.addEvent("key.removed", state.RunOwnerID(services[0]), "", "", "service key %s was revoked%s", c.Id, a.txn.ByUserSuffix(truncateText(c.User)))
 	return nil
 }
 

@@ -98,10 +98,11 @@ func (a *applier) syncWeights(service *pb.Job, old *pb.JobSpec) *pb.Fault {
 	if spec == nil || !a.txn.Supports(stateversion.Weights) {
 		return nil
 	}
-	status := &pb.WeightsStatus{}
-	if service.Serving.Weights != nil {
-		status = state.CopyWeightsStatus(service.Serving.Weights)
+	if service.Serving.Weights == nil {
+		service.Serving.Weights = &pb.WeightsStatus{}
+		a.chooseWeightsName(service)
 	}
+	status := state.CopyWeightsStatus(service.Serving.Weights)
 	service.Serving.Weights = status
 	initial := state.InitialWeights(service.Spec).GetArtifact()
 	isNewModel := was == nil || !bytes.Equal(initial.GetManifestSha256(), state.InitialWeights(old).GetArtifact().GetManifestSha256())

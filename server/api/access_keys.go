@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
@@ -86,14 +87,20 @@ func redactKeyHash(key *pb.AccessKey) *pb.AccessKey {
 }
 
 // ListAccessKeys returns the API keys that the caller may manage, sorted by queue and name. The
-// hashes are omitted.
+// hashes are omitted. A job's service key is listed only after its owner has lost access, because a
+// script that removes unknown keys must not break running jobs.
 func (s *clusterService) ListAccessKeys(ctx context.Context, _ *pb.ListAccessKeysRequest) (*pb.ListAccessKeysResponse, error) {
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
 		return nil, err
 	}
 	resp := &pb.ListAccessKeysResponse{}
-	for key := range st.AccessKeys() {
+	now := s.nowMS(st)
+	for d := range access.Delegates(st, now, access.APIKey, access.ServiceKey) {
+		key := d.Key
+		if d.Kind == access.ServiceKey && keyOwnerHasAccess(ctx, st, key, now) {
+			continue
+		}
 		if auth.FromContext(ctx).IsAllowed(access.ManageKeys, key.Queue, "") {
 			resp.Keys = append(resp.Keys, redactKeyHash(key))
 		}
@@ -105,6 +112,11 @@ func (s *clusterService) ListAccessKeys(ctx context.Context, _ *pb.ListAccessKey
 		return strings.Compare(a.Name, b.Name)
 	})
 	return resp, nil
+}
+
+func keyOwnerHasAccess(ctx context.Context, st *state.State, key *pb.AccessKey, nowMS int64) bool {
+	owner := auth.FromContext(ctx).AccessTable().Actor(key.User, nil)
+	return access.Allow(owner, access.SubmitJobs, key.Queue, "") && access.HasLogin(st.User(key.User), key.Queue, nowMS)
 }
 
 // RemoveAccessKey revokes an API key, given by ID or name. Connected gateways reject the key

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"llmos/fsm/access"
-	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -64,25 +63,4 @@ func (s *accessService) RevokeCredential(ctx context.Context, req *pb.RevokeCred
 
 func revokeCredentialChange(id string) *pb.ChangeAccess {
 	return &pb.ChangeAccess{Change: &pb.ChangeAccess_RevokeCredential{RevokeCredential: id}}
-}
-
-// listCreatedByUser adds the valid credentials and API keys that a user created to resp. It returns
-// the commands that revoke them. The credential that makes the call is left out.
-func listCreatedByUser(ctx context.Context, st *state.State, user string, nowMS int64, resp *pb.RevokeAccessResponse) (revoke []*pb.Command) {
-	for _, k := range access.NewTable(st).ListCredentials(st, max(st.TimeMS(), nowMS)) {
-		if k.Creator != user || k.View.Id == auth.FromContext(ctx).MemberID() {
-			continue
-		}
-		resp.CreatedCredentials = append(resp.CreatedCredentials, k.View)
-		change := revokeCredentialChange(k.View.Id)
-		change.User = requestingUserID(ctx)
-		revoke = append(revoke, changeAccessCommand(change))
-	}
-	for key := range st.AccessKeys() {
-		if key.User == user {
-			resp.CreatedKeys = append(resp.CreatedKeys, key.Id)
-			revoke = append(revoke, &pb.Command{Op: &pb.Command_RemoveAccessKey{RemoveAccessKey: &pb.RemoveAccessKey{Id: key.Id, User: callerUserID(ctx)}}})
-		}
-	}
-	return revoke
 }

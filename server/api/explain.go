@@ -80,7 +80,10 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 
 // explainOwnedServices adds the state of a running job's services to x.
 func (s *clusterService) explainOwnedServices(st *state.State, job *pb.Job, x *pb.Explanation) {
-	for _, service := range st.OwnedServices(job) {
+	for i, service := range st.OwnedServices(job) {
+		if i == 0 && service.Serving.Owner.KeyRevoked {
+			x.Reason += "; the job's service key was revoked, so the gateways reject the job's requests"
+		}
 		if why := s.serviceExplanation(service); why != nil {
 			x.Services = append(x.Services, &pb.Explanation{JobId: service.Id, State: service.State, Reason: why.Reason, Remedy: why.Remedy})
 		}

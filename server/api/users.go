@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"llmos/fsm/access"
-	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
@@ -13,10 +12,7 @@ import (
 	"llmos/server/auth"
 )
 
-const (
-	maxUserTokenTTL     = 366 * 24 * time.Hour // for tokens issued to a named user
-	maxCleanupsPerEntry = 256                  // commands per Raft entry after a revocation
-)
+const maxUserTokenTTL = 366 * 24 * time.Hour // for tokens issued to a named user
 
 // createUserToken creates a login token for a named user or service account.
 func createUserToken(ctx context.Context, b Backend, req *pb.CreateJoinTokenRequest) (*pb.CreateJoinTokenResponse, error) {
@@ -51,60 +47,6 @@ func createUserToken(ctx context.Context, b Backend, req *pb.CreateJoinTokenRequ
 	return &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs}, nil
 }
 
-// RevokeAccess revokes a user's access, and reports the credentials and API keys that the user
-// created. On request, it also revokes those and stops the user's jobs.
-func (s *accessService) RevokeAccess(ctx context.Context, req *pb.RevokeAccessRequest) (*pb.RevokeAccessResponse, error) {
-	done, err := s.applyChange(ctx, &pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: req.GetPerson()}}, false)
-	if err != nil {
-		return nil, err
-	}
-	st, err := s.b.ConsistentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	resp := &pb.RevokeAccessResponse{Index: done.Index}
-	id := ""
-	for p := range st.Users() {
-		if p.Id == req.Person || p.Name == req.Person && id == "" {
-			id, resp.Name = p.Id, p.Name
-		}
-	}
-	cleanup := listCreatedByUser(ctx, st, id, s.b.Now().UnixMilli(), resp)
-	if !req.RevokeCreated {
-		cleanup = nil
-	}
-	for job := range unfinishedJobsOfUser(st, id) {
-		if !req.StopJobs {
-			resp.Running++
-			continue
-		}
-		resp.Stopped = append(resp.Stopped, job.Id)
-		cleanup = append(cleanup, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: job.Id, User: auth.FromContext(ctx).UserID(),
-			Reason: "the access of " + resp.Name + " was revoked"}}})
-	}
-	for len(cleanup) > 0 {
-		n := min(len(cleanup), maxCleanupsPerEntry)
-		if _, err := proposeAccessCommands(ctx, s.b, cleanup[:n]); err != nil { // per-command faults are ignored, as a job or a token may have ended
-			return nil, fault.New(fault.Kind(err), "the access of %s was revoked, but %d of their jobs, tokens and keys were not stopped or revoked: %w", resp.Name, len(cleanup), err).
-				Hint("run the same command again")
-		}
-		cleanup = cleanup[n:]
-	}
-	return resp, nil
-}
-
-// unfinishedJobsOfUser iterates over a user's unfinished jobs. Child jobs are skipped, because they
-// end with their parent.
-func unfinishedJobsOfUser(st *state.State, id string) func(func(*pb.Job) bool) {
-	return func(yield func(*pb.Job) bool) {
-		for job := range st.UnfinishedJobs() {
-			if job.User == id && job.Parent == "" && !yield(job) {
-				return
-			}
-		}
-	}
-}
-
 // ListPeople returns the caller and the users whose access the caller may manage, sorted by name.
 // If the request has user IDs, ListPeople returns only their names. Any user who has a role may look
 // up a name, because the caller has already seen the ID on a job or another object.
@@ -127,11 +69,12 @@ func (s *accessService) ListPeople(ctx context.Context, req *pb.ListPeopleReques
 		}
 		return resp, nil
 	}
-	jobs := map[string]int32{}
-	for job := range st.UnfinishedJobs() {
-		if job.Parent == "" {
-			jobs[job.User]++
+	delegates := map[string]map[string]int32{}
+	for d := range access.Delegates(st, max(st.TimeMS(), s.b.Now().UnixMilli()), access.DelegateKinds...) {
+		if delegates[d.User] == nil {
+			delegates[d.User] = map[string]int32{}
 		}
+		delegates[d.User][d.Kind.Name]++
 	}
 	p, table := auth.FromContext(ctx), access.NewTable(st)
 	resp := &pb.ListPeopleResponse{Caller: p.UserID(), Open: table.IsOpen()}
@@ -142,7 +85,7 @@ func (s *accessService) ListPeople(ctx context.Context, req *pb.ListPeopleReques
 			shown = shown || p.IsAllowed(access.AdmitUsers, r.Queue, "")
 		}
 		if shown {
-			resp.People = append(resp.People, &pb.PersonView{Person: st.User(who.ID), Roles: roles, Jobs: jobs[who.ID]})
+			resp.People = append(resp.People, &pb.PersonView{Person: st.User(who.ID), Roles: roles, Jobs: delegates[who.ID][access.Job.Name], Delegates: delegates[who.ID]})
 		}
 	}
 	return resp, nil

@@ -154,7 +154,8 @@ func QueueForNewArtifact(ctx context.Context, named, queue string) string {
 // may not manage are treated as missing.
 func ResolveAccessKeyID(ctx context.Context, st *state.State, id string) (string, error) {
 	var found []string
-	for key := range st.AccessKeys() {
+	for d := range access.Delegates(st, st.TimeMS(), access.APIKey, access.ServiceKey) {
+		key := d.Key
 		if (key.Id == id || key.Name == id) && FromContext(ctx).IsAllowed(access.ManageKeys, key.Queue, "") {
 			found = append(found, key.Id)
 		}

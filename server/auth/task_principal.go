@@ -53,6 +53,11 @@ func (a *Authorizer) ForUser(user string, limit *pb.RightsLimit) (*Principal, er
 	return p, p.currentAccess().revoked
 }
 
+// MayAct reports whether the current logins of a user let a delegate act in a queue.
+func (a *Authorizer) MayAct(kind *access.DelegateKind, user, queue string) bool {
+	return kind.MayAct(a.src.LocalState().User(user), queue, a.nowMS())
+}
+
 // IsCredentialValid reports whether a user's credential is registered, and is neither revoked nor
 // expired.
 func (a *Authorizer) IsCredentialValid(id string) bool {

@@ -135,11 +135,14 @@ func (w *worker) deliverBatch(ctx context.Context, d *pb.Destination, due []*pb.
 
 // messageForOwner returns the message for n with only what the destination's owner may see now.
 // visible is false if the owner may not see the event at all, or if the limited credential that
-// created the destination is no longer valid.
+// created the destination is no longer valid. An owner without a login gets only the events of their
+// own jobs, which outlast the login.
 func (w *worker) messageForOwner(d *pb.Destination, n *pb.Notification) (m Message, visible bool) {
 	owner, err := w.Authorizer.ForUser(d.User, d.Limit)
 	switch {
 	case err != nil, d.Credential != "" && !w.Authorizer.IsCredentialValid(d.Credential):
+		return Message{}, false
+	case n.Job.GetUser() != d.User && !w.Authorizer.MayAct(access.Destination, d.User, cmp.Or(n.Job.GetQueue(), access.RootQueue)):
 		return Message{}, false
 	case n.Job == nil && !owner.IsAllowed(access.ManageNodes, access.RootQueue, ""):
 		return Message{}, false

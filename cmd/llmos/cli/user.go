@@ -2,13 +2,14 @@ package cli
 
 import (
 	"context"
-	"strconv"
+	"fmt"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"llmos/fsm/access"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -41,7 +42,7 @@ func (a *app) showUsers(resp *pb.ListPeopleResponse) {
 	w := tabwriter.NewWriter(a.out, 0, 0, 2, ' ', 0)
 	defer w.Flush()
 	row := func(cells ...string) { _, _ = w.Write([]byte(strings.Join(cells, "\t") + "\n")) }
-	row("NAME", "JOBS", "SINCE", "ROLES")
+	row("NAME", "JOBS", "TOKENS", "KEYS", "DESTINATIONS", "SINCE", "ROLES")
 	inherited := 0
 	for _, v := range resp.People {
 		name := v.Person.Name
@@ -52,7 +53,11 @@ func (a *app) showUsers(resp *pb.ListPeopleResponse) {
 		if v.Person.Account != "" {
 			roles += "; Unix account " + v.Person.Account
 		}
-		row(name, strconv.Itoa(int(v.Jobs)), a.formatDate(v.Person.CreatedMs), roles)
+		counts := v.Delegates
+		jobs := v.Jobs + counts[access.CronRun.Name]
+		tokens := counts[access.OwnCredential.Name] + counts[access.CreatedCredential.Name]
+		keys := counts[access.APIKey.Name] + counts[access.ServiceKey.Name]
+		row(name, fmt.Sprint(jobs), fmt.Sprint(tokens), fmt.Sprint(keys), fmt.Sprint(counts[access.Destination.Name]), a.formatDate(v.Person.CreatedMs), roles)
 		if v.Person.Inherited {
 			inherited++
 		}
@@ -186,7 +191,7 @@ made with those tokens. The user may have kept copies. To revoke those too, set 
 	c.addFlags(cmd)
 	output.addFlag(cmd)
 	cmd.Flags().BoolVar(&stop, "stop-jobs", false, "also stop the user's jobs")
-	cmd.Flags().BoolVar(&created, "revoke-created", false, "also revoke the tokens and API keys that the user created, and the logins made with those tokens")
+	cmd.Flags().BoolVar(&created, "revoke-created", false, "also revoke the tokens and API keys that the user created, the logins made with those tokens and the service keys of the user's jobs, and delete the user's notification destinations")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			resp, err := pb.NewAccessServiceClient(s).RevokeAccess(ctx, &pb.RevokeAccessRequest{Person: args[0], StopJobs: stop, RevokeCreated: created})
@@ -200,6 +205,11 @@ made with those tokens. The user may have kept copies. To revoke those too, set 
 				}
 				if resp.Running > 0 {
 					a.eprintf("the user still has %s; to stop the user's jobs, repeat the command with --stop-jobs\n", humanize.Plural(int(resp.Running), "unfinished job"))
+				}
+				if names := strings.Join(resp.Destinations, ", "); names != "" && created {
+					a.printf("deleted notification destinations: %s\n", names)
+				} else if names != "" {
+					a.printf("paused notification destinations: %s\n", names)
 				}
 				a.showCreatedByUser(resp, created)
 			})

@@ -14,6 +14,7 @@ import (
 	"syscall"
 
 	"llmos/agent/slurmnode"
+	"llmos/proto/lazyregexp"
 	"llmos/proto/slurm"
 )
 
@@ -63,9 +64,17 @@ func (c *command) srun(ctx context.Context) error {
 	return c.runStep(ctx, job, conf)
 }
 
+// ownerTextPattern matches the parts of a file name pattern that the job's owner controls.
+var ownerTextPattern = lazyregexp.New(`%[0-9]*[xu]`)
+
 // runForeignStep runs a step in another user's job. That user can read the step's environment, so
 // the step gets only the variables that the command line names.
 func (c *command) runForeignStep(ctx context.Context, job *slurmnode.Client, conf slurmnode.StepConfig) error {
+	for _, option := range []string{"input", "output", "error"} {
+		if ownerTextPattern().MatchString(conf.Options[option]) {
+			return fmt.Errorf("--%s cannot contain %%x or %%u in another user's job, because that user would choose the file; use %%j", option)
+		}
+	}
 	flags, _, err := slurm.Parse(c.kind, c.args, slurm.Env{}.Lookup)
 	if err != nil {
 		return err
