@@ -174,6 +174,7 @@ func countJobSituations(seen map[string]int, s *state.State, j *pb.Job) {
 		"ready":            j.Replica.GetReadyMs() > 0, "retires": j.Replica.GetRetireMs() > 0, "revised": j.Serving.GetRevision() > 1,
 		"goes back": j.Serving.GetFailedRevision() > 0, "replica ended": state.IsReplica(j) && state.IsJobFinished(j.State),
 		"new weights": j.Replica.GetWeights().GetLoaded().GetNumber() > 0, "rejected weights": j.Serving.GetWeights().GetRejectedReason() != "", "evaluates": j.Evaluates != "",
+		"rejected inner job": j.LastRejection != "", "revoked key": j.Serving.GetOwner().GetKeyRevoked(),
 	} {
 		if is {
 			seen[what]++

@@ -19,6 +19,43 @@ func TestRandomRunCommandsPreserveInvariants(t *testing.T) {
 	checkRandomLogs(t, drawRunCommand, "ready", "replica ended", "new weights", "rejected weights", "evaluates")
 }
 
+// TestRandomPipelineRunsPreserveInvariants adds a job that publishes the inputs of the run, and changes
+// to the priority, the service key and the owner's access.
+func TestRandomPipelineRunsPreserveInvariants(t *testing.T) {
+	checkRandomLogs(t, drawPipelineCommand, "blocked", "unblocked", "ready", "evaluates", "rejected inner job", "revoked key")
+}
+
+func drawPipelineCommand(t *rapid.T, s *state.State) *pb.Command {
+	producer := s.Job("sft-1")
+	task := s.Task(state.TaskID("sft-1", 1, 0))
+	switch {
+	case s.Cluster() == nil:
+		return textCommand(`init_cluster {meta {cluster_id: "c-1", state_version: %d}}`, StateVersion)
+	case producer == nil:
+		spec := redSpec("sft")
+		spec.Queue = ""
+		spec.Roles[0].Outputs = []*pb.OutputSpec{{Path: "out", Artifact: "base"}}
+		return submitAs("u-ann", spec)
+	case state.IsTaskLive(task.GetState()) && drawWithProbability(t, 60):
+		if s.ArtifactVersion("base", s.Artifact("base").GetNewest()).GetJobId() == producer.Id {
+			return textCommand(`report_tasks {node_id: %q, reports {task_id: %q, epoch: 1, state: TASK_STATE_SUCCEEDED}}`, task.NodeId, task.Id)
+		}
+		return textCommand(`publish_artifact {node_id: %q, version {artifact: "base", job_id: "sft-1", epoch: 1, content_name: "x", manifest_sha256: "%032d"}}`, task.NodeId, 1)
+	case s.Job("run-1").GetEpoch() > 0 && drawWithProbability(t, 10):
+		changes := []string{`change_access {revoke: "u-ann"}`, `remove_access_key {id: "key"}`, `change_job {job_id: "run", change {priority: 1}}`}
+		return textCommand("%s", rapid.SampledFrom(changes).Draw(t, "change"))
+	}
+	c := drawRunCommand(t, s)
+	if submit := c.GetSubmitJob(); submit != nil {
+		submit.User = "u-ann"
+		submit.Spec.After = []*pb.Dependency{{Job: "sft", Kind: pb.DependencyKind_DEPENDENCY_KIND_ANY}}
+	}
+	for _, gang := range c.GetApplyPlan().GetGangs() {
+		gang.ServiceKey = &pb.AccessKey{Id: "key"}
+	}
+	return c
+}
+
 func drawRunCommand(t *rapid.T, s *state.State) *pb.Command {
 	services := slices.Collect(s.Services())
 	switch {

@@ -97,3 +97,21 @@ func TestDestinationEndsWithItsLimitedCredential(t *testing.T) {
 		}
 	}
 }
+
+func TestOwnerWithoutLoginGetsOnlyEventsOfOwnJobs(t *testing.T) {
+	c := &testCluster{machine: fsm.New(), now: time.Now()}
+	txn := state.Begin(state.New(), 1, c.now.UnixMilli())
+	txn.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", StateVersion: fsm.StateVersion})
+	txn.PutUser(&pb.Person{Id: "ann", Name: "ann", Inherited: true, Credentials: []*pb.Credential{{Id: "expired", ExpiresMs: 1}}})
+	c.machine.Restore(txn.Commit())
+	w := newWorker(Cluster{State: c.LocalState, Authorizer: auth.NewAuthorizer(c), JobHider: func(*auth.Principal) *auth.JobHider { return nil }}, destinationID{}, nil)
+	for n, want := range map[*pb.Notification]bool{
+		{Job: &pb.NotifiedJob{Queue: "default", User: "ann"}}: true,
+		{Job: &pb.NotifiedJob{Queue: "default", User: "bob"}}: false,
+		{Node: "gpu-1"}: false,
+	} {
+		if _, got := w.messageForOwner(&pb.Destination{User: "ann"}, n); got != want {
+			t.Errorf("messageForOwner(%v) reports visible = %t, want %t", n, got, want)
+		}
+	}
+}

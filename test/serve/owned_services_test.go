@@ -113,3 +113,31 @@ func TestResumedRunStartsWithWeightsOfItsCheckpoint(t *testing.T) {
 		t.Errorf("the resumed trainer's first request got the answer %q, want version 1 of the weights", log)
 	}
 }
+
+func TestInnerJobsInheritCodeAndKeepInputsInRerun(t *testing.T) {
+	s := startSmallCluster(t)
+	project, data := t.TempDir(), t.TempDir()
+	pushJudge := func(text string) {
+		s.Must(os.WriteFile(data+"/version", []byte(text), 0o644))
+		s.mustRunCLI("data", "push", data, "judge")
+	}
+	const file = `
+name: rl
+code: upload
+setup: echo built > $LLMOS_ENV/note
+env: {PRIVATE: leaked}
+command: mkdir -p out/tmp && echo 1 > out/tmp/model && mv out/tmp out/step-1
+checkpoint: {path: out, each: {command: [./report], inputs: [judge]}}
+services: [{name: reward, command: ./report; exec python3 -m http.server $LLMOS_PORT_HTTP, inputs: [judge], resources: {cpu: 10m}}]
+`
+	s.Must(os.WriteFile(project+"/rl.yaml", []byte(file), 0o644))
+	s.Must(os.WriteFile(project+"/report", []byte("#!/bin/sh\necho $(cat $LLMOS_ENV/note $LLMOS_INPUTS/judge/version) $PRIVATE end\n"), 0o755))
+	pushJudge("old")
+	s.mustRunCLI("run", "--wait", "--priority", "20", project+"/rl.yaml")
+	pushJudge("new")
+	s.mustRunCLI("run", "--wait", "--again", "rl-1")
+	for _, id := range []string{"rl-reward-1_0", "rl-reward-2_0", "rl-eval-1", "rl-eval-2"} {
+		s.WaitForOutput("built old end", "logs", id)
+		s.WaitForJob(id, "priority 20", func(v *pb.JobView) bool { return v.Job.Spec.Priority == 20 })
+	}
+}

@@ -81,6 +81,11 @@ func TestSrunKeepsEnvironmentOutOfOtherUsersJob(t *testing.T) {
 	check(rita, "--jobid="+job, job+" token jwt named login")
 	check(olga, "--jobid="+job, note+job)
 
+	const rejection = "srun: error: --output cannot contain %x or %u in another user's job, because that user would choose the file; use %j"
+	if got, _ := c.runCLI(olga, "srun", "--jobid="+job, "--output=%x.out", "true"); got != rejection {
+		t.Errorf("srun with the job's name as the output file printed %q, want %q", got, rejection)
+	}
+
 	t.Setenv("SLURM_JOB_ID", job)
 	check(olga, "", note+job)
 	check(olga, "--quiet --export=ALL,NAMED,SET=set", job+" named set")

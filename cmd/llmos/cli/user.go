@@ -9,7 +9,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/fsm/access"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -54,10 +53,10 @@ func (a *app) showUsers(resp *pb.ListPeopleResponse) {
 			roles += "; Unix account " + v.Person.Account
 		}
 		counts := v.Delegates
-		jobs := v.Jobs + counts[access.CronRun.Name]
-		tokens := counts[access.OwnCredential.Name] + counts[access.CreatedCredential.Name]
-		keys := counts[access.APIKey.Name] + counts[access.ServiceKey.Name]
-		row(name, fmt.Sprint(jobs), fmt.Sprint(tokens), fmt.Sprint(keys), fmt.Sprint(counts[access.Destination.Name]), a.formatDate(v.Person.CreatedMs), roles)
+		jobs := v.Jobs + counts["cron_run"]
+		tokens := counts["credential"] + counts["created_credential"]
+		keys := counts["api_key"] + counts["service_key"]
+		row(name, fmt.Sprint(jobs), fmt.Sprint(tokens), fmt.Sprint(keys), fmt.Sprint(counts["destination"]), a.formatDate(v.Person.CreatedMs), roles)
 		if v.Person.Inherited {
 			inherited++
 		}

@@ -110,3 +110,15 @@ func TestRerunReadsOutputsOfNewDependencies(t *testing.T) {
 		}
 	}
 }
+
+func TestRerunTakesMissingInputVersionsFromServices(t *testing.T) {
+	roles := func(version uint64) []*pb.RoleSpec {
+		return []*pb.RoleSpec{{Inputs: []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "judge", Version: version}}}}}
+	}
+	service := &pb.Job{Spec: &pb.JobSpec{Roles: roles(3)}, Serving: &pb.ServiceStatus{Owner: &pb.ServiceOwner{Name: "reward"}}}
+	spec := &pb.JobSpec{Services: []*pb.JobSpec{{Name: "reward", Roles: roles(0)}}}
+	err := copyServiceInputs(t.Context(), fakeJobQuerier{jobs: map[string]*pb.Job{"rl-reward-1": service}}, []string{"rl-reward-1"}, spec)
+	if got := spec.Services[0].Roles[0].Inputs[0].Artifact.Version; err != nil || got != 3 {
+		t.Errorf("copyServiceInputs() set version %d and returned %v, want version 3", got, err)
+	}
+}

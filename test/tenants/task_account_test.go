@@ -1,0 +1,36 @@
+package tenants
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestTaskOfAdministratorKeepsItsAccountAndQueue(t *testing.T) {
+	c := startSlurmCluster(t)
+	for name, account := range map[string]string{"driver": "", "peer": "nobody", "private": "daemon"} {
+		spec := c.shellJobSpec(name, "red", "echo ready; sleep 3600")
+		spec.May = []string{"manage"}
+		spec.Roles[0].User = account
+		spec.Roles[0].Resources.MemoryBytes = 256 << 20
+		if name == "driver" {
+			other := c.shellJobSpec("", "", "sleep 3600").Roles[0]
+			other.Name = "other"
+			other.User = "daemon"
+			spec.Roles = append(spec.Roles, other)
+		}
+		id := c.submitJob(&loggedInUser{name: "admin", api: c.admin}, spec)
+		c.WaitForLog(id, "ready")
+	}
+	for command, want := range map[string]string{
+		"exec peer -- id -un":         "nobody",
+		"exec private -- id -un":      "llmos: there is no job \"private\"\nhint: to list the jobs, run: llmos ps --all",
+		"exec driver/1 -- id -un":     "llmos: a task that runs as \"nobody\" cannot access a task that runs as \"daemon\"\nhint: run the command with your own login",
+		"update peer --queue blue":    "llmos: queue: a task cannot move a job to another queue\nhint: move the job with your own login",
+		"sbatch --uid=root --wrap id": `sbatch: error: Batch job submission failed: a job that is submitted by a task must run as the same user as the task, not as "root" (hint: omit --uid)`,
+	} {
+		got, _ := c.runCLI(nil, "exec", "driver", "--", "sh", "-c", "cd /; $LLMOS_PROGRAM "+command)
+		if strings.TrimSpace(got) != want {
+			t.Errorf("llmos %s in the task printed\n%s\nwant\n%s", command, got, want)
+		}
+	}
+}
