@@ -68,7 +68,7 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 		}
 	}
 	if running := a.findServiceToUpdate(c); running != nil {
-		return a.updateService(running, spec, request, r)
+		return a.updateService(running, a.keepOffRootNodes(spec, request), request, r)
 	}
 	spec, blocked, f := a.resolveDependencies(a.fsm.specs.intern(spec, digest, len(encoded)), request.by)
 	if f != nil {
@@ -84,7 +84,7 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	if spec, f = a.resolveWeights(spec, request.by, nil); f != nil {
 		return f
 	}
-	if f := a.createJob(request, spec, blocked, r); f != nil {
+	if f := a.createJob(request, a.keepOffRootNodes(spec, request), blocked, r); f != nil {
 		return f
 	}
 	if f := a.createOwnedServices(a.txn.Job(r.JobId)); f != nil {

@@ -23,6 +23,31 @@ func (a *applier) rolesWithInputs(spec *pb.JobSpec) []*pb.RoleSpec {
 	return spec.GetRoles()
 }
 
+// takeInputsFromServices stores the input versions of a job's services in the job's spec, which lacks them
+// if the job was submitted at state version 8. A job that has not started still waits for the outputs
+// of its dependencies. owner must be a mutable copy.
+func (a *applier) takeInputsFromServices(owner *pb.Job) {
+	services := a.unfinishedServices(owner)
+	if len(services) == 0 || !a.txn.Supports(stateversion.InnerJobs) {
+		return
+	}
+	owner.Spec = proto.CloneOf(owner.Spec)
+	for _, service := range services {
+		resolved := slices.Collect(state.JobInputs(service.Spec))
+		for i, in := range slices.Collect(state.JobInputs(serviceEntry(owner, service))) {
+			if in.Artifact.GetVersion() == 0 && (owner.Epoch > 0 || !a.isUpstreamInput(owner.Spec, in.Artifact)) {
+				in.Artifact = resolved[i].Artifact
+			}
+		}
+	}
+}
+
+// serviceEntry returns the entry in the spec of owner from which a service was created.
+func serviceEntry(owner, service *pb.Job) *pb.JobSpec {
+	i := slices.IndexFunc(owner.Spec.Services, func(s *pb.JobSpec) bool { return s.Name == service.Serving.Owner.Name })
+	return owner.Spec.Services[i]
+}
+
 // passInputsToServices copies the input versions of a job that has not started to the job's services
 // and their replicas. The versions change when a dependency of the job publishes an input.
 func (a *applier) passInputsToServices(owner *pb.Job) *pb.Fault {
@@ -30,10 +55,15 @@ func (a *applier) passInputsToServices(owner *pb.Job) *pb.Fault {
 		return nil
 	}
 	for _, old := range a.unfinishedServices(owner) {
-		i := slices.IndexFunc(owner.Spec.Services, func(s *pb.JobSpec) bool { return s.Name == old.Serving.Owner.Name })
+		// The followed artifact may have appeared or moved since the submission.
+		if followed := old.Spec.Service.Weights.GetArtifact(); a.txn.FindArtifactVersion(followed) != nil {
+			if _, f := a.resolveArtifactRef(followed, jobActor(old)); f != nil {
+				return f
+			}
+		}
 		service := state.CopyJob(old)
 		service.Spec = proto.CloneOf(old.Spec)
-		service.Spec.Roles = owner.Spec.Services[i].Roles
+		service.Spec.Roles = serviceEntry(owner, old).Roles
 		service.Serving = state.CopyServiceStatus(old.Serving)
 		if service.Serving.Previous != nil { // the revisions of an owned service differ only in their weights
 			service.Serving.Previous = service.Spec

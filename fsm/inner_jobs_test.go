@@ -5,6 +5,8 @@ import (
 	"maps"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
@@ -142,4 +144,35 @@ func TestHiddenWeightsArtifactLooksMissing(t *testing.T) {
 	wantFault(t, s.apply(submitAs("ann", service)), want)
 	s.must(pushCommand("green", "model", 1))
 	wantFault(t, s.apply(submitAs("ann", service)), want)
+}
+
+func TestUpgradeKeepsInputsOfWaitingRun(t *testing.T) {
+	s := newTeamState(t, 8)
+	s.must(pushCommand("red", "judge", 1))
+	gate := s.start(redSpec("gate"))
+	run := redSpec("rl")
+	run.After = []*pb.Dependency{{Job: "gate"}}
+	run.Services = []*pb.JobSpec{asService(redSpec("reward"))}
+	run.Services[0].Roles[0].Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "judge"}}}
+	s.must(submitAs("ann", run))
+	s.must(pushCommand("red", "judge", 2))
+	s.must(textCommand(`init_cluster {meta {cluster_id: "c-1", state_version: 9}}`))
+	s.must(taskReport(gate, "SUCCEEDED"))
+	for _, spec := range []*pb.JobSpec{s.State().Job("rl-1").Spec.Services[0], s.State().Job("rl-reward-1").Spec} {
+		if ref := spec.Roles[0].Inputs[0].Artifact; ref.Version != 1 {
+			t.Errorf("the service's input is %v, want version 1", ref)
+		}
+	}
+}
+
+func TestServiceCanFollowArtifactThatDependencyWillCreate(t *testing.T) {
+	s := newTeamState(t, StateVersion)
+	startPipeline(s)
+	run := proto.CloneOf(s.State().Job("train-1").Spec)
+	run.Name = "second"
+	run.Services[0].Service.Weights.Artifact = &pb.ArtifactRef{Name: "tuned"}
+	s.must(submitAs("ann", run))
+	if current := s.State().Job("second-rollout-1").Serving.Weights.Current; current != nil {
+		t.Errorf("the service has the weights %v, want none yet", current)
+	}
 }

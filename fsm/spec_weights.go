@@ -33,6 +33,10 @@ func (a *applier) resolveWeights(spec *pb.JobSpec, by actor, owner *pb.Job) (*pb
 		return nil, withField(f, followField)
 	}
 	if w.Artifact != nil {
+		isUpstream := owner != nil && a.txn.Supports(stateversion.InnerJobs) && a.isUpstreamInput(owner.Spec, w.Artifact)
+		if isUpstream && a.txn.FindArtifactVersion(w.Artifact) == nil {
+			return spec, nil
+		}
 		_, f := a.resolveArtifactRef(w.Artifact, by)
 		if f != nil {
 			return nil, withField(f, followField)

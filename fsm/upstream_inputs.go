@@ -131,12 +131,9 @@ func (a *applier) bindUpstreamInputs(job *pb.Job, outputs outputIndex) *pb.Fault
 	if !a.txn.Supports(stateversion.Pipelines) {
 		return nil
 	}
+	a.takeInputsFromServices(job)
 	shared := job.Spec
-	roles := a.rolesWithInputs(shared)
-	if job.Epoch > 0 { // the services have versions, even if state version 8 did not store them in the spec
-		roles = shared.Roles
-	}
-	for i, role := range roles {
+	for i, role := range a.rolesWithInputs(shared) {
 		for k, in := range role.Inputs {
 			if in.Artifact.GetVersion() > 0 {
 				continue

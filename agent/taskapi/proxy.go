@@ -81,9 +81,21 @@ func (s *Server) newReverseProxy(alpn string, protocols http.Protocols) *httputi
 			r.Out.Header.Del("Cookie")
 			r.Out.Header.Set(compat.TaskMetadataKey, r.In.Context().Value(taskIDContextKey{}).(string))
 		},
+		ModifyResponse: moveStatusToTrailers,
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
 			writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this node cannot reach any server of the cluster: %w", err))
 		}}
+}
+
+// moveStatusToTrailers converts a gRPC response that consists only of headers. The proxy can flush the
+// headers before it ends the stream, and a client then expects the status in the trailers.
+func moveStatusToTrailers(resp *http.Response) error {
+	if resp.Header.Get("Grpc-Status") != "" {
+		resp.Trailer = resp.Header
+		resp.Header = http.Header{"Content-Type": resp.Trailer["Content-Type"]}
+		resp.Trailer.Del("Content-Type")
+	}
+	return nil
 }
 
 type taskIDContextKey struct{}

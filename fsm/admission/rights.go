@@ -2,6 +2,7 @@ package admission
 
 import (
 	"fmt"
+	"slices"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -15,7 +16,7 @@ func (c *check) resolveOwner() *pb.Fault {
 	user, f := c.Users.ResolveOwner(c.Owner)
 	if f != nil {
 		if c.Actor != "" {
-			f.Hint = "first transfer the job to a member of its queue: llmos give JOB USER"
+			f.Hint = c.hintForLostOwner()
 		}
 		return f
 	}
@@ -25,6 +26,15 @@ func (c *check) resolveOwner() *pb.Fault {
 	}
 	c.owner = user.Within(limit)
 	return nil
+}
+
+// hintForLostOwner tells an operator how to change a job whose owner has no access.
+func (c *check) hintForLostOwner() string {
+	isPersonal := func(role *pb.RoleSpec) bool { return c.Users.IsPersonalAccount(role.User) }
+	if c.Spec.EachCheckpoint != nil || len(c.Spec.Services) > 0 || slices.ContainsFunc(c.Spec.Roles, isPersonal) {
+		return "stop the job, and submit it again as another user; to keep its checkpoint, add --resume JOB"
+	}
+	return "first transfer the job to a member of its queue: llmos give JOB USER"
 }
 
 // checkRole requires that the owner, and the user who requests a change, may submit to the queue.
@@ -76,14 +86,23 @@ func (c *check) checkTaskAccount() *pb.Fault {
 }
 
 // checkStore allows only a cluster operator to choose another store than that of the queue. The
-// nodes write to a store as root and with their own credentials.
+// nodes write to a store as root and with their own credentials. A task that is not root can therefore
+// pass on only the store of its own job.
 func (c *check) checkStore() *pb.Fault {
 	store := c.Spec.Store
-	if store == "" || store == state.RulesForQueue(c.State, c.queue).Store || c.owner.CanManageNodes() {
+	if store == "" || store == state.RulesForQueue(c.State, c.queue).Store {
 		return nil
 	}
-	return c.reject(pb.ErrorKind_ERROR_KIND_DENIED, "store", "remove store from the job, and ask a cluster operator to set store for queue "+c.queue,
-		"only a cluster operator can choose a job's store, because the nodes write to the store with their own credentials")
+	hint := "submit the job without store, or ask a cluster operator to set store for queue " + c.queue
+	if !c.owner.CanManageNodes() {
+		return c.reject(pb.ErrorKind_ERROR_KIND_DENIED, "store", hint,
+			"only a cluster operator can choose a job's store, because the nodes write to the store with their own credentials")
+	}
+	task := c.State.Task(c.TaskID)
+	if task == nil || store == c.State.Job(task.JobId).GetSpec().GetStore() || state.AccountOfTask(c.State, task).Is(state.RootAccount) {
+		return nil
+	}
+	return c.reject(pb.ErrorKind_ERROR_KIND_DENIED, "store", hint, "a task can choose only the store of its own job, because the nodes write to the store as root")
 }
 
 // checkReservationAccess rejects a job that names the reservation of another team's queue.

@@ -107,10 +107,10 @@ const (
 	InnerJobs = 9
 	// KeeperRanks adds Attempt.keeper_ranks and Node.restore_support, and prunes the tree that a live attempt
 	// resumed from once no task can need it.
-	KeeperRanks = 9
-	LateParts   = 9 // the late parts of a rank do not displace newer incomplete recovery points
-	NamedPrunes = 9 // PruneCheckpoints.steps also limits the pruning of checkpoints on disk
-	HiddenArtifacts = 9 // an artifact that the actor may not list is reported as missing
+	KeeperRanks          = 9
+	LateParts            = 9 // the late parts of a rank do not displace newer incomplete recovery points
+	NamedPrunes          = 9 // PruneCheckpoints.steps also limits the pruning of checkpoints on disk
+	HiddenArtifacts      = 9 // an artifact that the actor may not list is reported as missing
 	ServiceKeyRevocation = 9 // RemoveAccessKey also revokes the key of a job's services
-	WeightsNames = 9 // a service reserves the name of its weights artifact
+	WeightsNames         = 9 // a service reserves the name of its weights artifact
 )

@@ -38,8 +38,9 @@ func normalizeAndValidateSpec(spec *pb.JobSpec) error {
 	jobspec.ApplyDefaults(spec)
 	jobspec.NormalizeArray(spec.Array)
 	for _, r := range subjobs.Roles(spec) {
-		if r.GetAuxiliary() { // only completeRoles sets the field
+		if r != nil { // only the servers set these fields
 			r.Auxiliary = false
+			r.NotRoot = false
 		}
 	}
 	return jobspec.Validate(spec)

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"llmos/fsm/access"
-	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -16,7 +15,7 @@ func (p *Principal) inTaskScope(job *pb.Job) bool {
 		return true
 	}
 	st := p.authorizer.src.LocalState()
-	return st.IsOwnedBy(job, p.job) || access.ManagesJob(st.Job(p.job), state.AccountOfTask(st, st.Task(p.task)), job)
+	return st.IsOwnedBy(job, p.job) || access.ManagesJob(st, st.Task(p.task), job)
 }
 
 // MemberID returns the member ID in the caller's certificate.

@@ -75,6 +75,7 @@ func canonicalSpec(spec *pb.JobSpec) *pb.JobSpec {
 
 func canonicalizeRole(r *pb.RoleSpec) {
 	r.Resources, r.Auxiliary = nilIfEmpty(r.Resources), false
+	r.NotRoot = false
 	if models := r.Resources.GetGpuModels(); len(models) > 0 {
 		r.Resources.GpuModel, r.Resources.GpuModels = "", nil
 		SetGPUModels(r.Resources, models)

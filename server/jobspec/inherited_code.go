@@ -1,6 +1,7 @@
 package jobspec
 
 import (
+	"path"
 	"slices"
 	"strings"
 
@@ -48,10 +49,11 @@ func (d *decoder) passCodeToInnerJobs(spec *pb.JobSpec) {
 		return hasCode(r) || d.project(r).Dir != "" || d.project(r).NamesDependencies()
 	})
 	source := spec.Roles[max(first, 0)] // flags can still add code
+	canCopy := source.Workdir == "" || d.project(source).Dir != "" && d.project(source).Code != CodeShared
 	for _, inner := range subjobs.All(spec) {
 		for _, r := range inner.Roles {
 			project := d.project(r)
-			if canInheritCode(r) && project.Code == "" {
+			if canInheritCode(r) && project.Code == "" && (canCopy || !HasRelativeOutputs(r)) {
 				project.InheritsFrom = source
 				project.InheritCode(r)
 			}
@@ -59,9 +61,16 @@ func (d *decoder) passCodeToInnerJobs(spec *pb.JobSpec) {
 	}
 }
 
-// InheritsEnvironment reports whether the role also inherits the built environment.
-func (p Project) InheritsEnvironment() bool {
-	return p.InheritsFrom != nil && p.Setup == "" && p.Requirements == ""
+// HasRelativeOutputs reports whether a role publishes files from its working directory. Inner jobs run
+// concurrently, so such a role needs a directory of its own.
+func HasRelativeOutputs(r *pb.RoleSpec) bool {
+	return slices.ContainsFunc(r.Outputs, func(out *pb.OutputSpec) bool { return !path.IsAbs(out.GetPath()) })
+}
+
+// InheritsEnvironment reports whether r can also use the built environment of its owner. A task never
+// runs an environment that another Unix account built.
+func (p Project) InheritsEnvironment(r *pb.RoleSpec) bool {
+	return p.InheritsFrom != nil && p.InheritsFrom.User == r.User && p.Setup == "" && p.Requirements == ""
 }
 
 // InheritCode copies the current code and environment of p.InheritsFrom to r. The CLI calls it again
@@ -69,7 +78,7 @@ func (p Project) InheritsEnvironment() bool {
 func (p Project) InheritCode(r *pb.RoleSpec) {
 	r.Workdir = sharedWorkdir(p.InheritsFrom)
 	for _, in := range p.InheritsFrom.Inputs {
-		passes := in.GetUse() == pb.InputUse_INPUT_USE_CODE || IsProjectInput(in) && p.InheritsEnvironment()
+		passes := in.GetUse() == pb.InputUse_INPUT_USE_CODE || IsProjectInput(in) && p.InheritsEnvironment(r)
 		hasOwn := slices.ContainsFunc(r.Inputs, func(own *pb.InputSpec) bool { return IsProjectInput(own) && own.Use == in.GetUse() })
 		if passes && !hasOwn {
 			r.Inputs = append(r.Inputs, in)

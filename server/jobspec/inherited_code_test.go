@@ -19,6 +19,7 @@ func TestInnerJobsInheritOnlyCodeAndEnvironment(t *testing.T) {
 		{uploaded, "requirements: none", " src"},
 		{uploaded, "setup: make", " src"},
 		{uploaded, "inputs: [{artifact: own, use: code}]", " own"},
+		{uploaded, "user: other", " src"},
 		{uploaded, "image: vllm", ""},
 	} {
 		file := fmt.Sprintf("{name: a, command: x, env: {A: b}, secrets: {T: token}, may: [submit], mounts: [/data], %s,\n"+
@@ -56,5 +57,15 @@ func TestEvaluationInheritsPriorityUnlessItSetsOne(t *testing.T) {
 		if _, _, err := Format(spec); err != nil {
 			t.Errorf("Format() with %q failed: %v", fields, err)
 		}
+	}
+}
+
+func TestEvaluationWithRelativeOutputsInheritsNoAbsoluteWorkdir(t *testing.T) {
+	spec, err := Parse("a.yaml", []byte("{command: x, workdir: /project, checkpoint: {path: out, each: {command: x, outputs: [{path: scores, artifact: scores}]}}}"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := spec.EachCheckpoint.Roles[0].Workdir; got != "" {
+		t.Errorf("the evaluation has the working directory %q, want a private directory", got)
 	}
 }

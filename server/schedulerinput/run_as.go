@@ -89,6 +89,10 @@ func (p RunAsPolicy) nodeConstraints(spec *pb.JobSpec) (all []scheduler.NodeExpr
 		case !p.AllowsRole(r):
 			all = append(all, unsatisfiable(fmt.Sprintf("tasks are allowed to run as %s (%s)", cmp.Or(r.User, access.DescribeAccount("")), p.DenialReason(r.User)),
 				"stop the job and resubmit it with an allowed account: "+p.DenialHint()))
+		case r.NotRoot:
+			all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelRunsAsRoot}},
+				Description: "the default task user is not root (the task that submitted the job does not run as root)",
+				Remedy:      "submit the job with your own login, or set a default user other than root with llmos agent --user"})
 		case r.User == "" && !p.Allows(state.RootAccount):
 			all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelRunsAsRoot}},
 				Description: "the default task user is not root (running as root is not allowed: " + p.DenialReason(state.RootAccount) + ")",

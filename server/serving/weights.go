@@ -142,10 +142,15 @@ func (p *reconcilePass) explainWeights(x *pb.Explanation) {
 	if spec == nil {
 		return
 	}
-	if w.GetCurrent() == nil {
-		x.Reason, x.Remedy = "waiting for job "+spec.Job+" to save the first weights", "to serve a base model until then, set service.weights.initial"
-	} else {
+	switch {
+	case w.GetCurrent() != nil:
 		x.Reason += fmt.Sprintf("; the weights are at version %d", w.Current.Number)
+	case state.RunOwnerID(p.Job) != "":
+		x.Reason = "waiting for a dependency of job " + state.RunOwnerID(p.Job) + " to publish the first weights"
+		x.Remedy = "to see the dependencies, run: llmos why " + state.RunOwnerID(p.Job)
+	default:
+		x.Reason = "waiting for job " + spec.Job + " to save the first weights"
+		x.Remedy = "to serve a base model until then, set service.weights.initial"
 	}
 	if w.GetRejectedReason() != "" {
 		x.Reason += fmt.Sprintf("; version %d was rejected: %s", w.RejectedNumber, w.RejectedReason)

@@ -141,3 +141,31 @@ services: [{name: reward, command: ./report; exec python3 -m http.server $LLMOS_
 		s.WaitForJob(id, "priority 20", func(v *pb.JobView) bool { return v.Job.Spec.Priority == 20 })
 	}
 }
+
+func TestEvaluationWithOutputsGetsOwnCopyOfSharedCode(t *testing.T) {
+	s := startSmallCluster(t)
+	project := t.TempDir()
+	const file = `
+name: train
+workdir: .
+command: mkdir -p out/tmp && echo 1 > out/tmp/model && mv out/tmp out/step-1
+checkpoint:
+  path: out
+  each:
+    priority: normal
+    setup: cp note $LLMOS_ENV/note
+    command: mkdir scores && cat note $LLMOS_ENV/note | tee scores/all
+    outputs: [{path: scores, artifact: scores}]
+`
+	s.Must(os.WriteFile(project+"/train.yaml", []byte(file), 0o644))
+	s.Must(os.WriteFile(project+"/note", []byte("found\n"), 0o644))
+	s.mustRunCLI("run", "--wait", "--priority", "20", project+"/train.yaml")
+	s.WaitForOutput("found\nfound", "logs", "train-eval-1")
+	v := s.WaitForJob("train-eval-1", "success", inState(pb.JobState_JOB_STATE_SUCCEEDED))
+	if v.Job.Spec.Priority != 50 {
+		t.Errorf("the evaluation has the priority %d, want its own priority 50", v.Job.Spec.Priority)
+	}
+	if _, err := os.Stat(project + "/scores"); err == nil {
+		t.Error("the evaluation wrote its output to the shared directory")
+	}
+}

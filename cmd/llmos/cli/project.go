@@ -107,12 +107,6 @@ type jobPreparer struct {
 	roles           map[*pb.RoleSpec]preparedRole
 }
 
-// preparedRole holds the results of prepareRole, for the inner jobs that inherit the role's code.
-type preparedRole struct {
-	nodes        *pb.InspectWorkdirResponse
-	usesLocalEnv bool
-}
-
 func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPreparer {
 	return &jobPreparer{a: a, s: s, flags: &r.spec, timeout: r.conn.timeout, waitForBuilds: waitForBuilds}
 }
@@ -137,7 +131,7 @@ func (p *jobPreparer) prepareJobs(ctx context.Context, specs ...*pb.JobSpec) err
 func (p *jobPreparer) prepareRun(ctx context.Context, spec *pb.JobSpec) error {
 	defer func(wait bool) { p.waitForBuilds = wait }(p.waitForBuilds)
 	for _, role := range subjobs.Roles(spec) {
-		p.waitForBuilds = p.waitForBuilds || p.flags.projects[role].InheritsEnvironment()
+		p.waitForBuilds = p.waitForBuilds || p.flags.projects[role].InheritsEnvironment(role)
 	}
 	if err := p.prepareJob(ctx, spec, false); err != nil {
 		return err
@@ -168,7 +162,11 @@ func (p *jobPreparer) prepareJob(ctx context.Context, spec *pb.JobSpec, isInner 
 	var inPlace []*pb.RoleSpec
 	platform := ""
 	for _, role := range spec.Roles {
-		nodes, usesLocalEnv, err := p.prepareRole(ctx, spec, role)
+		prepare := p.prepareRole
+		if p.flags.projects[role].InheritsFrom != nil {
+			prepare = p.prepareInheritingRole
+		}
+		nodes, usesLocalEnv, err := prepare(ctx, spec, role)
 		if err != nil {
 			return p.s.diagnoseError(err)
 		}
@@ -193,13 +191,6 @@ func (p *jobPreparer) prepareJob(ctx context.Context, spec *pb.JobSpec, isInner 
 // prepareRole prepares one role. usesLocalEnv is true if the role sees the user's own files.
 func (p *jobPreparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec) (nodes *pb.InspectWorkdirResponse, usesLocalEnv bool, err error) {
 	local := p.flags.projects[role]
-	if local.InheritsFrom != nil {
-		local.InheritCode(role)
-		if !local.NamesDependencies() {
-			source := p.roles[local.InheritsFrom]
-			return source.nodes, source.usesLocalEnv, nil
-		}
-	}
 	onWindows := jobspec.IsWindowsPath(local.Dir) // no node can share the directory
 	if onWindows && (local.Code == jobspec.CodeShared || role.Image != "" && local.Code != jobspec.CodeUpload) {
 		return nil, false, invalidInputf("the nodes cannot access %s, because it is a directory on a Windows machine", filepath.Clean(local.Dir)).
@@ -220,6 +211,9 @@ func (p *jobPreparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *p
 		return nil, false, err
 	}
 	upload := onWindows || local.Code == jobspec.CodeUpload || nodes.GetSharing() == pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
+	if local.InheritsFrom != nil && detect && nodes.GetPlatform() != "" && jobspec.HasRelativeOutputs(role) {
+		upload = true
+	}
 	if explicit && nodes.GetPlatform() == "" {
 		return nil, false, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no ready node that matches the job can run uploaded code").
 			Hint("check the nodes with llmos nodes; a cluster with node pools needs one permanent node; after an upgrade of the servers and agents, run: llmos upgrade finish")

@@ -100,7 +100,11 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 		return nil, err
 	}
 	flags.sweep.base = f.Sweep()
+	evaluationPriority := f.Spec.EachCheckpoint.GetPriority()
 	errs = flags.overrideSpec(a, set, f.Spec)
+	if f.SetsEvaluationPriority() {
+		f.Spec.EachCheckpoint.Priority = evaluationPriority
+	}
 	flags.fromFile, flags.imports = true, append(flags.imports, f.Imports()...)
 	for _, role := range subjobs.Roles(f.Spec) {
 		errs = append(errs, flags.setProject(role, f.Project(role), filepath.Dir(path))...)

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -232,6 +233,15 @@ func (a *app) showCreatedByUser(resp *pb.RevokeAccessResponse, revoked bool) {
 	}
 	for _, id := range resp.CreatedKeys {
 		a.printf("  API key %s\n", id)
+	}
+	var holders []string
+	for _, k := range resp.CreatedCredentials {
+		if k.Person != "" && k.Limit == nil { // a limited credential cannot create others
+			holders = append(holders, k.Person)
+		}
+	}
+	if revoked && len(holders) > 0 {
+		a.printf("Tokens and API keys that were created as %s stay valid. To review them, run llmos token ls and llmos key ls.\n", strings.Join(slices.Compact(holders), ", "))
 	}
 }
 

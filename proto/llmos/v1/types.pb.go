@@ -2833,7 +2833,10 @@ type RoleSpec struct {
 	Framework Framework `protobuf:"varint,52,opt,name=framework,proto3,enum=llmos.v1.Framework" json:"framework,omitempty"`
 	// True if other roles of the job train and this role does not. The server sets this field at
 	// submission and ignores the submitted value.
-	Auxiliary     bool `protobuf:"varint,53,opt,name=auxiliary,proto3" json:"auxiliary,omitempty"`
+	Auxiliary bool `protobuf:"varint,53,opt,name=auxiliary,proto3" json:"auxiliary,omitempty"`
+	// True if the role avoids the nodes whose default user is root, because a task of another account
+	// submitted the job. The server sets this field at submission and ignores the submitted value.
+	NotRoot       bool `protobuf:"varint,2100,opt,name=not_root,json=notRoot,proto3" json:"not_root,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3018,6 +3021,13 @@ func (x *RoleSpec) GetFramework() Framework {
 func (x *RoleSpec) GetAuxiliary() bool {
 	if x != nil {
 		return x.Auxiliary
+	}
+	return false
+}
+
+func (x *RoleSpec) GetNotRoot() bool {
+	if x != nil {
+		return x.NotRoot
 	}
 	return false
 }
@@ -9427,7 +9437,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x02of\x18\x01 \x03(\v2\x0e.llmos.v1.ExprR\x02of\"5\n" +
 	"\tExprMatch\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
-	"\x06values\x18\x02 \x03(\tR\x06values\"\xc0\x06\n" +
+	"\x06values\x18\x02 \x03(\tR\x06values\"\xe2\x06\n" +
 	"\bRoleSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x18\n" +
@@ -9452,7 +9462,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06mounts\x18\xf1\x01 \x03(\v2\x13.llmos.v1.MountSpecB\x04\xc0\xf3\x18\x06R\x06mounts\x124\n" +
 	"\asecrets\x18\xe0\x03 \x03(\v2\x13.llmos.v1.SecretUseB\x04\xc0\xf3\x18\x06R\asecrets\x127\n" +
 	"\tframework\x184 \x01(\x0e2\x13.llmos.v1.FrameworkB\x04\xc0\xf3\x18\aR\tframework\x12\"\n" +
-	"\tauxiliary\x185 \x01(\bB\x04\xc0\xf3\x18\aR\tauxiliary\x1a6\n" +
+	"\tauxiliary\x185 \x01(\bB\x04\xc0\xf3\x18\aR\tauxiliary\x12 \n" +
+	"\bnot_root\x18\xb4\x10 \x01(\bB\x04\xc0\xf3\x18\tR\anotRoot\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"a\n" +

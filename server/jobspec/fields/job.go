@@ -23,7 +23,7 @@ var General = []Field{
 	{"notify", anyOf(text, notify), "none", "team",
 		"Sends the job's events to one of your notification destinations. A string is short for `notify.destination`."},
 	{"may", oneOrList(enum("submit", "manage")), "none", "[submit]",
-		"Extra permissions for the job's tasks. `submit` lets a task submit more jobs to the same queue without logging in. `manage` also lets a task list, stop, update, signal and enter the owner's other jobs in that queue, and pass the permission on."},
+		"Extra permissions for the job's tasks. `submit` lets a task submit more jobs to the same queue without logging in. `manage` also lets a task list, stop, update, signal and enter the owner's other jobs with that queue and Unix account, and pass the permission on."},
 	{"roles", listOf(mapping(append([]Field{roleName, roleFramework}, Role...)...)), "one role, defined by the top-level fields", "[{name: trainer, command: ./train.sh}, {name: ps, command: ./ps.sh}]",
 		"The roles of a job that runs several different commands. Each entry has a `name` and the role fields. All roles start together."},
 	{"service", anyOf(span, service), "none", "{replicas: 2}",
