@@ -61,6 +61,11 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	if err := labelSweepRerun(ctx, s, id, spec); err != nil {
 		return s.diagnoseError(err)
 	}
+	if spec.Array != nil && (cmd.Flags().Changed("array") || cmd.Flags().Changed("after")) {
+		if err := submit.RestorePerIndexDependencies(ctx, s, id, spec); err != nil {
+			return s.diagnoseError(err)
+		}
+	}
 	b := &submission{specs: []*pb.JobSpec{spec}}
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
 		return err

@@ -48,6 +48,9 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, now time.Tim
 		if spec.Array, err = arraySpecForFailedIndices(ctx, c, job); err != nil {
 			return nil, err
 		}
+		if err := copyElementInputs(ctx, c, job.Id, spec); err != nil {
+			return nil, err
+		}
 	case !client.Finished(job.State):
 		return nil, conflictErrorf("cannot rerun job %s, which has not finished", job.Id).Hint("wait for the job to finish, or stop the job with: llmos stop %s", job.Id)
 	case job.Parent != "":
@@ -61,7 +64,7 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, now time.Tim
 	if err := copyServiceInputs(ctx, c, view.ServiceIds, spec); err != nil {
 		return nil, err
 	}
-	return spec, dropMissingDependencies(ctx, c, spec)
+	return spec, dropSettledDependencies(ctx, c, job, spec)
 }
 
 // copyServiceInputs takes missing input versions from the services with the given IDs. Before state
@@ -127,25 +130,6 @@ func adjustSpecForChildJob(ctx context.Context, c JobQuerier, job *pb.Job, spec 
 	if spec.Name != "" {
 		spec.Name, spec.GenerateName = "", spec.Name
 	}
-	return nil
-}
-
-// dropMissingDependencies removes dependencies on jobs that the cluster has deleted.
-func dropMissingDependencies(ctx context.Context, c JobQuerier, spec *pb.JobSpec) error {
-	var kept []*pb.Dependency
-	for _, d := range spec.After {
-		_, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: d.Job})
-		if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-			return err
-		}
-		if err == nil {
-			kept = append(kept, d)
-		} else if name := unresolvedInput(spec); name != "" {
-			return conflictErrorf("input %s may be an output of job %s, which has been deleted", name, d.Job).
-				Hint("submit the job file again with an exact version, such as %s@1", name)
-		}
-	}
-	spec.After = kept
 	return nil
 }
 
