@@ -31,7 +31,7 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	if f := a.checkArrayIndices(spec.Array); f != nil {
 		return f
 	}
-	if f := checkCheckpointAndResumeSpec(spec); f != nil {
+	if f := a.checkCheckpointAndResumeSpec(spec); f != nil {
 		return f
 	}
 	if f := checkServiceSpec(spec); f != nil {

@@ -44,7 +44,8 @@ func (a *applier) createArrayTasks(parent *pb.Job, ticket admission.Ticket, bloc
 		if len(blockers) == 0 {
 			blockers = earlier
 		}
-		c := a.newChildJob(parent, ticket, n, blockers)
+		elementTicket, checkpoint := a.resolveElementResume(parent, n, ticket)
+		c := a.newChildJob(parent, elementTicket, n, blockers)
 		if number != 0 {
 			number++
 			c.Number = number
@@ -54,6 +55,9 @@ func (a *applier) createArrayTasks(parent *pb.Job, ticket admission.Ticket, bloc
 			return f
 		}
 		if f := a.txn.PutJob(c); f != nil {
+			return f
+		}
+		if f := a.inheritCheckpoint(c, checkpoint); f != nil {
 			return f
 		}
 	}

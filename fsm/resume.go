@@ -150,6 +150,10 @@ func (a *applier) resolveResume(spec *pb.JobSpec, by actor) (*pb.JobSpec, []*pb.
 	if f := a.checkCanUseData(by, state.JobQueue(job.Spec)); f != nil {
 		return nil, nil, withField(f, "resume")
 	}
+	if spec.Array != nil {
+		resolved, f := a.resolveArrayResume(spec, job)
+		return resolved, nil, f
+	}
 	steps := a.txn.SavedSteps(job.Id)
 	i := slices.IndexFunc(steps, func(s state.SavedStep) bool { return s.Usable && (want.Step == 0 || s.Step == want.Step) })
 	if i < 0 {
@@ -187,7 +191,7 @@ func (a *applier) inheritCheckpoint(job *pb.Job, parts []*pb.Checkpoint) *pb.Fau
 	return a.refreshSavedStep(job.Id, ranks...)
 }
 
-func checkCheckpointAndResumeSpec(s *pb.JobSpec) *pb.Fault {
+func (a *applier) checkCheckpointAndResumeSpec(s *pb.JobSpec) *pb.Fault {
 	if c := s.Checkpoint; c != nil {
 		switch {
 		case len(c.Path) > maxTextBytes:
@@ -207,6 +211,8 @@ func checkCheckpointAndResumeSpec(s *pb.JobSpec) *pb.Fault {
 		return invalidFieldError("resume", "invalid job name or ID %q", truncateText(r.Job))
 	case r.Step < 0 || r.Step > maxTimeMS:
 		return invalidFieldError("resume", "invalid step %d", r.Step)
+	case s.Array != nil && s.Cron == nil && a.txn.Supports(stateversion.ArrayResume):
+		return nil
 	case s.Array != nil || s.Cron != nil:
 		return withHint(invalidFieldError("resume", "a job array or cron job cannot resume from a checkpoint"), "resume the checkpoint in a single job")
 	}

@@ -37,5 +37,14 @@ func (t Ticket) SetOwner(job *pb.Job) {
 func (t Ticket) ForElements() Ticket {
 	t.spec = proto.CloneOf(t.spec)
 	t.spec.Array = nil
+	t.spec.Resume = nil
+	return t
+}
+
+// WithResume returns the ticket for an element that starts from its own checkpoint, or from scratch
+// if resume is nil.
+func (t Ticket) WithResume(resume *pb.ResumeSpec) Ticket {
+	t.spec = proto.CloneOf(t.spec)
+	t.spec.Resume = resume
 	return t
 }

@@ -101,7 +101,8 @@ const (
 
 // State version 9, which is not released yet.
 const (
-	Admission = 9 // the rights rules of package admission, Job.last_rejection and the transfer of spares
+	Admission   = 9 // the rights rules of package admission, Job.last_rejection and the transfer of spares
+	ArrayResume = 9 // each element of an array resumes from the same index of another array
 	// InnerJobs resolves the inputs of services and evaluations with those of their owner, and passes the
 	// owner's labels and priority changes to evaluations.
 	InnerJobs = 9

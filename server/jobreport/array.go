@@ -74,6 +74,7 @@ func ExplainArray(st *state.State, array *pb.Job, tasks iter.Seq[*pb.Job], waiti
 	var waits, fails reasonGroups
 	var failed, diverged []int32
 	running, pending, asked := 0, 0, 0
+	canContinue := false
 	for c := range tasks {
 		if state.IsJobFinished(c.State) && DivergenceProblem(c, st.Attempt(c.Id, c.Epoch), nil) != nil {
 			diverged = append(diverged, c.ArrayIndex)
@@ -82,6 +83,7 @@ func ExplainArray(st *state.State, array *pb.Job, tasks iter.Seq[*pb.Job], waiti
 		case c.State == pb.JobState_JOB_STATE_SUCCEEDED:
 		case state.IsJobFinished(c.State):
 			failed = append(failed, c.ArrayIndex)
+			canContinue = canContinue || continueHint(st, c) != ""
 			fails.add(c.ArrayIndex, strings.ToLower(strings.TrimPrefix(c.State.String(), "JOB_STATE_")), withoutDependencyIndex(array, c, c.Reason), "")
 		case c.State != pb.JobState_JOB_STATE_PENDING:
 			running++
@@ -124,6 +126,9 @@ func ExplainArray(st *state.State, array *pb.Job, tasks iter.Seq[*pb.Job], waiti
 	}
 	if len(fails) > 0 && state.IsJobFinished(array.State) {
 		x.Remedy = "to rerun the unsuccessful array jobs, run: llmos run --again " + array.Id
+		if canContinue {
+			x.Remedy = "to continue the unsuccessful array jobs from their checkpoints, run: llmos run --continue " + array.Id
+		}
 	}
 	if n := len(diverged); n > 0 {
 		x.Reason += fmt.Sprintf("; %d of %s diverged (%s %s)", n, humanize.Plural(array.Copies, "run"),

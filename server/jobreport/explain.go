@@ -58,7 +58,7 @@ func ExplainJobState(st *state.State, job *pb.Job, lastProbe string, x *pb.Expla
 // "" if the job has no checkpoint, or if the job would only fail again.
 func continueHint(st *state.State, job *pb.Job) string {
 	switch kind := job.EndReason.GetKind(); {
-	case job.State == pb.JobState_JOB_STATE_SUCCEEDED, state.JobOwner(job).Relation == state.Spare, isArrayTask(st, job):
+	case job.State == pb.JobState_JOB_STATE_SUCCEEDED, state.JobOwner(job).Relation == state.Spare:
 		return ""
 	case kind == pb.EndKind_END_KIND_DIVERGED, compat.IsTaskFailure(kind), job.EndReason == nil && !job.StopRequested:
 		return ""

@@ -106,8 +106,10 @@ func (vl *validator) checkCheckpointAndResume(s *pb.JobSpec) {
 			vl.addErrorf("resume", "invalid job name or ID %s", quoteInput(r.Job)).Hint("use a value such as train or train-1@1200")
 		case r.Step < 0:
 			vl.addErrorf("resume", "invalid checkpoint step %d: must not be negative", r.Step).Hint("omit the step to resume from the latest checkpoint")
-		case s.Array != nil || s.Cron != nil:
-			vl.addErrorf("resume", "resume is not supported for job arrays and cron jobs").Hint("omit resume, or submit a single job")
+		case s.Cron != nil:
+			vl.addErrorf("resume", "resume is not supported for cron jobs").Hint("omit resume, or submit a single job")
+		case s.Array != nil && (s.StoreResume != nil || r.Step != 0):
+			vl.addErrorf("resume", "a job array cannot resume from a step or from a store").Hint("name another job array, or submit a single job")
 		}
 	}
 }

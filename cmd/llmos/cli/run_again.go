@@ -52,10 +52,9 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 		return s.diagnoseError(err)
 	}
 	if r.continued != "" {
-		if spec.Array != nil {
-			return invalidInputf("cannot continue %s, because job arrays cannot start from a checkpoint", id).Hint("to rerun the unsuccessful indices, run: llmos run --again %s", id)
+		if err := submit.ContinueFrom(ctx, s, id, spec); err != nil {
+			return s.diagnoseError(err)
 		}
-		spec.Resume, spec.StoreResume = &pb.ResumeSpec{Job: id}, nil
 	}
 	removeSharedGitLabels(spec)
 	if err := labelSweepRerun(ctx, s, id, spec); err != nil {

@@ -44,6 +44,8 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, now time.Tim
 		return nil, conflictErrorf("cannot rerun %s, which is a service or a replica of a service", job.Id).Hint("to update or redeploy a service, run: llmos serve FILE")
 	case spec.Cron != nil:
 		return nil, conflictErrorf("cannot rerun %s, which is a cron job", job.Id).Hint("name one of its runs instead, as in: llmos run --again %s_0", job.Id)
+	case spec.Array != nil && job.State == pb.JobState_JOB_STATE_STOPPING: // the rerun would omit the stopping elements
+		return nil, conflictErrorf("cannot rerun job array %s, which is still stopping", job.Id).Hint("to wait for the job array, run: llmos wait %s", job.Id)
 	case spec.Array != nil:
 		if spec.Array, err = arraySpecForFailedIndices(ctx, c, job); err != nil {
 			return nil, err
@@ -65,6 +67,22 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, now time.Tim
 		return nil, err
 	}
 	return spec, dropSettledDependencies(ctx, c, job, spec)
+}
+
+// ContinueFrom makes spec, a result of BuildRerunSpec, start from the checkpoints of the job with
+// the given ID.
+func ContinueFrom(ctx context.Context, c JobQuerier, id string, spec *pb.JobSpec) error {
+	spec.Resume = &pb.ResumeSpec{Job: id}
+	spec.StoreResume = nil
+	if spec.Array == nil {
+		return nil
+	}
+	view, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: id})
+	if err != nil {
+		return err
+	}
+	spec.Resume.Job = cmp.Or(view.Job.Parent, id)
+	return nil
 }
 
 // copyServiceInputs takes missing input versions from the services with the given IDs. Before state
@@ -124,6 +142,9 @@ func adjustSpecForChildJob(ctx context.Context, c JobQuerier, job *pb.Job, spec 
 	}
 	if array := parent.GetJob().GetSpec().GetArray(); array != nil {
 		spec.Array = subsetArraySpec(array, indices.From([]int32{job.ArrayIndex}))
+		if spec.Resume != nil {
+			spec.Resume = proto.CloneOf(parent.Job.Spec.Resume)
+		}
 		return nil
 	}
 	spec.After = nil // a cron run waits only for the run that it replaces

@@ -132,7 +132,7 @@ var Failures = []Field{
 		"How many times llmos restarts the job after a task fails. A restart after preemption or a node failure does not count as a retry."},
 	{"checkpoint", anyOf(duration, checkpoint), "none", "{path: out, keep: 3}",
 		"Stores the checkpoints that the job writes, and restores the latest checkpoint when the job restarts. `{}` selects the defaults. A plain duration is short for `checkpoint.every`, which alone does not store checkpoints."},
-	{"resume", text, "none", "train-1@1200", "Starts the job from a checkpoint of another job, given as `JOB@STEP`. Omit `@STEP` to use that job's latest checkpoint. With the prefix `store:`, the checkpoint comes from the job's store."},
+	{"resume", text, "none", "train-1@1200", "Starts the job from a checkpoint of another job, given as `JOB@STEP`. Omit `@STEP` to use that job's latest checkpoint. With the prefix `store:`, the checkpoint comes from the job's store. A job array names another job array with the same parameters, and each index resumes from its own latest checkpoint."},
 	{"store", text, "the store of the queue", "s3://runs/llmos", "An S3 bucket or a shared directory that receives copies of the job's checkpoints and outputs. Only a cluster operator can set this field."},
 	{"lost_after", duration, "`60s`", "5m", "How long a node can be unreachable before llmos restarts the job without that node."},
 	{"repair", anyOf(duration, enum("none")), "`2m`", "5m",
