@@ -176,9 +176,7 @@ func (s *clusterService) buildJobView(st *state.State, job *pb.Job) *pb.JobView 
 	if state.IsService(job) {
 		v.Replicas = s.replicaViews(st, job)
 	}
-	for _, service := range st.OwnedServices(job) {
-		v.ServiceIds = append(v.ServiceIds, service.Id)
-	}
+	v.ServiceIds = jobreport.OwnedServiceIDs(s.b.Archive(), s.b.LocalState(), job)
 	return v
 }
 

@@ -3,6 +3,7 @@ package jobreport
 import (
 	"fmt"
 	"iter"
+	"slices"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -125,4 +126,24 @@ func AllArrayTasks(a *archive.Archive, st *state.State, array string) iter.Seq[*
 			}
 		}
 	}
+}
+
+// OwnedServiceIDs returns the IDs of a job's services in the order of its spec. The job and each
+// service may be in live or in the archive. Errors reading the archive are ignored.
+func OwnedServiceIDs(a *archive.Archive, live *state.State, job *pb.Job) (ids []string) {
+	services := live.OwnedServices(job)
+	if want := len(job.Spec.GetServices()); len(services) < want {
+		// The services directly follow their job in submission order.
+		following, _ := a.ListJobs(archive.ListOptions{After: job, OmitChildren: true, Limit: want})
+		for _, e := range following {
+			if e.Job.Serving.GetOwner().GetJobId() == job.Id && live.Job(e.Job.Id) == nil {
+				services = append(services, e.Job)
+			}
+		}
+		slices.SortFunc(services, compareSubmitOrder)
+	}
+	for _, service := range services {
+		ids = append(ids, service.Id)
+	}
+	return ids
 }

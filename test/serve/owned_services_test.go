@@ -169,3 +169,16 @@ checkpoint:
 		t.Error("the evaluation wrote its output to the shared directory")
 	}
 }
+
+func TestServiceLogsRemainAfterRun(t *testing.T) {
+	s := startSmallCluster(t)
+	s.mustRunCLI("run", "--wait", s.writeFile("rl.yaml", `{name: rl, command: "true", services: [{name: reward, service: {replicas: 2},
+  resources: {cpu: 10m}, command: "echo started $LLMOS_JOB_ID; exec python3 -m http.server $LLMOS_PORT_HTTP"}]}`))
+	s.WaitForJob("rl-reward-1", "its end", inState(pb.JobState_JOB_STATE_CANCELLED))
+	for _, command := range []string{"logs rl", "logs rl-reward", "logs -f rl", "logs -f rl-reward"} {
+		out := s.mustRunCLI(strings.Fields(command)...)
+		if strings.Count(out, "started rl-reward-1_0") != 1 || strings.Count(out, "started rl-reward-1_1") != 1 {
+			t.Errorf("llmos %s printed %q, want one line from each replica", command, out)
+		}
+	}
+}

@@ -24,14 +24,14 @@ type replicaLogReader struct {
 	firstErr error
 }
 
-// printServiceLogs prints the logs of a service's current replicas. With req.Follow, it also
-// follows new replicas until the service ends.
+// printServiceLogs prints the logs of a service's replicas. With req.Follow, it also follows
+// new replicas until the service ends.
 func (a *app) printServiceLogs(ctx context.Context, s *session, view *pb.JobView, req *pb.ReadLogsRequest, asJSON bool) error {
 	id := view.GetJob().GetId()
 	switch {
 	case asJSON:
 		return invalidInputf("-o json prints the logs of a single job, but %s is a service with replicas", id).Hint("list the replicas with llmos ps --copies, and then name one replica, as in: llmos logs -o json %s_0", id)
-	case len(view.Replicas) == 0 && !req.Follow:
+	case len(view.Replicas) == 0 && !showsFinishedReplicas(view) && !req.Follow:
 		a.eprintf("service %s currently has no replicas; to see the reason, run: llmos why %s\n", id, id)
 		return nil
 	}
@@ -41,10 +41,15 @@ func (a *app) printServiceLogs(ctx context.Context, s *session, view *pb.JobView
 	}
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
-	l.startNewReaders(reading, view)
+	a.noteOmittedReplicas(view)
+	first := firstFinishedReplica(view)
+	l.startNewReaders(reading, view, first)
 	var err error
 	if req.Follow {
-		err = s.WatchJob(ctx, id, func(v *pb.JobView) error { l.startNewReaders(reading, v); return nil })
+		err = s.WatchJob(ctx, id, func(v *pb.JobView) error {
+			l.startNewReaders(reading, v, first)
+			return nil
+		})
 		if ctx.Err() != nil {
 			stop()
 		}
@@ -71,15 +76,27 @@ func (a *app) printRunLogs(ctx context.Context, s *session, job *pb.JobView, req
 	if req.Follow {
 		defer l.view.StartAutoRefresh()()
 	}
+	var services []*pb.JobView
 	for _, id := range job.ServiceIds {
-		l.readers.Go(func() {
-			service, err := s.FindJob(ctx, id)
-			if err == nil {
-				l.startNewReaders(ctx, service)
-			}
-			if err == nil && req.Follow { // a service finishes with its job
-				err = s.WatchJob(ctx, id, func(v *pb.JobView) error { l.startNewReaders(ctx, v); return nil })
-			}
+		service, err := s.FindJob(ctx, id)
+		if err != nil {
+			l.recordError(ctx, err)
+			continue
+		}
+		a.noteOmittedReplicas(service)
+		services = append(services, service)
+	}
+	for _, service := range services {
+		first := firstFinishedReplica(service)
+		l.startNewReaders(ctx, service, first)
+		if !req.Follow {
+			continue
+		}
+		l.readers.Go(func() { // a service finishes with its job
+			err := s.WatchJob(ctx, service.Job.Id, func(v *pb.JobView) error {
+				l.startNewReaders(ctx, v, first)
+				return nil
+			})
 			l.recordError(ctx, err)
 		})
 	}
@@ -88,27 +105,49 @@ func (a *app) printRunLogs(ctx context.Context, s *session, job *pb.JobView, req
 	return cmp.Or(ctx.Err(), l.firstErr, l.view.Close())
 }
 
-// startNewReaders starts a log reader for each replica that has none yet. If a service of a job has no
-// replicas, the last replicas are read, because they show why the job has failed.
-func (l *replicaLogReader) startNewReaders(ctx context.Context, v *pb.JobView) {
+// startNewReaders starts a log reader for each unfinished replica, and for each replica whose
+// number is at least first.
+func (l *replicaLogReader) startNewReaders(ctx context.Context, v *pb.JobView, first int32) {
 	var ids []string
 	for _, r := range v.GetReplicas() {
 		ids = append(ids, r.JobId)
 	}
+	for n := first; n < v.Job.Copies; n++ {
+		ids = append(ids, fmt.Sprintf("%s_%d", v.Job.Id, n))
+	}
 	prefix := ""
-	if owner := v.Job.Serving.GetOwner(); l.named && owner != nil {
-		prefix = owner.Name + "."
-		for n := max(v.Job.Copies-int32(min(len(owner.Slots), maxFinishedReplicasRead)), 0); len(v.Replicas) == 0 && n < v.Job.Copies; n++ {
-			ids = append(ids, fmt.Sprintf("%s_%d", v.Job.Id, n))
-		}
+	if l.named {
+		prefix = v.Job.Serving.GetOwner().GetName() + "."
 	}
 	for _, id := range ids {
 		l.startReader(ctx, id, prefix+id[strings.LastIndexByte(id, '_')+1:]+".")
 	}
 }
 
-// maxFinishedReplicasRead is less than the number of finished replicas that the servers keep.
-const maxFinishedReplicasRead = 8
+// maxFinishedReplicasRead limits the streams for a service that has replaced many replicas.
+const maxFinishedReplicasRead = 64
+
+// showsFinishedReplicas reports whether a service's logs include its finished replicas. They do
+// once the service stops, and while a job's service has no other replicas.
+func showsFinishedReplicas(v *pb.JobView) bool {
+	isStopped := v.Job.State != pb.JobState_JOB_STATE_RUNNING
+	isOwned := v.Job.Serving.GetOwner() != nil
+	return v.Job.Copies > 0 && (isStopped || isOwned && len(v.Replicas) == 0)
+}
+
+// firstFinishedReplica returns the number from which replicas are read even if they have finished.
+func firstFinishedReplica(v *pb.JobView) int32 {
+	if !showsFinishedReplicas(v) {
+		return v.Job.Copies
+	}
+	return max(v.Job.Copies-maxFinishedReplicasRead, 0)
+}
+
+func (a *app) noteOmittedReplicas(v *pb.JobView) {
+	if showsFinishedReplicas(v) && v.Job.Copies > maxFinishedReplicasRead {
+		a.eprintf("note: showing the last %d of %d replicas; to see an earlier replica, run: llmos logs %s_0\n", maxFinishedReplicasRead, v.Job.Copies, v.Job.Id)
+	}
+}
 
 // startReader prints the log of a job in the background, unless the job has a reader already.
 func (l *replicaLogReader) startReader(ctx context.Context, jobID, prefix string) {

@@ -579,7 +579,7 @@ type JobView struct {
 	// For an array job or a service: the GPUs that its elements or replicas have allocated, in
 	// thousandths of a device.
 	ChildrenGpuMilli int64 `protobuf:"varint,1602,opt,name=children_gpu_milli,json=childrenGpuMilli,proto3" json:"children_gpu_milli,omitempty"`
-	// IDs of the services that the job owns, unless they have been archived. Not set by ListJobs.
+	// IDs of the services that the job owns, including archived services. Not set by ListJobs.
 	ServiceIds    []string `protobuf:"bytes,1700,rep,name=service_ids,json=serviceIds,proto3" json:"service_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
