@@ -16,13 +16,16 @@ import (
 )
 
 // TestGRPOExampleLearnsThroughFailures runs deploy/jobs/grpo on three servers and three agents. It
-// kills a rollout replica and then the leader, which stays down together with its gateway.
+// kills a rollout replica and then the leader, which stays down together with its gateway. It then
+// stops the run and continues it.
 func TestGRPOExampleLearnsThroughFailures(t *testing.T) {
 	if os.Getenv("LLMOS_TEST_RL") == "" {
 		t.Skip("make e2e-rl installs PyTorch and runs this test")
 	}
 	const (
 		trainer, service = "grpo-1", "grpo-rollout-1"
+		continued        = "grpo-2"
+		continuedService = "grpo-rollout-2"
 		steps            = 80
 		window           = 5 // number of steps in the first and the last mean reward
 		minRise          = 0.2
@@ -52,21 +55,33 @@ func TestGRPOExampleLearnsThroughFailures(t *testing.T) {
 	leader.Kill()
 	step := c.WaitForJob(trainer, "an answer from a new leader", inState(pb.JobState_JOB_STATE_RUNNING)).Job.SavedStep
 	t.Logf("killed the leader %s at step %d", leader.Name, step)
-	if step >= steps-window {
-		t.Errorf("the leader was killed at step %d, want a step before %d", step, steps-window)
+
+	waitForStep(step + window)
+	c.MustRun("stop", trainer)
+	stopped := c.WaitForJob(trainer, "its end", inState(pb.JobState_JOB_STATE_CANCELLED)).Job
+	c.WaitForJob(service, "its end", inState(pb.JobState_JOB_STATE_CANCELLED))
+	c.MustRun("run", "--continue", trainer)
+	finished := c.WaitForJob(continued, "success", inState(pb.JobState_JOB_STATE_SUCCEEDED)).Job
+	c.WaitForJob(continuedService, "its end", inState(pb.JobState_JOB_STATE_CANCELLED))
+	if stopped.Epoch != 1 || finished.Epoch != 1 {
+		t.Errorf("the trainers ended in attempts %d and %d, want 1 and 1", stopped.Epoch, finished.Epoch)
+	}
+	resumed := int(finished.Spec.Resume.GetStep())
+	if resumed < int(stopped.SavedStep) || resumed > steps-window {
+		t.Fatalf("the run continued from step %d, want a step from %d to %d", resumed, stopped.SavedStep, steps-window)
 	}
 
-	if v := c.WaitForJob(trainer, "success", inState(pb.JobState_JOB_STATE_SUCCEEDED)); v.Job.Epoch != 1 {
-		t.Errorf("the trainer finished in attempt %d, want 1", v.Job.Epoch)
+	logBefore := c.MustRun("logs", trainer)
+	logAfter := c.MustRun("logs", continued)
+	t.Logf("the log before the stop:\n%s\nthe log after the stop:\n%s", logBefore, logAfter)
+	before := onPolicyRewards(t, logBefore)
+	after := onPolicyRewards(t, logAfter)
+	// The stop can arrive between the last save and its progress line.
+	if len(before) < resumed-1 || len(after) != steps-resumed {
+		t.Fatalf("the trainers reported %d and %d steps, want at least %d and exactly %d", len(before), len(after), resumed-1, steps-resumed)
 	}
-	c.WaitForJob(service, "its end", inState(pb.JobState_JOB_STATE_CANCELLED))
-	log := c.MustRun("logs", trainer)
-	t.Logf("the trainer's log:\n%s", log)
-	rewards := onPolicyRewards(t, log)
-	if len(rewards) != steps {
-		t.Fatalf("the trainer reported %d steps, want %d", len(rewards), steps)
-	}
-	first, last := meanReward(rewards[:window]), meanReward(rewards[steps-window:])
+	first := meanReward(before[:window])
+	last := meanReward(after[len(after)-window:])
 	t.Logf("the mean reward went from %.3f to %.3f", first, last)
 	if last-first < minRise {
 		t.Errorf("the mean reward rose by %.3f, want at least %.1f", last-first, minRise)
