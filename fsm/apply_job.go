@@ -309,6 +309,8 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why 
 	switch owner := state.JobOwner(job); owner.Relation {
 	case state.Child:
 		return a.handleChildEnd(job)
+	case state.Evaluation:
+		return a.recordEvaluationMetrics(job)
 	case state.Spare:
 		return a.handleSpareEnd(a.txn.Job(owner.JobID))
 	}

@@ -11,6 +11,7 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
 	"llmos/proto/subjobs"
 )
 
@@ -100,6 +101,21 @@ func (a *applier) submitEvaluation(job *pb.Job, step *state.SavedStep) *pb.Fault
 		return f
 	}
 	return a.inheritCheckpoint(a.txn.Job(created.JobId), step.Ranks)
+}
+
+// recordEvaluationMetrics copies a finished evaluation's results to its run, which can be archived
+// at another time. An unsuccessful evaluation does not count, because its values may be partial.
+func (a *applier) recordEvaluationMetrics(evaluation *pb.Job) *pb.Fault {
+	if !a.txn.Supports(stateversion.EvaluationMetrics) || evaluation.State != pb.JobState_JOB_STATE_SUCCEEDED || evaluation.Metrics == nil {
+		return nil
+	}
+	run := a.txn.Job(evaluation.Evaluates)
+	if run == nil { // archived at an earlier state version
+		return nil
+	}
+	run = state.CopyJob(run)
+	run.EvaluationMetrics = runmetrics.AddEvaluation(run.EvaluationMetrics, evaluation)
+	return a.txn.PutJob(run)
 }
 
 // releaseEvaluatedCheckpoint deletes a finished evaluation's records of its checkpoint.

@@ -1,6 +1,9 @@
 package state
 
-import pb "llmos/proto/llmos/v1"
+import (
+	"llmos/fsm/stateversion"
+	pb "llmos/proto/llmos/v1"
+)
 
 // JobsFinishedBefore returns the IDs of up to limit deletable jobs that finished before ms, oldest
 // first. It skips jobs that still hold an allocation, because a lost task may still be running, and
@@ -33,9 +36,12 @@ func (t *Txn) AppendDeletableJobs(ids []string, id string, limit int) []string {
 	return ids
 }
 
-// canDeleteJob reports whether a finished job has no allocation and no dependent job that is still
-// waiting.
+// canDeleteJob reports whether a finished job has no allocation, no dependent job that is still
+// waiting, and no evaluation that can still add metrics.
 func (t *Txn) canDeleteJob(id string) bool {
+	if t.Supports(stateversion.EvaluationMetrics) && t.hasUnfinishedEvaluations(id) {
+		return false
+	}
 	return !hasKeyWithPrefix(&t.allocations.Editor, nulTerminatedKey(id)) && !hasKeyWithPrefix(&t.propagations, propagationKey(propagateEnd, id))
 }
 
@@ -97,4 +103,8 @@ func (t *Txn) SurplusReplicas(serviceID string, keep int) (ids []string) {
 		}
 	}
 	return ids
+}
+
+func (t *Txn) hasUnfinishedEvaluations(id string) bool {
+	return t.Job(id).GetSpec().GetEachCheckpoint() != nil && len(t.UnfinishedOwnedJobs(OwnerLink{id, Evaluation})) > 0
 }

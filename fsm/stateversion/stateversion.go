@@ -103,6 +103,8 @@ const (
 const (
 	Admission   = 9 // the rights rules of package admission, Job.last_rejection and the transfer of spares
 	ArrayResume = 9 // each element of an array resumes from the same index of another array
+	// EvaluationMetrics adds Job.evaluation_metrics, and keeps a job until its evaluations finish.
+	EvaluationMetrics = 9
 	// InnerJobs resolves the inputs of services and evaluations with those of their owner, and passes the
 	// owner's labels and priority changes to evaluations.
 	InnerJobs = 9

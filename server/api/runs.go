@@ -10,6 +10,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
 	"llmos/server/jobreport"
 )
 
@@ -25,7 +26,7 @@ func (s *clusterService) ListRuns(ctx context.Context, req *pb.ListRunsRequest) 
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request names %d jobs, but must name 1 to %d", len(names), maxComparedJobs).
 			Hint("name a job array to compare its elements").At("job_ids", 0)
 	}
-	if err := checkFieldLength("metric", req.GetMetric(), limits.ProgressNameBytes); err != nil {
+	if err := checkFieldLength("metric", strings.TrimPrefix(req.GetMetric(), runmetrics.EvaluationPrefix), limits.ProgressNameBytes); err != nil {
 		return nil, err
 	}
 	if _, known := pb.MetricGoal_name[int32(req.GetGoal())]; !known {

@@ -55,6 +55,9 @@ func (s *clusterService) GetSeries(ctx context.Context, req *pb.GetSeriesRequest
 		tasks = append(tasks, r.taskReaders(epoch)...)
 	}
 	r.readProgressLogs(ctx, tasks[:min(len(tasks), maxSeriesTasks)], curves)
+	if req.GetEpoch() == 0 {
+		curves.AddEvaluations(job, max(rank, 0))
+	}
 	resp := curves.Response()
 	if err := ctx.Err(); err != nil {
 		return nil, fault.From(err)

@@ -13,16 +13,18 @@ import (
 // This file finds the problems that a job's state does not show. Every client displays the result, so
 // the CLI and the console cannot disagree.
 
-// JobMetrics returns a job's metrics over all attempts. progress holds the latest reports of the
-// job's tasks. Only those of live tasks are added, because the job's record includes the others.
+// JobMetrics returns a job's metrics over all attempts, and the metrics of its evaluations.
+// progress holds the latest reports of the job's tasks. Only those of live tasks are added, because
+// the job's record includes the others.
 func JobMetrics(st *state.State, job *pb.Job, progress []*pb.Progress) *pb.MetricSummary {
 	metrics := job.Metrics
 	for _, p := range progress {
 		if p.Metrics != nil && (job.Metrics == nil || state.IsTaskLive(st.Task(p.TaskId).GetState())) {
-			return runmetrics.Merge(metrics, p.Metrics) // progress is sorted by rank
+			metrics = runmetrics.Merge(metrics, p.Metrics)
+			break // progress is sorted by rank
 		}
 	}
-	return metrics
+	return runmetrics.WithEvaluations(metrics, job.EvaluationMetrics)
 }
 
 // DivergenceProblem returns the problem of a job whose latest attempt has diverged, or nil. attempt

@@ -53,7 +53,7 @@ func RankFinishedArray(a *archive.Archive, st *state.State, id string) *pb.ListR
 	}
 	var runs []*pb.Run
 	for job := range AllArrayTasks(a, st, id) {
-		runs = append(runs, NewRun(job, sweep, job.Metrics, DivergenceProblem(job, st.Attempt(job.Id, job.Epoch), nil)))
+		runs = append(runs, NewRun(job, sweep, JobMetrics(st, job, nil), DivergenceProblem(job, st.Attempt(job.Id, job.Epoch), nil)))
 		if len(runs) > limits.ArraySize {
 			return nil
 		}
@@ -67,7 +67,7 @@ func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.Met
 	resp := &pb.ListRunsResponse{Runs: runs, MetricNames: metricNames(runs)}
 	for _, sweep := range sweeps {
 		metric = cmp.Or(metric, sweep.Metric)
-		if metric == sweep.Metric {
+		if resolveMetric(resp.MetricNames, metric) == resolveMetric(resp.MetricNames, sweep.Metric) {
 			goal = cmp.Or(goal, sweep.Goal)
 		}
 		for _, p := range sweep.Parameters {
@@ -76,7 +76,7 @@ func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.Met
 			}
 		}
 	}
-	resp.Metric = cmp.Or(metric, defaultMetric(resp.MetricNames))
+	resp.Metric = cmp.Or(resolveMetric(resp.MetricNames, metric), defaultMetric(resp.MetricNames))
 	resp.Goal = cmp.Or(goal, goalForName(resp.Metric))
 
 	type rank struct {
@@ -105,6 +105,15 @@ func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.Met
 	}
 	dropExcessMetrics(resp)
 	return resp
+}
+
+// resolveMetric adds the evaluation prefix to name if only evaluations have reported the metric.
+func resolveMetric(reported []string, name string) string {
+	prefixed := runmetrics.EvaluationPrefix + name
+	if !slices.Contains(reported, name) && slices.Contains(reported, prefixed) {
+		return prefixed
+	}
+	return name
 }
 
 func isDisqualified(run *pb.Run) bool {
@@ -149,7 +158,7 @@ var higherIsBetter = []string{"acc", "accuracy", "auc", "auroc", "bleu", "f1", "
 
 func goalForName(name string) pb.MetricGoal {
 	name = strings.ToLower(name)
-	words := strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune("_/.-@", r) })
+	words := strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune("_/.-@:", r) })
 	isHigher := slices.ContainsFunc(words, func(word string) bool { return slices.Contains(higherIsBetter, word) })
 	if !runmetrics.IsLoss(name) && (isHigher || strings.HasSuffix(name, "_per_s")) {
 		return pb.MetricGoal_METRIC_GOAL_MAX

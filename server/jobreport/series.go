@@ -9,6 +9,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
 	"llmos/proto/taskconventions"
 )
 
@@ -119,6 +120,29 @@ func (c *SeriesCollector) Task(epoch uint64, rank int32, isResourceUsage bool) f
 				c.addSample(seriesKey{v.Name, isResourceUsage, int32(epoch), rank}, chunk.TimeMs, step, v.Value)
 			}
 		})
+	}
+}
+
+// AddEvaluations adds the scores of a job's evaluations as series of the given rank. The series
+// have epoch 0, because they span all attempts. Call AddEvaluations after the logs have been read,
+// so that a series of the trainer keeps its name.
+func (c *SeriesCollector) AddEvaluations(job *pb.Job, rank int32) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	taken := map[string]bool{}
+	for key := range c.series {
+		taken[key.name] = true
+	}
+	for _, m := range job.EvaluationMetrics {
+		name := runmetrics.EvaluationPrefix + m.Name
+		if taken[name] || len(c.names) > 0 && !c.names[name] {
+			continue
+		}
+		for _, score := range m.Scores {
+			if score.NonFinite == "" {
+				c.addSample(seriesKey{name: name, rank: rank}, score.SubmittedMs, score.Step, score.Value)
+			}
+		}
 	}
 }
 

@@ -53,7 +53,7 @@ original sweep and the rerun.`,
 			if err != nil {
 				return err
 			}
-			if req.Metric != "" && len(resp.MetricNames) > 0 && !slices.ContainsFunc(resp.Runs, func(r *pb.Run) bool { return runmetrics.Find(r.Metrics, req.Metric) != nil }) {
+			if req.Metric != "" && len(resp.MetricNames) > 0 && !slices.ContainsFunc(resp.Runs, func(r *pb.Run) bool { return runmetrics.Find(r.Metrics, resp.Metric) != nil }) {
 				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "no run has reported the metric %s", fault.Quoted(req.Metric)).Hint("the reported metrics are %s", strings.Join(resp.MetricNames, ", "))
 			}
 			defer a.notePartialReruns(ctx, s, findNamedJobs(ctx, s, args)) // the note follows the table
@@ -152,11 +152,17 @@ func describeBestRun(resp *pb.ListRunsResponse) string {
 	case i < 0:
 		return "No best run: every run diverged, failed, was cancelled or has not reported " + resp.Metric + "."
 	}
-	best, extreme := resp.Runs[i], "lowest"
+	best := resp.Runs[i]
+	metric := runmetrics.Find(best.Metrics, resp.Metric)
+	extreme, step := "lowest", metric.GetMinStep()
 	if resp.Goal == pb.MetricGoal_METRIC_GOAL_MAX {
-		extreme = "highest"
+		extreme, step = "highest", metric.GetMaxStep()
 	}
-	words := []string{"Best run:", best.JobId, "(" + extreme, resp.Metric, bestValue(runmetrics.Find(best.Metrics, resp.Metric), resp.Goal, formatMetricValue) + ")"}
+	score := bestValue(metric, resp.Goal, formatMetricValue)
+	if strings.HasPrefix(resp.Metric, runmetrics.EvaluationPrefix) { // the step identifies the checkpoint
+		score += " at step " + strconv.FormatInt(step, 10)
+	}
+	words := []string{"Best run:", best.JobId, "(" + extreme, resp.Metric, score + ")"}
 	if len(best.Parameters) > 0 {
 		words = append(words, "with")
 	}

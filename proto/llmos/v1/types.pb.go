@@ -3391,8 +3391,11 @@ type Job struct {
 	// Why the job last failed to create an evaluation, a spare or a cron run. The next run of a cron job
 	// clears the field.
 	LastRejection string `protobuf:"bytes,2100,opt,name=last_rejection,json=lastRejection,proto3" json:"last_rejection,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The results of the job's successful evaluations, sorted by name. At most 32. JobView.metrics
+	// includes each metric as "eval:NAME".
+	EvaluationMetrics []*EvaluationMetric `protobuf:"bytes,2300,rep,name=evaluation_metrics,json=evaluationMetrics,proto3" json:"evaluation_metrics,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Job) Reset() {
@@ -3803,6 +3806,152 @@ func (x *Job) GetLastRejection() string {
 	return ""
 }
 
+func (x *Job) GetEvaluationMetrics() []*EvaluationMetric {
+	if x != nil {
+		return x.EvaluationMetrics
+	}
+	return nil
+}
+
+// The values that the evaluations of a job's checkpoints reported for one metric.
+type EvaluationMetric struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Count int64                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"` // Number of finite values, including replaced and dropped values.
+	// Sorted by step, with one score for each step. A long list is downsampled.
+	Scores        []*EvaluationScore `protobuf:"bytes,3,rep,name=scores,proto3" json:"scores,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EvaluationMetric) Reset() {
+	*x = EvaluationMetric{}
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EvaluationMetric) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EvaluationMetric) ProtoMessage() {}
+
+func (x *EvaluationMetric) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EvaluationMetric.ProtoReflect.Descriptor instead.
+func (*EvaluationMetric) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *EvaluationMetric) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *EvaluationMetric) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *EvaluationMetric) GetScores() []*EvaluationScore {
+	if x != nil {
+		return x.Scores
+	}
+	return nil
+}
+
+// The last value that one evaluation reported for a metric.
+type EvaluationScore struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Step          int64                  `protobuf:"varint,1,opt,name=step,proto3" json:"step,omitempty"` // Step of the evaluated checkpoint.
+	Value         float64                `protobuf:"fixed64,2,opt,name=value,proto3" json:"value,omitempty"`
+	NonFinite     string                 `protobuf:"bytes,3,opt,name=non_finite,json=nonFinite,proto3" json:"non_finite,omitempty"`        // "NaN", "+Inf" or "-Inf" if the value is not finite. Empty otherwise.
+	JobNumber     uint64                 `protobuf:"varint,4,opt,name=job_number,json=jobNumber,proto3" json:"job_number,omitempty"`       // Job.number of the evaluation.
+	SubmittedMs   int64                  `protobuf:"varint,5,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"` // When the evaluation was submitted.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EvaluationScore) Reset() {
+	*x = EvaluationScore{}
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EvaluationScore) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EvaluationScore) ProtoMessage() {}
+
+func (x *EvaluationScore) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EvaluationScore.ProtoReflect.Descriptor instead.
+func (*EvaluationScore) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *EvaluationScore) GetStep() int64 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
+
+func (x *EvaluationScore) GetValue() float64 {
+	if x != nil {
+		return x.Value
+	}
+	return 0
+}
+
+func (x *EvaluationScore) GetNonFinite() string {
+	if x != nil {
+		return x.NonFinite
+	}
+	return ""
+}
+
+func (x *EvaluationScore) GetJobNumber() uint64 {
+	if x != nil {
+		return x.JobNumber
+	}
+	return 0
+}
+
+func (x *EvaluationScore) GetSubmittedMs() int64 {
+	if x != nil {
+		return x.SubmittedMs
+	}
+	return 0
+}
+
 // JobChange is an update to a submitted job. Unset fields keep the current values.
 type JobChange struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -3827,7 +3976,7 @@ type JobChange struct {
 
 func (x *JobChange) Reset() {
 	*x = JobChange{}
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +3988,7 @@ func (x *JobChange) String() string {
 func (*JobChange) ProtoMessage() {}
 
 func (x *JobChange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +4001,7 @@ func (x *JobChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobChange.ProtoReflect.Descriptor instead.
 func (*JobChange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *JobChange) GetPriority() int32 {
@@ -3942,7 +4091,7 @@ type Dependencies struct {
 
 func (x *Dependencies) Reset() {
 	*x = Dependencies{}
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3954,7 +4103,7 @@ func (x *Dependencies) String() string {
 func (*Dependencies) ProtoMessage() {}
 
 func (x *Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3967,7 +4116,7 @@ func (x *Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependencies.ProtoReflect.Descriptor instead.
 func (*Dependencies) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Dependencies) GetAfter() []*Dependency {
@@ -4005,7 +4154,7 @@ type ServiceStatus struct {
 
 func (x *ServiceStatus) Reset() {
 	*x = ServiceStatus{}
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4017,7 +4166,7 @@ func (x *ServiceStatus) String() string {
 func (*ServiceStatus) ProtoMessage() {}
 
 func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4030,7 +4179,7 @@ func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceStatus.ProtoReflect.Descriptor instead.
 func (*ServiceStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ServiceStatus) GetReplicas() int32 {
@@ -4190,7 +4339,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4202,7 +4351,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4215,7 +4364,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Checkpoint) GetJobId() string {
@@ -4399,7 +4548,7 @@ type ResumePoint struct {
 
 func (x *ResumePoint) Reset() {
 	*x = ResumePoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4411,7 +4560,7 @@ func (x *ResumePoint) String() string {
 func (*ResumePoint) ProtoMessage() {}
 
 func (x *ResumePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4424,7 +4573,7 @@ func (x *ResumePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePoint.ProtoReflect.Descriptor instead.
 func (*ResumePoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ResumePoint) GetEpoch() uint64 {
@@ -4459,7 +4608,7 @@ type AvoidedNode struct {
 
 func (x *AvoidedNode) Reset() {
 	*x = AvoidedNode{}
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4471,7 +4620,7 @@ func (x *AvoidedNode) String() string {
 func (*AvoidedNode) ProtoMessage() {}
 
 func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4484,7 +4633,7 @@ func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvoidedNode.ProtoReflect.Descriptor instead.
 func (*AvoidedNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AvoidedNode) GetNodeId() string {
@@ -4518,7 +4667,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4530,7 +4679,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4543,7 +4692,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Claim) GetKind() ClaimKind {
@@ -4597,7 +4746,7 @@ type ClaimSlot struct {
 
 func (x *ClaimSlot) Reset() {
 	*x = ClaimSlot{}
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4609,7 +4758,7 @@ func (x *ClaimSlot) String() string {
 func (*ClaimSlot) ProtoMessage() {}
 
 func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4622,7 +4771,7 @@ func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimSlot.ProtoReflect.Descriptor instead.
 func (*ClaimSlot) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ClaimSlot) GetNodeId() string {
@@ -4715,7 +4864,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4727,7 +4876,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4740,7 +4889,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Attempt) GetJobId() string {
@@ -4932,7 +5081,7 @@ type EndReason struct {
 
 func (x *EndReason) Reset() {
 	*x = EndReason{}
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4944,7 +5093,7 @@ func (x *EndReason) String() string {
 func (*EndReason) ProtoMessage() {}
 
 func (x *EndReason) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4957,7 +5106,7 @@ func (x *EndReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndReason.ProtoReflect.Descriptor instead.
 func (*EndReason) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *EndReason) GetKind() EndKind {
@@ -5008,7 +5157,7 @@ type FoundImage struct {
 
 func (x *FoundImage) Reset() {
 	*x = FoundImage{}
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5020,7 +5169,7 @@ func (x *FoundImage) String() string {
 func (*FoundImage) ProtoMessage() {}
 
 func (x *FoundImage) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5033,7 +5182,7 @@ func (x *FoundImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundImage.ProtoReflect.Descriptor instead.
 func (*FoundImage) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FoundImage) GetId() string {
@@ -5098,7 +5247,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5110,7 +5259,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5123,7 +5272,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Task) GetId() string {
@@ -5306,7 +5455,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5318,7 +5467,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5331,7 +5480,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Device) GetId() string {
@@ -5564,7 +5713,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5576,7 +5725,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5589,7 +5738,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Node) GetId() string {
@@ -5981,7 +6130,7 @@ type NodeSandbox struct {
 
 func (x *NodeSandbox) Reset() {
 	*x = NodeSandbox{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5993,7 +6142,7 @@ func (x *NodeSandbox) String() string {
 func (*NodeSandbox) ProtoMessage() {}
 
 func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6006,7 +6155,7 @@ func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
 func (*NodeSandbox) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *NodeSandbox) GetFiles() bool {
@@ -6076,7 +6225,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6088,7 +6237,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6101,7 +6250,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -6131,7 +6280,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6143,7 +6292,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6156,7 +6305,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -6187,7 +6336,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6199,7 +6348,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6212,7 +6361,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -6256,7 +6405,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6268,7 +6417,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6281,7 +6430,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -6346,7 +6495,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6358,7 +6507,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6371,7 +6520,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -6415,7 +6564,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6427,7 +6576,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6440,7 +6589,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -6478,7 +6627,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6490,7 +6639,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6503,7 +6652,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -6577,7 +6726,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6589,7 +6738,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6602,7 +6751,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -6672,7 +6821,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6684,7 +6833,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6697,7 +6846,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -6803,7 +6952,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6815,7 +6964,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6828,7 +6977,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -6879,7 +7028,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6891,7 +7040,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6904,7 +7053,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -7045,7 +7194,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7057,7 +7206,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7070,7 +7219,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Queue) GetName() string {
@@ -7219,7 +7368,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7231,7 +7380,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7244,7 +7393,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -7279,7 +7428,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7291,7 +7440,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7304,7 +7453,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -7364,7 +7513,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7376,7 +7525,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7389,7 +7538,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -7516,7 +7665,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7528,7 +7677,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7541,7 +7690,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Reservation) GetName() string {
@@ -7678,7 +7827,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7690,7 +7839,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7703,7 +7852,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -7848,7 +7997,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7860,7 +8009,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7873,7 +8022,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *JoinToken) GetId() string {
@@ -7988,7 +8137,7 @@ type NodePresets struct {
 
 func (x *NodePresets) Reset() {
 	*x = NodePresets{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8000,7 +8149,7 @@ func (x *NodePresets) String() string {
 func (*NodePresets) ProtoMessage() {}
 
 func (x *NodePresets) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8013,7 +8162,7 @@ func (x *NodePresets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
 func (*NodePresets) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *NodePresets) GetLabels() map[string]string {
@@ -8052,7 +8201,7 @@ type Enrollment struct {
 
 func (x *Enrollment) Reset() {
 	*x = Enrollment{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8064,7 +8213,7 @@ func (x *Enrollment) String() string {
 func (*Enrollment) ProtoMessage() {}
 
 func (x *Enrollment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8077,7 +8226,7 @@ func (x *Enrollment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
 func (*Enrollment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Enrollment) GetNodeId() string {
@@ -8153,7 +8302,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8165,7 +8314,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8178,7 +8327,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -8280,7 +8429,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8292,7 +8441,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8305,7 +8454,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -8451,7 +8600,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8463,7 +8612,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8476,7 +8625,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -8556,7 +8705,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8568,7 +8717,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8581,7 +8730,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -8692,7 +8841,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8704,7 +8853,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8717,7 +8866,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -8808,7 +8957,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8820,7 +8969,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8833,7 +8982,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -8869,7 +9018,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8881,7 +9030,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8894,7 +9043,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -8960,7 +9109,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8972,7 +9121,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8985,7 +9134,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -9028,7 +9177,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9040,7 +9189,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9053,7 +9202,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -9095,7 +9244,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9107,7 +9256,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9120,7 +9269,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -9190,7 +9339,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9202,7 +9351,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9215,7 +9364,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -9246,7 +9395,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9258,7 +9407,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9271,7 +9420,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -9490,7 +9639,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xc0\x0f\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x92\x10\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -9557,7 +9706,20 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0esealed_payload\x18\x89\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\x12;\n" +
 	"\vslurm_steps\x18\x8a\x0e \x03(\v2\x13.llmos.v1.SlurmStepB\x04\xc0\xf3\x18\bR\n" +
 	"slurmSteps\x12,\n" +
-	"\x0elast_rejection\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\rlastRejection\"\x8b\x04\n" +
+	"\x0elast_rejection\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\rlastRejection\x12P\n" +
+	"\x12evaluation_metrics\x18\xfc\x11 \x03(\v2\x1a.llmos.v1.EvaluationMetricB\x04\xc0\xf3\x18\tR\x11evaluationMetrics\"o\n" +
+	"\x10EvaluationMetric\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\x121\n" +
+	"\x06scores\x18\x03 \x03(\v2\x19.llmos.v1.EvaluationScoreR\x06scores\"\x9c\x01\n" +
+	"\x0fEvaluationScore\x12\x12\n" +
+	"\x04step\x18\x01 \x01(\x03R\x04step\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x01R\x05value\x12\x1d\n" +
+	"\n" +
+	"non_finite\x18\x03 \x01(\tR\tnonFinite\x12\x1d\n" +
+	"\n" +
+	"job_number\x18\x04 \x01(\x04R\tjobNumber\x12!\n" +
+	"\fsubmitted_ms\x18\x05 \x01(\x03R\vsubmittedMs\"\x8b\x04\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
@@ -10324,7 +10486,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -10368,92 +10530,94 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*MountSpec)(nil),          // 39: llmos.v1.MountSpec
 	(*Resources)(nil),          // 40: llmos.v1.Resources
 	(*Job)(nil),                // 41: llmos.v1.Job
-	(*JobChange)(nil),          // 42: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 43: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 44: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),         // 45: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 46: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 47: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 48: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 49: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 50: llmos.v1.Attempt
-	(*EndReason)(nil),          // 51: llmos.v1.EndReason
-	(*FoundImage)(nil),         // 52: llmos.v1.FoundImage
-	(*Task)(nil),               // 53: llmos.v1.Task
-	(*Device)(nil),             // 54: llmos.v1.Device
-	(*Node)(nil),               // 55: llmos.v1.Node
-	(*NodeSandbox)(nil),        // 56: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 57: llmos.v1.Departure
-	(*Stray)(nil),              // 58: llmos.v1.Stray
-	(*HostFolder)(nil),         // 59: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 60: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 61: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 62: llmos.v1.HugePages
-	(*Drain)(nil),              // 63: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 64: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 65: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 66: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 67: llmos.v1.Allocation
-	(*Queue)(nil),              // 68: llmos.v1.Queue
-	(*LogBounds)(nil),          // 69: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 70: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 71: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 72: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 73: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 74: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 75: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 76: llmos.v1.Enrollment
-	(*Event)(nil),              // 77: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 78: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 79: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 80: llmos.v1.Progress
-	(*Sample)(nil),             // 81: llmos.v1.Sample
-	(*Rate)(nil),               // 82: llmos.v1.Rate
-	(*NodeSample)(nil),         // 83: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 84: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 85: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 86: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 87: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 88: llmos.v1.XIDAction
-	nil,                        // 89: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 90: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 91: llmos.v1.Node.LabelsEntry
-	nil,                        // 92: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 93: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 94: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 95: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 96: llmos.v1.JobNotify
-	(*SlurmSpec)(nil),          // 97: llmos.v1.SlurmSpec
-	(*InputSpec)(nil),          // 98: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 99: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 100: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 101: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 102: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 103: llmos.v1.MetricSummary
-	(*SlurmStep)(nil),          // 104: llmos.v1.SlurmStep
-	(*SlurmChange)(nil),        // 105: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 106: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 107: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 108: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 109: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 110: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 111: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 112: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 113: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 114: llmos.v1.HookFailure
-	(*ChargedGpuMeter)(nil),    // 115: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 116: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 117: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 118: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 119: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 120: llmos.v1.GpuMeter
-	(Doing)(0),                 // 121: llmos.v1.Doing
+	(*EvaluationMetric)(nil),   // 42: llmos.v1.EvaluationMetric
+	(*EvaluationScore)(nil),    // 43: llmos.v1.EvaluationScore
+	(*JobChange)(nil),          // 44: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 45: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 46: llmos.v1.ServiceStatus
+	(*Checkpoint)(nil),         // 47: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 48: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 49: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 50: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 51: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 52: llmos.v1.Attempt
+	(*EndReason)(nil),          // 53: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 54: llmos.v1.FoundImage
+	(*Task)(nil),               // 55: llmos.v1.Task
+	(*Device)(nil),             // 56: llmos.v1.Device
+	(*Node)(nil),               // 57: llmos.v1.Node
+	(*NodeSandbox)(nil),        // 58: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 59: llmos.v1.Departure
+	(*Stray)(nil),              // 60: llmos.v1.Stray
+	(*HostFolder)(nil),         // 61: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 62: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 63: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 64: llmos.v1.HugePages
+	(*Drain)(nil),              // 65: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 66: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 67: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 68: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 69: llmos.v1.Allocation
+	(*Queue)(nil),              // 70: llmos.v1.Queue
+	(*LogBounds)(nil),          // 71: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 72: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 73: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 74: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 75: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 76: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 77: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 78: llmos.v1.Enrollment
+	(*Event)(nil),              // 79: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 80: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 81: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 82: llmos.v1.Progress
+	(*Sample)(nil),             // 83: llmos.v1.Sample
+	(*Rate)(nil),               // 84: llmos.v1.Rate
+	(*NodeSample)(nil),         // 85: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 86: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 87: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 88: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 89: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 90: llmos.v1.XIDAction
+	nil,                        // 91: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 92: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 93: llmos.v1.Node.LabelsEntry
+	nil,                        // 94: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 95: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 96: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 97: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 98: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 99: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 100: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 101: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 102: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 103: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 104: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 105: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 106: llmos.v1.SlurmStep
+	(*SlurmChange)(nil),        // 107: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 108: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 109: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 110: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 111: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 112: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 113: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 114: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 115: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 116: llmos.v1.HookFailure
+	(*ChargedGpuMeter)(nil),    // 117: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 118: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 119: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 120: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 121: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 122: llmos.v1.GpuMeter
+	(Doing)(0),                 // 123: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	37,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	89,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	91,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	29,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	30,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	32,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -10461,15 +10625,15 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	26,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	27,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	94,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	96,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	95,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	96,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	97,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	98,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
 	24,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
 	24,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
 	28,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
-	97,  // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	99,  // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
 	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
@@ -10482,94 +10646,96 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	34,  // 29: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	36,  // 30: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	34,  // 31: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	90,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	92,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
 	40,  // 33: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	98,  // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	99,  // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	100, // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	101, // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	39,  // 36: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	38,  // 37: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	6,   // 38: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
 	24,  // 39: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
 	10,  // 40: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	48,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	47,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	44,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	100, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	50,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	49,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	46,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	102, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	25,  // 45: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	101, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	102, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	51,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	103, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	104, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
-	43,  // 51: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	105, // 52: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	29,  // 53: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	24,  // 54: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	106, // 55: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	107, // 56: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	108, // 57: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	109, // 58: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	110, // 59: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	111, // 60: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	112, // 61: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	12,  // 62: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	49,  // 63: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	66,  // 64: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	13,  // 65: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	15,  // 66: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	46,  // 67: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	51,  // 68: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	113, // 69: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	14,  // 70: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	17,  // 71: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	16,  // 72: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	18,  // 73: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	19,  // 74: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	54,  // 75: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	91,  // 76: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	63,  // 77: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	61,  // 78: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	62,  // 79: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	60,  // 80: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	59,  // 81: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	58,  // 82: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	57,  // 83: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	11,  // 84: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	56,  // 85: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	114, // 86: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	64,  // 87: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	66,  // 88: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	115, // 89: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	70,  // 90: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	69,  // 91: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	116, // 92: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	20,  // 93: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	117, // 94: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	118, // 95: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	21,  // 96: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	34,  // 97: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	22,  // 98: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	75,  // 99: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	92,  // 100: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	75,  // 101: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	119, // 102: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	93,  // 103: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	81,  // 104: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	103, // 105: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	120, // 106: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	82,  // 107: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	82,  // 108: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	121, // 109: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	62,  // 110: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	85,  // 111: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	86,  // 112: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	84,  // 113: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	88,  // 114: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	115, // [115:115] is the sub-list for method output_type
-	115, // [115:115] is the sub-list for method input_type
-	115, // [115:115] is the sub-list for extension type_name
-	115, // [115:115] is the sub-list for extension extendee
-	0,   // [0:115] is the sub-list for field type_name
+	103, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	104, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	53,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	105, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	106, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	42,  // 51: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
+	43,  // 52: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
+	45,  // 53: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	107, // 54: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	29,  // 55: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	24,  // 56: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	108, // 57: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	109, // 58: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	110, // 59: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	111, // 60: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	112, // 61: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	113, // 62: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	114, // 63: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	12,  // 64: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	51,  // 65: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	68,  // 66: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	13,  // 67: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	15,  // 68: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	48,  // 69: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	53,  // 70: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	115, // 71: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	14,  // 72: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	17,  // 73: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	16,  // 74: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	18,  // 75: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	19,  // 76: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	56,  // 77: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	93,  // 78: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	65,  // 79: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	63,  // 80: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	64,  // 81: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	62,  // 82: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	61,  // 83: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	60,  // 84: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	59,  // 85: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	11,  // 86: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	58,  // 87: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	116, // 88: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	66,  // 89: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	68,  // 90: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	117, // 91: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	72,  // 92: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	71,  // 93: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	118, // 94: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	20,  // 95: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	119, // 96: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	120, // 97: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	21,  // 98: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	34,  // 99: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	22,  // 100: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	77,  // 101: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	94,  // 102: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	77,  // 103: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	121, // 104: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	95,  // 105: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	83,  // 106: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	105, // 107: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	122, // 108: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	84,  // 109: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	84,  // 110: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	123, // 111: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	64,  // 112: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	87,  // 113: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	88,  // 114: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	86,  // 115: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	90,  // 116: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	117, // [117:117] is the sub-list for method output_type
+	117, // [117:117] is the sub-list for method input_type
+	117, // [117:117] is the sub-list for extension type_name
+	117, // [117:117] is the sub-list for extension extendee
+	0,   // [0:117] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -10597,14 +10763,14 @@ func file_llmos_v1_types_proto_init() {
 		(*Expr_Not)(nil),
 		(*Expr_Match)(nil),
 	}
-	file_llmos_v1_types_proto_msgTypes[19].OneofWrappers = []any{}
+	file_llmos_v1_types_proto_msgTypes[21].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      23,
-			NumMessages:   71,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

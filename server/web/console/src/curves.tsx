@@ -28,6 +28,7 @@ const titles: Record<string, string> = { loss: 'Loss', tokens_per_s: 'Tokens per
 function drawn(answer: SeriesAnswer): Curve[] {
   const curves = new Map<string, Curve & { rank: number }>();
   for (const s of [...answer.series].sort((a: Series, b: Series) => a.rank - b.rank || Number(a.epoch) - Number(b.epoch))) {
+    if (s.name.startsWith('eval:') && Number(s.epoch) === 0) continue; // evaluations are shown by step
     const banded = s.least?.length === s.value.length && s.most?.length === s.value.length;
     const least = banded ? s.least ?? [] : s.value;
     const most = banded ? s.most ?? [] : s.value;

@@ -12,6 +12,7 @@ import { isDiverged, shownState } from './health';
 import { JobSource, gitLabels } from './job_source';
 import { anything, hurry, oneJob, slowly, useLive } from './live';
 import { Curves } from './curves';
+import { Evaluations } from './evaluations';
 import { arrayText, attemptsOf, ended, front, gpusOf, isParent, isReplica, isService, modelOf, ownerOf, part, sentence, stateOf, stepText, tasksOf } from './model';
 import { OwnedServices } from './owned_services';
 import { Ago, Bar, Command, Missing, Moment, State, Text, mayChange, propose, quoted } from './parts';
@@ -161,6 +162,7 @@ export function JobPage({ id }: { id: string }): JSX.Element {
     {service && <ServicePanel view={view} names={names} />}
     <OwnedServices ids={view.service_ids ?? []} />
     <Curves view={view} />
+    <Evaluations view={view} />
     {view.tasks.length > 0 && <Ranks view={view} names={names} />}
     {(view.job.spec.array || view.job.spec.cron) && <ChildJobs parent={view.job} />}
     <Timeline view={view} checkpoints={checkpoints} names={names} />

@@ -24,7 +24,10 @@ export interface ServiceStatus {
   owner?: { job_id: string; name: string } | null; weights?: WeightsStatus | null;
 }
 
+export interface EvaluationMetric { name: string; scores: { step: string; value: number; non_finite: string }[] }
+
 export interface Job {
+  evaluation_metrics?: EvaluationMetric[];
   id: string; spec: JobSpec; state: string; user: string; submitted_ms: string; started_ms: string; finished_ms: string;
   exit_code: number; reason: string; epoch: string; earlier_epochs?: string[]; retries_left: number; parent: string; copies: number;
   copies_unfinished: number; copies_failed: number; saved_ms: string; saved_step: string; preemptions: number;
