@@ -62,7 +62,8 @@ func (sp *schedulingPass) applyReservationWindows() {
 
 // pickReservationNodes returns the nodes of a reservation: the named nodes, or else the nodes that
 // are expected to be free by the start time or soonest afterward. Nodes that run the reservation's
-// own jobs come first, which keeps the choice stable across passes.
+// own jobs come first, which keeps the choice stable across passes. An unreachable node remains a
+// candidate, because a new leader would otherwise evict the jobs of the first nodes that reconnect.
 func (sp *schedulingPass) pickReservationNodes(v *Reservation, taken map[int32]bool) []int32 {
 	capacity := sp.current.free
 	var nodes []int32
@@ -85,7 +86,7 @@ func (sp *schedulingPass) pickReservationNodes(v *Reservation, taken map[int32]b
 	var choices []choice
 	for node := range capacity.specs {
 		n := &capacity.specs[node]
-		if taken[int32(node)] || n.Status != NodeReady || n.Drained || (v.Where != nil && !n.Satisfies(v.Where)) {
+		if taken[int32(node)] || n.Status == NodeLost || n.Drained || (v.Where != nil && !n.Satisfies(v.Where)) {
 			continue
 		}
 		if v.Nodes <= 0 && len(n.Devices) == 0 {
@@ -101,7 +102,8 @@ func (sp *schedulingPass) pickReservationNodes(v *Reservation, taken map[int32]b
 			}
 			return 1
 		}
-		if c := cmp.Compare(a.afterMS, b.afterMS); c != 0 || v.Nodes > 0 {
+		readyFirst := cmp.Compare(capacity.specs[a.node].Status, capacity.specs[b.node].Status)
+		if c := cmp.Or(cmp.Compare(a.afterMS, b.afterMS), readyFirst); c != 0 || v.Nodes > 0 {
 			return c
 		}
 		return cmp.Compare(b.gpus, a.gpus)
