@@ -49,7 +49,7 @@ func (e weightsEvent) apply(sup *supervisor) {
 	if t == nil {
 		return
 	}
-	t.weightsReport = &pb.WeightsReport{Loaded: e.state.Loaded, Staged: e.state.Staged, Failed: e.state.Failed, Reason: e.state.Reason}
+	t.weightsReport = e.state.Report()
 	t.unreported, t.acked = true, false
 	if e.failure != "" && t.phase == reconcile.Running && t.handle != nil {
 		sup.log.Warn("stopping task after a failed change of its weights", "task", e.id, "reason", e.failure)
@@ -97,7 +97,8 @@ func (u *weightsUpdater) run(ctx context.Context) {
 		u.report(fmt.Sprintf("cannot read the state of the task's weights: %v", cmp.Or(err, errors.New("the file is missing"))))
 		return
 	}
-	if u.state.Loading != 0 && !u.load(ctx, u.state.Loading, u.state.LoadingNumber) {
+	interrupted := cmp.Or(u.state.Version, &pb.WeightVersion{Serial: u.state.Loading, Number: u.state.LoadingNumber})
+	if u.state.Loading != 0 && !u.load(ctx, interrupted) {
 		return
 	}
 	u.report("")
@@ -110,7 +111,12 @@ func (u *weightsUpdater) run(ctx context.Context) {
 		case <-retry:
 		}
 		desired := u.desired.Load()
-		if v := desired.Target.Version; v.Serial != u.state.Loaded && !u.load(ctx, v.Serial, v.Number) {
+		if u.state.Conflicts(desired.Next.GetVersion()) {
+			u.state.Loaded = 0
+			u.report("the restored cluster does not know the weights that the task has loaded")
+			return
+		}
+		if v := desired.Target.Version; u.state.MustLoad(v) && !u.load(ctx, v) {
 			return
 		}
 		err := u.stage(ctx, desired.Next)
@@ -128,7 +134,7 @@ func (u *weightsUpdater) run(ctx context.Context) {
 // stage fetches and checks next, which can be nil. It gives up as soon as the leader names another version.
 func (u *weightsUpdater) stage(ctx context.Context, next *pb.HeldWeights) error {
 	serial := next.GetVersion().GetSerial()
-	if next == nil || serial == u.state.Staged || serial == u.state.Failed {
+	if !u.state.MustStage(next.GetVersion()) {
 		return nil
 	}
 	if u.state.Staged != 0 {
@@ -174,7 +180,10 @@ func (u *weightsUpdater) recordStaged(serial uint64, err error, canceled bool) e
 }
 
 // load makes the engine serve a staged version, and reports whether the task can continue.
-func (u *weightsUpdater) load(ctx context.Context, serial uint64, number int64) bool {
+func (u *weightsUpdater) load(ctx context.Context, v *pb.WeightVersion) bool {
+	serial := v.Serial
+	number := v.Number
+	u.state.Version = v
 	resumeProbes := u.suspendProbes()
 	u.state.Loading, u.state.LoadingNumber = serial, number
 	err := cmp.Or(u.dir.SaveState(u.state), u.dir.Select(serial))
@@ -192,7 +201,7 @@ func (u *weightsUpdater) load(ctx context.Context, serial uint64, number int64) 
 		return false
 	}
 	resumeProbes()
-	u.state.Loaded, u.state.Staged, u.state.Loading = serial, 0, 0
+	u.state.FinishLoad(v)
 	u.report("")
 	if err := u.dir.RemoveExcept(serial); err != nil {
 		u.warn("failed to remove old weights", "task", u.assignment.Task.Id, "error", err)

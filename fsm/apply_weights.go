@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -59,6 +60,7 @@ func (a *applier) putWeights(service *pb.Job) (f *pb.Fault) {
 	if !proto.Equal(service.Serving, a.txn.Job(service.Id).Serving) {
 		f = a.txn.PutJob(service)
 	}
+	a.replicateCurrentWeights(service)
 	a.deleteUnusedWeights(service)
 	return f
 }
@@ -76,10 +78,13 @@ func (a *applier) offerWeights(service *pb.Job, offer *pb.WeightsOffer) *pb.Faul
 		return nil
 	}
 	if isWeightVersion(status.Current, offer.Number, v.ManifestSha256) {
+		if a.txn.Supports(stateversion.WeightsAsContent) { // a lost version can return under another number
+			status.Current = &pb.WeightVersion{Serial: status.Current.Serial, Number: offer.Number, Content: &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}}
+		}
 		status.RejectedNumber, status.RejectedReason = 0, ""
 		return a.setNextWeights(service, nil)
 	}
-	if f := a.setNextWeights(service, newWeightVersion(status, offer.Number, v)); f != nil || status.Current != nil {
+	if f := a.setNextWeights(service, a.newWeightVersion(status, offer.Number, v)); f != nil || status.Current != nil {
 		return f
 	}
 	return a.acceptNextWeights(service)
@@ -93,6 +98,10 @@ func isWeightVersion(v *pb.WeightVersion, number int64, digest []byte) bool {
 // It checks the owner's rights again, because they can change while the service runs.
 func (a *applier) offeredContent(service *pb.Job, offer *pb.WeightsOffer) (v *pb.ArtifactVersion, problem string) {
 	spec := service.Spec.Service.Weights
+	if offer.Initial && a.txn.Supports(stateversion.WeightsAsContent) {
+		ref := state.InitialWeights(service.Spec).GetArtifact()
+		return a.txn.ArtifactVersion(ref.GetName(), ref.GetVersion()), "the service has no initial weights"
+	}
 	if spec.Artifact != nil {
 		v, f := a.resolveArtifactRef(&pb.ArtifactRef{Name: spec.Artifact.Name, Version: uint64(offer.Number)}, jobActor(service))
 		return v, f.GetMessage()
@@ -124,7 +133,6 @@ func (a *applier) storeExtractedWeights(service *pb.Job, content *pb.ArtifactVer
 	}
 	artifact.Made = a.nextArtifactVersion(artifact)
 	artifact.Newest = artifact.Made
-	// The replicas' nodes store further copies. A copy on another node would have no base for a delta.
 	v = &pb.ArtifactVersion{Artifact: name, Version: artifact.Made, ManifestSha256: content.ManifestSha256, ContentName: truncateText(content.ContentName),
 		SizeBytes: content.SizeBytes, Files: content.Files, NodeIds: content.NodeIds, Copies: 1, User: service.User, CreatedMs: a.txn.TimeMS(),
 		Source: a.txn.Textf("checkpoint %s@%d", content.JobId, step), Origin: &pb.ArtifactOrigin{Queue: queue, Limit: service.Limit}}
@@ -134,6 +142,19 @@ func (a *applier) storeExtractedWeights(service *pb.Job, content *pb.ArtifactVer
 	return v, ""
 }
 
+// replicateCurrentWeights gives extracted weights the default number of copies. Until a version is current,
+// it has one copy, so that the second copy is usually the one that a replica fetches anyway.
+func (a *applier) replicateCurrentWeights(service *pb.Job) {
+	ref := service.Serving.Weights.Current.GetContent()
+	v := a.txn.ArtifactVersion(ref.GetName(), ref.GetVersion())
+	if v.GetCopies() != 1 || v.Artifact != weightsArtifactName(service) || !a.txn.Supports(stateversion.WeightsAsContent) {
+		return
+	}
+	v = state.CopyArtifactVersion(v)
+	v.Copies = 0
+	a.txn.PutArtifactVersion(v)
+}
+
 // deleteUnusedWeights deletes the extracted weights that a service no longer needs. It does nothing for
 // other jobs.
 func (a *applier) deleteUnusedWeights(service *pb.Job) {
@@ -141,7 +162,9 @@ func (a *applier) deleteUnusedWeights(service *pb.Job) {
 		return
 	}
 	for _, v := range a.txn.ArtifactVersions(weightsArtifactName(service)) {
-		if v.KeepMs > 0 && a.retentionReason(a.txn.Artifact(v.Artifact), v) == "" {
+		// While a restored cluster is paused, a replica can still report that it serves an adopted version.
+		isTemporary := v.KeepMs > 0 || v.Adopted && a.txn.Supports(stateversion.WeightsAsContent) && !a.txn.Cluster().GetPaused()
+		if isTemporary && a.retentionReason(a.txn.Artifact(v.Artifact), v) == "" {
 			a.txn.DeleteArtifactVersion(v)
 			a.updateArtifactAfterRemoval(v)
 		}
@@ -238,6 +261,10 @@ func (a *applier) applyWeightsReport(task *pb.Task, report *pb.WeightsReport) *p
 	if replica.Replica.GetWeights() == nil || task.Rank != 0 || task.Epoch != replica.Epoch {
 		return nil
 	}
+	if f := a.adoptLoadedWeights(replica, report.LoadedVersion); f != nil {
+		return f
+	}
+	replica = a.txn.Job(replica.Id)
 	f := a.changeReplicaWeights(replica, func(w *pb.ReplicaWeights) {
 		if w.Staged = report.Staged; state.IsLoadingWeights(replica) && report.Loaded == w.Target.Serial {
 			w.Loaded, w.DrainIndex, w.DrainMs = w.Target, 0, 0

@@ -47,3 +47,13 @@ func (a *applier) resolveElementResume(array *pb.Job, index int32, shared admiss
 	}
 	return shared.WithResume(&pb.ResumeSpec{Job: sourceID, Step: step.Step}), step.Ranks
 }
+
+// storedElementResume returns the checkpoint in a store from which an array's element starts, or nil if
+// the store has nothing newer than the nodes.
+func (a *applier) storedElementResume(array *pb.Job, index int32) *pb.StoredVersion {
+	if array.Spec.Resume == nil {
+		return nil
+	}
+	source := a.txn.Job(state.ChildJobID(array.Spec.Resume.Job, index))
+	return a.storedResume(source, state.NewestUsableStep(a.txn.SavedSteps(source.Id)))
+}

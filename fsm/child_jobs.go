@@ -60,6 +60,9 @@ func (a *applier) createArrayTasks(parent *pb.Job, ticket admission.Ticket, bloc
 		if f := a.inheritCheckpoint(c, checkpoint); f != nil {
 			return f
 		}
+		if f := a.startFromStore(c.Id, a.storedElementResume(parent, n)); f != nil {
+			return f
+		}
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -118,16 +119,21 @@ func (a *applier) syncWeights(service *pb.Job, old *pb.JobSpec) *pb.Fault {
 	}
 	switch v := a.txn.FindArtifactVersion(spec.Artifact); {
 	case isNewModel && v != nil:
-		status.Current, status.Proven = newWeightVersion(status, int64(v.Version), v), false
+		status.Current, status.Proven = a.newWeightVersion(status, int64(v.Version), v), false
 		status.Source = state.ContentIdentity(int64(v.Version), v.ManifestSha256)
 	case isNewModel && initial.GetVersion() > 0:
-		status.Current, status.Proven = newWeightVersion(status, 0, a.txn.ArtifactVersion(initial.Name, initial.Version)), false
+		status.Current, status.Proven = a.newWeightVersion(status, 0, a.txn.ArtifactVersion(initial.Name, initial.Version)), false
 	}
 	return nil
 }
 
 // newWeightVersion assigns the next serial of status, which must be a mutable copy, to the content v.
-func newWeightVersion(status *pb.WeightsStatus, number int64, v *pb.ArtifactVersion) *pb.WeightVersion {
-	status.Serial++
+// After a restore, it skips the serials that the agents may know.
+func (a *applier) newWeightVersion(status *pb.WeightsStatus, number int64, v *pb.ArtifactVersion) *pb.WeightVersion {
+	if a.txn.Supports(stateversion.WeightsAsContent) {
+		status.Serial = compat.ClusterGeneration(a.txn.Cluster()).NextNumberAfter(status.Serial)
+	} else {
+		status.Serial++
+	}
 	return &pb.WeightVersion{Serial: status.Serial, Number: number, Content: &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}}
 }

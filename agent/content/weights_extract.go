@@ -43,6 +43,13 @@ func (s *Service) ExtractWeights(ctx context.Context, req *pb.ExtractWeightsRequ
 		return nil, invalidArgumentError("%w", err)
 	}
 	defer s.manager.pinDigest(d)()
+	if len(req.GetStored().GetParts()) > 0 {
+		release, err := s.manager.fetchFromExternalStore(ctx, &pb.Holding{Stored: req.Stored}, d)
+		if err != nil {
+			return nil, storeFault(err)
+		}
+		defer release()
+	}
 	source, err := s.manager.tiers.Open(d)
 	if err != nil {
 		return nil, s.toAPIError(err)

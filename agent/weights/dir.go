@@ -59,17 +59,6 @@ func (d Dir) RemoveExcept(serials ...uint64) error {
 	return err
 }
 
-// State is what the agent knows about a task's weights. Versions are identified by their serials.
-type State struct {
-	Loaded uint64 `json:"loaded"`
-	Staged uint64 `json:"staged"`
-	Failed uint64 `json:"failed"`
-	Reason string `json:"reason"` // why Failed has failed
-	// Loading is set during a reload. The engine can be paused then, so the next agent process must finish it.
-	Loading       uint64 `json:"loading"`
-	LoadingNumber int64  `json:"loading_number"`
-}
-
 // LoadState returns the state that SaveState has saved, or the zero State.
 func (d Dir) LoadState() (s State, err error) {
 	_, err = datadir.ReadJSON(filepath.Join(d.Private(), stateFile), &s)

@@ -23,7 +23,7 @@ type entryDelta struct {
 
 // ChangeSet lists the records that may differ between two states.
 type ChangeSet struct {
-	Jobs  []string // IDs of jobs whose record or attempts changed; may contain duplicates
+	Jobs  []string // IDs of jobs whose record, attempts or probe results changed; may contain duplicates
 	Nodes []string // IDs of nodes whose record or account changed; may contain duplicates
 }
 
@@ -51,10 +51,11 @@ func (t *Txn) nextHistory() history[entryDelta] {
 		return history[entryDelta]{}
 	}
 	d := entryDelta{index: t.base.index, hash: t.base.hash}
-	if len(t.jobs.dirty)+len(t.attempts.dirty)+len(t.nodes.dirty)+len(t.accounts.dirty) > maxDeltaIDs {
+	if len(t.probedJobs)+len(t.jobs.dirty)+len(t.attempts.dirty)+len(t.nodes.dirty)+len(t.accounts.dirty) > maxDeltaIDs {
 		d.all = true
 		return history[entryDelta]{}.add(d) // ChangesSince never reads past this delta
 	}
+	d.jobs = t.probedJobs
 	for _, key := range t.jobs.dirty {
 		d.jobs = append(d.jobs, string(key))
 	}

@@ -62,6 +62,9 @@ func (t *Txn) PutTask(k *pb.Task) *pb.Fault {
 	k.ModifyIndex = t.index
 	t.tasks.putRecord(key, k)
 	t.updateTaskCounts(old, k)
+	if old.GetReady() != k.Ready {
+		t.probedJobs = append(t.probedJobs, k.JobId)
+	}
 	if _, held := t.allocations.Get(key); held {
 		t.nodeTasks.Put(nodeTaskKey(k.NodeId, key), k)
 	}

@@ -24,7 +24,8 @@ type Txn struct {
 	base        *State
 	archived    []ArchivedJob
 
-	accessWrites int // counts the writes to users and the access policy, and the rollbacks after them
+	probedJobs   []string // IDs of the jobs with a task whose readiness has changed
+	accessWrites int      // counts the writes to users and the access policy, and the rollbacks after them
 
 	cluster     tableEditor[*pb.ClusterMeta]
 	jobs        tableEditor[*pb.Job]

@@ -108,6 +108,11 @@ const (
 	// InnerJobs resolves the inputs of services and evaluations with those of their owner, and passes the
 	// owner's labels and priority changes to evaluations.
 	InnerJobs = 9
+	// LostResume fails a pending job that resumes from a lost checkpoint.
+	LostResume = 9
+	// WeightsAsContent replicates the current weights of a service, adopts loaded weights after a restore,
+	// and returns to the initial weights when a job starts again from the beginning.
+	WeightsAsContent = 9
 	// KeeperRanks adds Attempt.keeper_ranks and Node.restore_support, and prunes the tree that a live attempt
 	// resumed from once no task can need it.
 	KeeperRanks          = 9

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -83,4 +84,22 @@ func (w *checkpointWait) explain(nowMS int64) *pb.Explanation {
 	left := (time.Duration(w.untilMS-nowMS) * time.Millisecond).Round(time.Second)
 	return &pb.Explanation{Reason: fmt.Sprintf("waiting for unreachable node %s, which has the only copy of checkpoint %d", w.node.Name, w.step),
 		Remedy: fmt.Sprintf("%s in %s unless the node reconnects; to abandon the checkpoint and continue now, run: llmos nodes rm %s --force", otherwise, left, w.node.Name), ExpectedStartMs: w.untilMS}
+}
+
+// hasLostResumePoint reports whether a pending job must start from a checkpoint that no longer exists.
+func hasLostResumePoint(j *pb.Job) bool {
+	mustResume := j.Spec.GetResume() != nil && j.Spec.Array == nil && j.Spec.Service == nil
+	return mustResume && j.State == pb.JobState_JOB_STATE_PENDING && j.SavedMs == 0 && j.Store.GetNewest() == nil
+}
+
+// checkResumePoint fails a job that could never start. The job would otherwise keep preempting other
+// jobs and renting pool hosts. The nodes of a restored cluster can still report a copy.
+func (t *timerScan) checkResumePoint(j *pb.Job) {
+	st := t.c.st
+	if !hasLostResumePoint(j) || !st.Supports(stateversion.LostResume) || st.Cluster().GetPaused() || !t.isDue(t.nowMS) {
+		return
+	}
+	reason := fmt.Sprintf("the checkpoint of job %s at step %d is lost or unusable", j.Spec.Resume.Job, j.Spec.Resume.Step)
+	stop := &pb.StopJob{JobId: j.Id, ServiceFailed: true, Reason: reason}
+	t.commands = append(t.commands, &pb.Command{Op: &pb.Command_StopJob{StopJob: stop}})
 }

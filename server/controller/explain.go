@@ -29,7 +29,7 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 	case state.IsService(j):
 		return c.explainService(j)
 	case j.State == pb.JobState_JOB_STATE_RUNNING:
-		x := cmp.Or(c.explainFailingFetch(j), c.explainStartBarrier(j), c.liveness.Explain(c.st, j, c.now))
+		x := cmp.Or(c.explainFailingFetch(j), c.explainStartBarrier(j), c.liveness.Explain(c.st, j, c.now), c.explainFailingService(j))
 		if e := c.view.jobs[j.Id]; x == nil && e != nil {
 			return e.hang.Explain(j)
 		}

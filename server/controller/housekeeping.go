@@ -86,6 +86,19 @@ func (l *housekeepingLoop) proposalDone(*Controller, ProposalDone, bool) {
 	l.quietIndex = max(l.quietIndex, l.appliedIndex)
 }
 
+// waitsForEvaluations reports whether an evaluation can still add metrics to j.
+func (c *Controller) waitsForEvaluations(j *pb.Job) bool {
+	if j.Spec.GetEachCheckpoint() == nil {
+		return false
+	}
+	for evaluation := range c.st.OwnedJobs(state.OwnerLink{JobID: j.Id, Relation: state.Evaluation}) {
+		if !state.IsJobFinished(evaluation.State) {
+			return true
+		}
+	}
+	return false
+}
+
 // findExpiredJobs applies the age and count limits to finished jobs. It returns the finish-time
 // cutoff for deletion, the total number of jobs to delete, and the jobs to delete regardless of the
 // cutoff. Array tasks have a separate count limit, so that one user's large array does not displace
@@ -109,7 +122,7 @@ func (c *Controller) findExpiredJobs() (beforeMS int64, old int, named []string)
 		keep, hasCheckpoints := retained[j.Id]
 		overLimit := hasCheckpoints
 		switch {
-		case keep:
+		case keep || c.waitsForEvaluations(j):
 			oldestRetainedMS = j.FinishedMs
 			continue
 		case hasCheckpoints:

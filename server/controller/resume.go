@@ -94,7 +94,5 @@ func withoutKeptSteps(part *pb.Checkpoint) *pb.Checkpoint {
 
 // storedHolding describes one part of the version v in a store.
 func storedHolding(v *pb.StoredVersion, part *pb.Checkpoint) *pb.Holding {
-	p := &pb.StoredPart{Rank: part.Rank, Name: part.Name, ManifestSha256: part.ManifestSha256, SizeBytes: part.SizeBytes, Files: part.Files}
-	return &pb.Holding{Checkpoint: part,
-		Stored: &pb.StoredVersion{Location: v.Location, Queue: v.Queue, JobName: v.JobName, JobId: v.JobId, OriginMs: v.OriginMs, Number: v.Number, Parts: []*pb.StoredPart{p}}}
+	return &pb.Holding{Checkpoint: part, Stored: state.StoredPartVersion(v, part)}
 }

@@ -50,6 +50,7 @@ func (c *Controller) pendingReplicas(j *pb.Job) (pending []*pb.Job, short *pb.Jo
 func (c *Controller) buildPendingRun(e *jobEntry, nowMS int64) (scheduler.Job, bool) {
 	job := c.buildPendingJob(e, nowMS)
 	if len(e.job.Spec.GetServices()) == 0 {
+		job.Replacement = c.isReplacement(e.job)
 		return job, !c.waitsForOwner(e.job)
 	}
 	replicas, short := c.pendingReplicas(e.job)
@@ -58,6 +59,28 @@ func (c *Controller) buildPendingRun(e *jobEntry, nowMS int64) (scheduler.Job, b
 	}
 	c.planning.runGangs[e.job.Id] = replicas
 	return job, short == nil
+}
+
+// isReplacement reports whether a pending job is a replica that must not queue behind other jobs. That
+// applies to a running job's service up to its minimum, and to a restart with new weights.
+func (c *Controller) isReplacement(j *pb.Job) bool {
+	if !state.IsReplica(j) {
+		return false
+	}
+	service := c.st.Job(j.Parent)
+	wanted := service.Spec.Service.ReplicasMin
+	switch {
+	case service.Serving.Weights.GetNextRevision() == j.Replica.Revision:
+		wanted = service.Serving.Replicas
+	case state.RunOwnerID(j) == "":
+		return false
+	}
+	for r := range c.st.Replicas(service.Id) {
+		if state.IsActiveReplica(r) && (r.State == pb.JobState_JOB_STATE_RUNNING || r.ArrayIndex < j.ArrayIndex) {
+			wanted--
+		}
+	}
+	return wanted > 0
 }
 
 // buildRunPlacement is like buildGangPlacement, and separates the replicas from the job's own tasks.
@@ -95,7 +118,7 @@ func (c *Controller) serviceKey(jobID string) (key string, record *pb.AccessKey)
 func (c *Controller) unreadyService(j *pb.Job) (service *pb.Job, ready int32) {
 	for _, service := range c.st.OwnedServices(j) {
 		ready = 0
-		isBehind := c.lacksNewestCheckpoint(service, j)
+		isBehind := c.lacksStartingWeights(service, j)
 		for r := range c.st.Replicas(service.Id) {
 			if r.Replica.Ready && state.IsActiveReplica(r) && !isBehind && !state.HasOldWeights(service, r) {
 				ready++
@@ -108,19 +131,15 @@ func (c *Controller) unreadyService(j *pb.Job) (service *pb.Job, ready int32) {
 	return nil, 0
 }
 
-// lacksNewestCheckpoint reports whether a service that follows j has yet to accept or reject the
-// checkpoint from which j resumes. A resumed trainer must not sample from older weights.
-func (c *Controller) lacksNewestCheckpoint(service, j *pb.Job) bool {
+// lacksStartingWeights reports whether a service that follows j has yet to accept or reject the
+// checkpoint from which j resumes. A resumed trainer must not sample from other weights.
+func (c *Controller) lacksStartingWeights(service, j *pb.Job) bool {
 	if service.Spec.Service.Weights.GetJob() != j.Id {
 		return false
 	}
 	status := service.Serving.Weights
-	for _, step := range c.st.SavedSteps(j.Id) {
-		if step.Usable {
-			return status.Next != nil || !bytes.Equal(step.Identity(), status.Source)
-		}
-	}
-	return false
+	save, ok := c.st.FollowedSave(service)
+	return ok && (status.Next != nil || !bytes.Equal(save.Identity(), status.Source))
 }
 
 // isHeldForServices reports whether j is placed and none of its tasks has started.
@@ -136,6 +155,16 @@ func (c *Controller) isHeldForServices(j *pb.Job) bool {
 	return true
 }
 
+// lacksReplica reports whether a service has a pending replacement.
+func (c *Controller) lacksReplica(serviceID string) bool {
+	for r := range c.st.Replicas(serviceID) {
+		if r.State == pb.JobState_JOB_STATE_PENDING && c.isReplacement(r) {
+			return true
+		}
+	}
+	return false
+}
+
 // notifyRunOwner schedules the work that a change of a service can cause for the job that owns it.
 func (c *Controller) notifyRunOwner(serviceID string) {
 	owner := c.st.Job(state.RunOwnerID(c.st.Job(serviceID)))
@@ -143,7 +172,7 @@ func (c *Controller) notifyRunOwner(serviceID string) {
 		return
 	}
 	c.gangsToCheck[owner.Id] = true
-	c.planning.passNeeded = c.planning.passNeeded || owner.State == pb.JobState_JOB_STATE_PENDING
+	c.planning.passNeeded = c.planning.passNeeded || owner.State == pb.JobState_JOB_STATE_PENDING || c.lacksReplica(serviceID)
 	if s := c.sessions[c.st.Task(state.TaskID(owner.Id, owner.Epoch, 0)).GetNodeId()]; s != nil {
 		c.markSessionDirty(s)
 	}
@@ -205,6 +234,9 @@ func (c *Controller) explainRun(j *pb.Job) *pb.Explanation {
 		var ready int32
 		if service, ready = c.unreadyService(j); service != nil {
 			reason = fmt.Sprintf("waiting for service %s: %d of %d replicas are ready", service.Serving.Owner.Name, ready, service.Spec.Service.ReplicasMin)
+			if c.lacksStartingWeights(service, j) {
+				reason += " with the weights from which the job starts"
+			}
 		}
 	}
 	if reason == "" {
@@ -212,4 +244,19 @@ func (c *Controller) explainRun(j *pb.Job) *pb.Explanation {
 	}
 	x := cmp.Or(c.explainService(service), &pb.Explanation{})
 	return &pb.Explanation{Reason: reason, Details: x.Details, Remedy: "to see the output of the replicas, run: llmos logs " + service.Id}
+}
+
+// explainFailingService describes a service that the running job j may be waiting for, or returns nil.
+func (c *Controller) explainFailingService(j *pb.Job) *pb.Explanation {
+	for _, service := range c.st.OwnedServices(j) {
+		isServing := slices.ContainsFunc(slices.Collect(c.st.Replicas(service.Id)), func(r *pb.Job) bool { return r.Replica.Ready })
+		if isServing && !c.lacksReplica(service.Id) && service.Serving.Weights.GetRejectedReason() == "" {
+			continue
+		}
+		if x := c.explainService(service); x != nil {
+			x.Reason = fmt.Sprintf("the job may be waiting for service %s: %s", service.Serving.Owner.Name, x.Reason)
+			return x
+		}
+	}
+	return nil
 }

@@ -167,6 +167,9 @@ func (l *serviceLoop) proposalDone(c *Controller, ev ProposalDone, applied bool)
 // serviceSnapshot collects the inputs for a decision about a service.
 func (c *Controller) serviceSnapshot(job *pb.Job) *serving.ServiceSnapshot {
 	s := &serving.ServiceSnapshot{Job: job, Traffic: c.services.traffic, Now: c.now, NowMS: c.wallClockMS(), NodesFreed: func(id string) int { return countNodesFreedBy(c.st, id) }}
+	if weights := job.Serving.GetWeights(); weights.GetCurrent() != nil {
+		s.WeightsUnreachable = !c.st.IsWeightVersionReachable(weights.Current)
+	}
 	for j := range c.st.Children(job.Id) {
 		if state.IsJobFinished(j.State) {
 			s.Finished = append(s.Finished, j)

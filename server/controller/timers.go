@@ -101,6 +101,7 @@ func (t *timerScan) checkTimedJobs() {
 	for _, e := range t.c.view.withTimers {
 		j := e.job
 		t.checkRun(j)
+		t.checkResumePoint(j)
 		t.checkWarning(e)
 		switch {
 		case j.State == pb.JobState_JOB_STATE_SCHEDULED:

@@ -28,7 +28,7 @@ type schedulerView struct {
 	version             uint64       // counter for Node.Version; incremented on every node update
 	running             []*jobEntry  // jobs with a live or ending attempt, in submission order
 	unfinished          []*jobEntry  // unfinished jobs in submission order
-	withTimers          []*jobEntry  // cron jobs and jobs with a time limit
+	withTimers          []*jobEntry  // jobs for which hasTimers is true
 	syncedState         *state.State // state at the last sync; nil before the first sync
 }
 

@@ -220,7 +220,12 @@ func (s *schedulerView) updateJobLists(e *jobEntry, unfinished bool) {
 	s.pending = updateSorted(s.pending, e, compareEntrySubmitOrder, unfinished && pending)
 	s.pendingWithAffinity = updateSorted(s.pendingWithAffinity, e, compareEntrySubmitOrder, unfinished && pending && len(e.value.Near) > 0)
 	s.running = updateSorted(s.running, e, compareEntrySubmitOrder, unfinished && !pending && e.attempt != nil && e.attempt.State != pb.AttemptState_ATTEMPT_STATE_ENDED)
-	s.withTimers = updateSorted(s.withTimers, e, compareEntrySubmitOrder, unfinished && (e.job.State == pb.JobState_JOB_STATE_SCHEDULED || e.job.GetSpec().GetTimeLimitMs() > 0 || len(e.job.GetSpec().GetServices()) > 0))
+	s.withTimers = updateSorted(s.withTimers, e, compareEntrySubmitOrder, unfinished && hasTimers(e.job))
+}
+
+// hasTimers reports whether checkTimedJobs must visit j.
+func hasTimers(j *pb.Job) bool {
+	return j.State == pb.JobState_JOB_STATE_SCHEDULED || j.Spec.GetTimeLimitMs() > 0 || len(j.Spec.GetServices()) > 0 || hasLostResumePoint(j)
 }
 
 // updateSorted inserts member into a sorted list if wanted is true, and otherwise removes member.

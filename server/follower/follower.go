@@ -6,6 +6,7 @@ package follower
 import (
 	"context"
 	"log/slog"
+	"runtime/pprof"
 	"sync"
 	"time"
 
@@ -46,7 +47,7 @@ func Run(ctx context.Context, c Cluster) {
 			if _, known := followed.LoadOrStore(service.Id, true); !known {
 				work.Go(func() {
 					defer followed.Delete(service.Id)
-					c.follow(ctx, service.Id)
+					pprof.Do(ctx, pprof.Labels("service", service.Id), func(ctx context.Context) { c.follow(ctx, service.Id) })
 				})
 			}
 		}
@@ -108,7 +109,7 @@ func (c Cluster) extract(ctx context.Context, next *candidate, node *pb.Node) er
 	}
 	ctx, cancel := context.WithTimeout(ctx, extractTimeout)
 	defer cancel()
-	resp, err := agent.ExtractWeights(ctx, &pb.ExtractWeightsRequest{ManifestSha256: next.checkpoint.ManifestSha256, EntryPath: next.checkpoint.Tree.GetEntryPath()})
+	resp, err := agent.ExtractWeights(ctx, &pb.ExtractWeightsRequest{ManifestSha256: next.checkpoint.ManifestSha256, EntryPath: next.checkpoint.Tree.GetEntryPath(), Stored: next.stored})
 	if err != nil {
 		return fault.Crossed(err, false)
 	}

@@ -17,7 +17,8 @@ type candidate struct {
 	offer *pb.WeightsOffer // without content
 	// The remaining fields are set only for a checkpoint.
 	checkpoint *pb.Checkpoint
-	holders    []*pb.Node // the ready nodes that have the checkpoint; at least one
+	holders    []*pb.Node        // the ready nodes that have or can download the checkpoint; at least one
+	stored     *pb.StoredVersion // set if the checkpoint comes from a store
 }
 
 // findCandidate returns what a service must be offered at the Unix time nowMS, or nil.
@@ -33,22 +34,32 @@ func findCandidate(st *state.State, service *pb.Job, nowMS int64) *candidate {
 		}
 		return nil
 	}
-	steps := st.SavedSteps(spec.Job)
-	at := slices.IndexFunc(steps, func(s state.SavedStep) bool { return s.Usable })
-	if at < 0 {
+	save, ok := st.FollowedSave(service)
+	step := save.Step
+	switch {
+	case !ok, step == nil && len(status.Source) == 0:
 		return nil
+	case step == nil:
+		return &candidate{offer: &pb.WeightsOffer{Initial: true}}
 	}
-	step := &steps[at]
-	c := &candidate{offer: &pb.WeightsOffer{Source: step.Identity(), Number: step.Step}, checkpoint: step.Main(), holders: readyNodes(st, step.Main().NodeIds)}
+	c := &candidate{offer: &pb.WeightsOffer{Source: save.Identity(), Number: step.Step}, checkpoint: step.Main(), holders: readyNodes(st, step.Main().NodeIds)}
 	// Weights whose copies are all gone are extracted again.
 	isLost := func(v *pb.WeightVersion) bool {
-		return v != nil && v.Number == step.Step && status.RejectedReason == "" && !isReachable(st, v)
+		return v != nil && v.Number == step.Step && status.RejectedReason == "" && !st.IsWeightVersionReachable(v)
 	}
-	if len(c.holders) == 0 || bytes.Equal(c.offer.Source, status.Source) && !isLost(status.Current) && !isLost(status.Next) {
+	if bytes.Equal(c.offer.Source, status.Source) && !isLost(status.Current) && !isLost(status.Next) {
 		return nil
 	}
-	// The node that saved the checkpoint has the previous version too, which is the base of the delta.
-	saver := st.Task(state.TaskID(spec.Job, step.Epoch, c.checkpoint.Rank)).GetNodeId()
+	job := st.Job(spec.Job)
+	if save.Stored != nil {
+		c.stored = state.StoredPartVersion(save.Stored, c.checkpoint)
+		c.holders = nodesForQueue(st, state.JobQueue(job.Spec))
+	}
+	if len(c.holders) == 0 {
+		return nil
+	}
+	// The trainer's node has the previous version too, which is the base of the delta.
+	saver := st.Task(state.TaskID(job.Id, job.Epoch, c.checkpoint.Rank)).GetNodeId()
 	if i := slices.IndexFunc(c.holders, func(n *pb.Node) bool { return n.Id == saver }); i > 0 {
 		c.holders[0], c.holders[i] = c.holders[i], c.holders[0]
 	}
@@ -59,7 +70,8 @@ func findCandidate(st *state.State, service *pb.Job, nowMS int64) *candidate {
 // meantime are skipped, except for the newest.
 func acceptsOffer(st *state.State, service *pb.Job, nowMS int64) bool {
 	status := service.Serving.Weights
-	if status.Trials > 0 || status.NextRevision > 0 {
+	// After a restore, the replicas first report what they have loaded since the backup.
+	if st.Cluster().GetPaused() || status.Trials > 0 || status.NextRevision > 0 {
 		return false
 	}
 	if nowMS-status.ChangedMs >= stallTimeout.Milliseconds() {
@@ -70,15 +82,21 @@ func acceptsOffer(st *state.State, service *pb.Job, nowMS int64) bool {
 		if !t.GetReady() || st.Node(t.NodeId).GetState() != pb.NodeState_NODE_STATE_READY {
 			continue
 		}
-		if v := state.WantedWeights(service, r); state.IsLoadingWeights(r) || v != nil && isReachable(st, v) {
+		if v := state.WantedWeights(service, r); state.IsLoadingWeights(r) || v != nil && st.IsWeightVersionReachable(v) {
 			return false
 		}
 	}
 	return true
 }
 
-func isReachable(st *state.State, v *pb.WeightVersion) bool {
-	return len(readyNodes(st, st.ArtifactVersion(v.Content.Name, v.Content.Version).GetNodeIds())) > 0
+// nodesForQueue returns the ready nodes that may store the data of a queue.
+func nodesForQueue(st *state.State, queue string) (nodes []*pb.Node) {
+	for n := range st.Nodes() {
+		if n.State == pb.NodeState_NODE_STATE_READY && state.NodeAllowsQueue(n, queue) {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
 }
 
 func readyNodes(st *state.State, ids []string) (nodes []*pb.Node) {

@@ -63,7 +63,7 @@ func (j *jobIterator) checkQuota(i int, d fairshare.Demand, claimed bool) fairsh
 }
 
 // recordPlacement charges demand d to the queue of job i, which must have the priority of the job
-// that pop returned last.
+// that pop returned last, if any.
 func (j *jobIterator) recordPlacement(i int, d fairshare.Demand) {
 	switch {
 	case j.fairOrder != nil:

@@ -122,7 +122,7 @@ func (sp *schedulingPass) run() *Plan {
 	sp.selectStarvedJob()
 	plan.visitOrder = make([]int32, len(sp.jobs))
 	plan.Pending = make([]UnplacedJob, 0, len(sp.jobs))
-	turn := int32(0)
+	turn := sp.startReplacements()
 	for len(plan.Placements) < sp.policy.MaxGangs {
 		i, ok := sp.order.pop()
 		if !ok {
@@ -153,6 +153,26 @@ func (sp *schedulingPass) run() *Plan {
 		}
 	}
 	return plan
+}
+
+// startReplacements places the replacements that fit on free capacity, and returns their number. The
+// others get their usual turn. Capacity that is held for a pending job must not block a replacement,
+// because that job may need the resources of the work that waits for the replacement.
+func (sp *schedulingPass) startReplacements() (started int32) {
+	for i := range sp.jobs {
+		job := &sp.jobs[i]
+		if !job.Replacement || sp.claims[job.ID] != nil {
+			continue
+		}
+		if len(sp.plan.Placements) >= sp.policy.MaxGangs || sp.placedTasks+job.minTaskCount() > sp.policy.MaxTasks {
+			break
+		}
+		if _, ok := sp.tryStart(i, nil); ok {
+			started++
+			sp.plan.visitOrder[i] = started
+		}
+	}
+	return started
 }
 
 // visit schedules job i as the given turn of the pass, unless the plan has too many tasks.

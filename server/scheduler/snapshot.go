@@ -125,6 +125,7 @@ type Job struct {
 	Roles          []Role // ranks are assigned in role order
 	More           bool   // equivalent jobs behind this job were omitted and may be next, so placing this job ends the pass
 	Rendezvous     bool   // rank 0 needs an extra port
+	Replacement    bool   // running work waits for this job, so it gets free capacity before all other jobs
 
 	Queue        string // name of a leaf queue; empty if queues are not used
 	User         string

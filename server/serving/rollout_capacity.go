@@ -58,13 +58,14 @@ func (p *reconcilePass) firstPendingLongerThan(replicas []*Replica, duration tim
 }
 
 // retireOldToFreeCapacity retires one old replica if a new replica cannot be placed and another
-// replica remains available. The service is never more than one replica short.
+// replica remains available. The service is never more than one replica short. New weights also
+// replace the only replica, because no user is there to choose the downtime.
 func (p *reconcilePass) retireOldToFreeCapacity() {
 	if len(p.old) == 0 || len(p.retiring)+len(p.change.Retire)+len(p.change.Stop) > 0 {
 		return
 	}
 	ready := countAvailable(p.old) + countAvailable(p.current)
-	if ready < 2 || ready < p.desired || countAvailable(p.old) == 0 {
+	if ready < 2 && !p.restartsWithWeights() || ready < p.desired || countAvailable(p.old) == 0 {
 		return
 	}
 	if r := p.firstPendingLongerThan(p.current, freeCapacityDelay); r != nil {
@@ -72,6 +73,11 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 		p.service.capacity.freedAt = p.Now
 		p.change.Reason = fmt.Sprintf("stopping a replica of the old revision to free capacity for the pending replica %s", r.Job.GetId())
 	}
+}
+
+// restartsWithWeights reports whether the rollout changes only the weights.
+func (p *reconcilePass) restartsWithWeights() bool {
+	return p.status.GetWeights().GetNextRevision() == p.status.GetRevision()
 }
 
 // countRetiredForCapacity returns the number of old replicas that were retired to free capacity and
@@ -87,7 +93,8 @@ func (p *reconcilePass) countRetiredForCapacity() int {
 // was freed. Otherwise, it returns "".
 func (p *reconcilePass) unschedulableReason() string {
 	made := p.service.capacity.freedAt
-	if made == 0 || len(p.retiring) > 0 {
+	// New weights need no more resources, so a rollback would not fit either.
+	if made == 0 || len(p.retiring) > 0 || p.restartsWithWeights() {
 		return ""
 	}
 	if left := made + unschedulableTimeout - p.Now; left > 0 {

@@ -45,6 +45,8 @@ type ServiceSnapshot struct {
 	// NodesFreed returns the number of nodes that stopping the replica jobID would empty. Among
 	// otherwise equal replicas, the replica with the highest number is retired first.
 	NodesFreed func(jobID string) int
+	// WeightsUnreachable is true if no ready node stores the current weights.
+	WeightsUnreachable bool
 }
 
 // Reconciler makes the scaling and rollout decisions for one service. Durable state is in the

@@ -30,7 +30,7 @@ func (rc *Reconciler) DecideWeights(snapshot *ServiceSnapshot) (*pb.ChangeWeight
 	p := &weightsPass{reconcilePass: newReconcilePass(rc, snapshot), weights: snapshot.Job.Serving.Weights}
 	p.order = &pb.ChangeWeights{JobId: p.Job.Id, Serial: p.weights.GetSerial()}
 	switch {
-	case p.weights.GetNext() != nil && p.neverStarted():
+	case p.weights.GetNext() != nil && (p.neverStarted() || p.cannotTryNext()):
 		p.order.Accept = true
 	case state.RestartsForWeights(p.Job):
 		p.planRestart()
@@ -53,6 +53,12 @@ type weightsPass struct {
 // nothing to protect from the next version.
 func (p *weightsPass) neverStarted() bool {
 	return !p.weights.Proven && p.crashHistoryFor(p.status.Revision).consecutive > 0 && !slices.ContainsFunc(p.Replicas, func(r Replica) bool { return r.PlacedMS > 0 })
+}
+
+// cannotTryNext reports whether no replica has or can get the current version, which a trial needs.
+func (p *weightsPass) cannotTryNext() bool {
+	hasCurrent := func(r *Replica) bool { return r.Answers && !r.Unreachable && !state.HasOldWeights(p.Job, r.Job) }
+	return p.WeightsUnreachable && p.weights.NextRevision == 0 && !slices.ContainsFunc(p.current, hasCurrent)
 }
 
 // canLoad reports whether r's engine runs, and r's node has the version that r needs next.
@@ -151,6 +157,9 @@ func (p *reconcilePass) explainWeights(x *pb.Explanation) {
 	default:
 		x.Reason = "waiting for job " + spec.Job + " to save the first weights"
 		x.Remedy = "to serve a base model until then, set service.weights.initial"
+	}
+	if p.WeightsUnreachable {
+		x.Reason += "; no reachable node stores that version"
 	}
 	if w.GetRejectedReason() != "" {
 		x.Reason += fmt.Sprintf("; version %d was rejected: %s", w.RejectedNumber, w.RejectedReason)

@@ -1305,7 +1305,7 @@ type StopJob struct {
 	// If true, the job ends as FAILED with the given reason instead of CANCELLED. Set when the job
 	// reaches the time limit.
 	Failed bool `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"`
-	// If true, the job ends as FAILED because one of its services did not start.
+	// If true, the job ends as FAILED because it cannot start, for example without one of its services.
 	ServiceFailed bool `protobuf:"varint,1700,opt,name=service_failed,json=serviceFailed,proto3" json:"service_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -441,11 +441,13 @@ func (x *ReplicaWeights) GetDrainMs() int64 {
 
 // WeightsReport is an agent's report about the weights of a task. Each field is a serial.
 type WeightsReport struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Loaded        uint64                 `protobuf:"varint,1,opt,name=loaded,proto3" json:"loaded,omitempty"`
-	Staged        uint64                 `protobuf:"varint,2,opt,name=staged,proto3" json:"staged,omitempty"`
-	Failed        uint64                 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"` // A version that is invalid, or that the engine rejected. 0 if there is none.
-	Reason        string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`  // Why that version failed.
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Loaded uint64                 `protobuf:"varint,1,opt,name=loaded,proto3" json:"loaded,omitempty"`
+	Staged uint64                 `protobuf:"varint,2,opt,name=staged,proto3" json:"staged,omitempty"`
+	Failed uint64                 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"` // A version that is invalid, or that the engine rejected. 0 if there is none.
+	Reason string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`  // Why that version failed.
+	// Describes loaded, for a restored state that lacks the version. Can be unset.
+	LoadedVersion *WeightVersion `protobuf:"bytes,5,opt,name=loaded_version,json=loadedVersion,proto3" json:"loaded_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -506,6 +508,13 @@ func (x *WeightsReport) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *WeightsReport) GetLoadedVersion() *WeightVersion {
+	if x != nil {
+		return x.LoadedVersion
+	}
+	return nil
 }
 
 // ChangeWeights is a decision of the leader about the weights of a service.
@@ -616,8 +625,10 @@ type WeightsOffer struct {
 	Number int64                  `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	// For a checkpoint, the description of the extracted files, and the node that stores them. Unset for an
 	// artifact, and if the checkpoint has no weights.
-	Content       *ArtifactVersion `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
-	Problem       string           `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"` // Why the checkpoint has no weights.
+	Content *ArtifactVersion `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
+	Problem string           `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"` // Why the checkpoint has no weights.
+	// If true, the offer is the initial input, because the job starts again from the beginning.
+	Initial       bool `protobuf:"varint,5,opt,name=initial,proto3" json:"initial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -680,13 +691,22 @@ func (x *WeightsOffer) GetProblem() string {
 	return ""
 }
 
+func (x *WeightsOffer) GetInitial() bool {
+	if x != nil {
+		return x.Initial
+	}
+	return false
+}
+
 // ExtractWeightsRequest selects a checkpoint that the node stores.
 type ExtractWeightsRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	ManifestSha256 []byte                 `protobuf:"bytes,1,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
 	EntryPath      string                 `protobuf:"bytes,2,opt,name=entry_path,json=entryPath,proto3" json:"entry_path,omitempty"` // See CheckpointTree.entry_path. Empty if the checkpoint is not a tree.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If set, the node first downloads the checkpoint, which is the only part of this version.
+	Stored        *StoredVersion `protobuf:"bytes,3,opt,name=stored,proto3" json:"stored,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExtractWeightsRequest) Reset() {
@@ -731,6 +751,13 @@ func (x *ExtractWeightsRequest) GetEntryPath() string {
 		return x.EntryPath
 	}
 	return ""
+}
+
+func (x *ExtractWeightsRequest) GetStored() *StoredVersion {
+	if x != nil {
+		return x.Stored
+	}
+	return nil
 }
 
 // ExtractWeightsResponse describes new content that has only the model files of a checkpoint.
@@ -790,7 +817,7 @@ var File_llmos_v1_weights_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/weights.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/since.proto\"\xd6\x01\n" +
+	"\x16llmos/v1/weights.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\"\xd6\x01\n" +
 	"\vWeightsSpec\x12\x16\n" +
 	"\x06follow\x18\x01 \x01(\tR\x06follow\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\tR\x03job\x121\n" +
@@ -823,12 +850,13 @@ const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\x06staged\x18\x03 \x01(\x04R\x06staged\x12\x1f\n" +
 	"\vdrain_index\x18\x04 \x01(\x04R\n" +
 	"drainIndex\x12\x19\n" +
-	"\bdrain_ms\x18\x05 \x01(\x03R\adrainMs\"o\n" +
+	"\bdrain_ms\x18\x05 \x01(\x03R\adrainMs\"\xb5\x01\n" +
 	"\rWeightsReport\x12\x16\n" +
 	"\x06loaded\x18\x01 \x01(\x04R\x06loaded\x12\x16\n" +
 	"\x06staged\x18\x02 \x01(\x04R\x06staged\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"\xe0\x01\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12D\n" +
+	"\x0eloaded_version\x18\x05 \x01(\v2\x17.llmos.v1.WeightVersionB\x04\xc0\xf3\x18\tR\rloadedVersion\"\xe0\x01\n" +
 	"\rChangeWeights\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x16\n" +
 	"\x06serial\x18\x02 \x01(\x04R\x06serial\x12,\n" +
@@ -837,16 +865,18 @@ const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\x06accept\x18\x05 \x01(\bR\x06accept\x12\x18\n" +
 	"\arestart\x18\x06 \x01(\bR\arestart\x12\x14\n" +
 	"\x05drain\x18\a \x03(\tR\x05drain\x12\x12\n" +
-	"\x04load\x18\b \x03(\tR\x04load\"\x8d\x01\n" +
+	"\x04load\x18\b \x03(\tR\x04load\"\xad\x01\n" +
 	"\fWeightsOffer\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\fR\x06source\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x03R\x06number\x123\n" +
 	"\acontent\x18\x03 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\x12\x18\n" +
-	"\aproblem\x18\x04 \x01(\tR\aproblem\"_\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x1e\n" +
+	"\ainitial\x18\x05 \x01(\bB\x04\xc0\xf3\x18\tR\ainitial\"\x90\x01\n" +
 	"\x15ExtractWeightsRequest\x12'\n" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
-	"entry_path\x18\x02 \x01(\tR\tentryPath\"g\n" +
+	"entry_path\x18\x02 \x01(\tR\tentryPath\x12/\n" +
+	"\x06stored\x18\x03 \x01(\v2\x17.llmos.v1.StoredVersionR\x06stored\"g\n" +
 	"\x16ExtractWeightsResponse\x123\n" +
 	"\acontent\x18\x01 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem*\x84\x01\n" +
@@ -883,6 +913,7 @@ var file_llmos_v1_weights_proto_goTypes = []any{
 	(*ExtractWeightsResponse)(nil), // 9: llmos.v1.ExtractWeightsResponse
 	(*ArtifactRef)(nil),            // 10: llmos.v1.ArtifactRef
 	(*ArtifactVersion)(nil),        // 11: llmos.v1.ArtifactVersion
+	(*StoredVersion)(nil),          // 12: llmos.v1.StoredVersion
 }
 var file_llmos_v1_weights_proto_depIdxs = []int32{
 	10, // 0: llmos.v1.WeightsSpec.artifact:type_name -> llmos.v1.ArtifactRef
@@ -892,14 +923,16 @@ var file_llmos_v1_weights_proto_depIdxs = []int32{
 	2,  // 4: llmos.v1.WeightsStatus.next:type_name -> llmos.v1.WeightVersion
 	2,  // 5: llmos.v1.ReplicaWeights.target:type_name -> llmos.v1.WeightVersion
 	2,  // 6: llmos.v1.ReplicaWeights.loaded:type_name -> llmos.v1.WeightVersion
-	7,  // 7: llmos.v1.ChangeWeights.offer:type_name -> llmos.v1.WeightsOffer
-	11, // 8: llmos.v1.WeightsOffer.content:type_name -> llmos.v1.ArtifactVersion
-	11, // 9: llmos.v1.ExtractWeightsResponse.content:type_name -> llmos.v1.ArtifactVersion
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	2,  // 7: llmos.v1.WeightsReport.loaded_version:type_name -> llmos.v1.WeightVersion
+	7,  // 8: llmos.v1.ChangeWeights.offer:type_name -> llmos.v1.WeightsOffer
+	11, // 9: llmos.v1.WeightsOffer.content:type_name -> llmos.v1.ArtifactVersion
+	12, // 10: llmos.v1.ExtractWeightsRequest.stored:type_name -> llmos.v1.StoredVersion
+	11, // 11: llmos.v1.ExtractWeightsResponse.content:type_name -> llmos.v1.ArtifactVersion
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_weights_proto_init() }
@@ -909,6 +942,7 @@ func file_llmos_v1_weights_proto_init() {
 	}
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_since_proto_init()
+	file_llmos_v1_store_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

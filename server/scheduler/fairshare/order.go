@@ -75,7 +75,7 @@ func (o *JobOrder) Next() (i int, ok bool) {
 }
 
 // RecordPlacement charges d for item i, which must have the priority of the item that Next returned
-// last. d is the actual allocation, which may differ from the item's Demand.
+// last, if any. d is the actual allocation, which may differ from the item's Demand.
 func (o *JobOrder) RecordPlacement(i int, d Demand) {
 	it := &o.items[i]
 	user := o.tree.userNode(it.Leaf, it.User)

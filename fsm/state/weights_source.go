@@ -1,0 +1,67 @@
+package state
+
+import (
+	"slices"
+
+	"llmos/fsm/stateversion"
+	pb "llmos/proto/llmos/v1"
+)
+
+// A FollowedSave is the checkpoint whose weights a service must serve.
+type FollowedSave struct {
+	Step   *SavedStep        // nil for the service's initial weights
+	Stored *pb.StoredVersion // set if the step comes from a store
+}
+
+// Identity returns the value of WeightsStatus.source for the save.
+func (f FollowedSave) Identity() []byte {
+	if f.Step == nil {
+		return nil
+	}
+	return f.Step.Identity()
+}
+
+// FollowedSave returns the save for a service that follows a job. That is the job's newest checkpoint,
+// on the nodes or in a store. A job samples from its own services, so those services instead get the
+// point from which the job's attempt has started, until the attempt saves. ok is false if the service
+// keeps its weights.
+func (s *State) FollowedSave(service *pb.Job) (save FollowedSave, ok bool) {
+	job := s.Job(service.Spec.Service.GetWeights().GetJob())
+	if job == nil {
+		return save, false
+	}
+	newest := NewestUsableStep(s.SavedSteps(job.Id))
+	attempt := s.Attempt(job.Id, job.Epoch)
+	isOwn := RunOwnerID(service) == job.Id
+	hasSaved := newest != nil && newest.Epoch >= job.Epoch
+	switch stored := job.Store.GetNewest(); {
+	case isOwn && attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE && !hasSaved:
+		return s.startingSave(job, attempt)
+	case !isOwn && IsStoredNewer(stored, newest):
+		return FollowedSave{Step: StoredStep(job.Id, stored), Stored: stored}, true
+	}
+	return FollowedSave{Step: newest}, newest != nil
+}
+
+func (s *State) startingSave(job *pb.Job, attempt *pb.Attempt) (save FollowedSave, ok bool) {
+	if stored := job.Store.GetResume(); stored != nil {
+		return FollowedSave{Step: StoredStep(job.Id, stored), Stored: stored}, true
+	}
+	if attempt.Resume == nil {
+		return save, s.Supports(stateversion.WeightsAsContent)
+	}
+	save.Step = s.SavedStep(job.Id, attempt.Resume)
+	return save, save.Step != nil && save.Step.Usable
+}
+
+// IsWeightVersionReachable reports whether a ready node stores a version.
+func (s *State) IsWeightVersionReachable(v *pb.WeightVersion) bool {
+	holders := s.ArtifactVersion(v.GetContent().GetName(), v.GetContent().GetVersion()).GetNodeIds()
+	return slices.ContainsFunc(holders, func(id string) bool { return s.Node(id).GetState() == pb.NodeState_NODE_STATE_READY })
+}
+
+// StoredPartVersion returns a version in a store with only one of its parts.
+func StoredPartVersion(v *pb.StoredVersion, part *pb.Checkpoint) *pb.StoredVersion {
+	p := &pb.StoredPart{Rank: part.Rank, Name: part.Name, ManifestSha256: part.ManifestSha256, SizeBytes: part.SizeBytes, Files: part.Files}
+	return &pb.StoredVersion{Location: v.Location, Queue: v.Queue, JobName: v.JobName, JobId: v.JobId, OriginMs: v.OriginMs, Number: v.Number, Parts: []*pb.StoredPart{p}}
+}
