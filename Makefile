@@ -187,8 +187,11 @@ e2e-sso: build $(KEYCLOAK) ## sign in to the web console through Keycloak in Chr
 chaos: programs ## inject faults into a real cluster for MINUTES and check its invariants
 	$(BIN)/chaos -bin $(BIN) -minutes $(MINUTES)
 
-simulate: ## run the deterministic simulation of checkpoints and artifacts with random seeds for MINUTES, or print the trace of one seed (ONLY=seed)
-	go test -count=1 -timeout 0 -v ./agent/content -run 'TestContentSurvivesSimulatedClusterFaults$$' $(if $(ONLY),-simulation.seed=$(ONLY),-simulation.duration=$(MINUTES)m) | \
+SIMULATION_system := ./test/simulation
+SIMULATION_content := ./agent/content
+simulate: ## run the deterministic simulations with random seeds for MINUTES, or print the trace of one seed (SIM=system|content ONLY=seed)
+	go test -count=1 -timeout 0 -v $(foreach name,$(or $(SIM),system content),$(or $(SIMULATION_$(name)),$(error SIM must be system or content))) \
+		-run 'TestControlPlaneKeepsItsPromises$$|TestContentSurvivesSimulatedClusterFaults$$' $(if $(ONLY),-simulation.seed=$(ONLY),-simulation.duration=$(MINUTES)m) | \
 		awk '/^FAIL/ { failed = 1 } !/=== RUN|--- PASS/; END { exit failed }'
 
 healthy: build ## check that partitions, paused agents, lost servers, slow disks, debuggers and evaluations never stop a healthy gang; needs root (RUNS=200 ILLS=n ONLY=NAME)

@@ -13,6 +13,7 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	sim "llmos/test/simulation"
 	"llmos/transport/chunk"
 )
 
@@ -47,7 +48,7 @@ func faultNames() (names []string) {
 type faultState struct {
 	kinds           []faultKind
 	interval        time.Duration
-	active          []activeFault
+	active          sim.ActiveFaults
 	cutNetworkLinks map[string]int
 	slowLinks       int
 	drains          map[string]int
@@ -55,52 +56,30 @@ type faultState struct {
 	connectedAt     time.Duration // the last time at which a running agent had no session
 }
 
-type activeFault struct {
-	name  string
-	until time.Duration
-	heal  func()
-}
-
 // chooseFaults enables a random subset of the faults, so that no kind always hides another.
 func (w *simulation) chooseFaults() {
 	w.faults = faultState{interval: pickRandom(w, 5*time.Second, 15*time.Second, 40*time.Second), cutNetworkLinks: map[string]int{}, drains: map[string]int{}}
-	w.faults.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(kind faultKind) bool { return kind.name != "fail-task" && w.oneIn(3) })
-	if w.oneIn(3) { // this fault never heals
+	w.faults.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(kind faultKind) bool { return kind.name != "fail-task" && w.OneIn(3) })
+	if w.OneIn(3) { // this fault never heals
 		pickRandom(w, w.nodes...).fullDisk++
 	}
 }
 
 func (w *simulation) injectFaults() {
 	f := &w.faults
-	f.active = slices.DeleteFunc(f.active, func(a activeFault) bool {
-		if w.now() >= a.until {
-			w.logf("heal %s", a.name)
-			a.heal()
-		}
-		return w.now() >= a.until
-	})
-	if w.happensAboutEvery(time.Minute) {
-		f.backups = append(f.backups, w.servers.state())
+	f.active.HealDue(w.World)
+	if w.HappensAboutEvery(time.Minute) {
+		f.backups = append(f.backups, w.servers.State())
 	}
 	w.runAdminActions()
 	// Faults come in bursts, such as a host and the leader together.
-	for burst := w.happensAboutEvery(f.interval); burst; burst = w.oneIn(3) {
+	for burst := w.HappensAboutEvery(f.interval); burst; burst = w.OneIn(3) {
 		kind, n := pickRandom(w, f.kinds...), pickRandom(w, w.nodes...)
 		if n.destroyed {
 			continue
 		}
-		w.logf("%s %s", kind.name, n.id)
-		if heal := kind.inject(w, n); heal != nil {
-			duration := time.Duration(w.rng.Int64N(int64(pickRandom(w, 3*time.Second, 20*time.Second, 2*time.Minute))))
-			f.active = append(f.active, activeFault{kind.name + " " + n.id, w.now() + duration, heal})
-		}
-	}
-}
-
-func (w *simulation) healAllFaults() {
-	w.logf("heal all")
-	for _, a := range w.faults.active {
-		a.heal()
+		w.Logf("%s %s", kind.name, n.id)
+		f.active.Add(w.World, kind.name+" "+n.id, kind.inject(w, n))
 	}
 }
 
@@ -120,7 +99,7 @@ func (w *simulation) rebootHost(n *simNode) (heal func()) {
 		}
 	}
 	tmpfs := filepath.Join(n.dir, "tmpfs")
-	w.oracle.runDestructiveFault(func() { w.failOnError(errors.Join(os.RemoveAll(tmpfs), os.Mkdir(tmpfs, 0o755))) })
+	w.oracle.runDestructiveFault(func() { w.FailOnError(errors.Join(os.RemoveAll(tmpfs), os.Mkdir(tmpfs, 0o755))) })
 	return n.startAgent
 }
 
@@ -129,13 +108,13 @@ func (w *simulation) destroyHost(n *simNode) (heal func()) {
 	w.rebootHost(n)
 	n.destroyed = true
 	clear(n.tasks)
-	w.oracle.runDestructiveFault(func() { w.failOnError(os.RemoveAll(n.dir)) })
+	w.oracle.runDestructiveFault(func() { w.FailOnError(os.RemoveAll(n.dir)) })
 	return w.addNode
 }
 
 func (w *simulation) partitionNode(n *simNode) (heal func()) {
 	n.cutOff++
-	n.closeSession()
+	n.w.servers.Disconnect(n.id)
 	return func() { n.cutOff-- }
 }
 
@@ -143,7 +122,7 @@ func (w *simulation) partitionNode(n *simNode) (heal func()) {
 func (w *simulation) cutNetworkLinks(n *simNode) (heal func()) {
 	var links []string
 	for _, other := range w.nodes {
-		if !w.oneIn(4) {
+		if !w.OneIn(4) {
 			links = append(links, linkName(n, other))
 			w.faults.cutNetworkLinks[linkName(n, other)]++
 		}
@@ -156,13 +135,13 @@ func (w *simulation) cutNetworkLinks(n *simNode) (heal func()) {
 }
 
 func (w *simulation) loseLeader(*simNode) (heal func()) {
-	if w.servers.leader == nil {
+	if w.servers.Leader == nil {
 		return nil
 	}
-	if w.servers.loseLeader(); w.oneIn(4) {
-		return w.servers.electLeader
+	if w.servers.LoseLeader(); w.OneIn(4) {
+		return w.servers.ElectLeader
 	}
-	w.servers.electLeader()
+	w.servers.ElectLeader()
 	return nil
 }
 
@@ -177,14 +156,14 @@ func (w *simulation) corruptStoredContent(n *simNode) (heal func()) {
 	})
 	file := pickRandom(w, files...)
 	info, err := os.Stat(file)
-	w.failOnError(err)
+	w.FailOnError(err)
 	data, err := os.ReadFile(file)
-	w.failOnError(err)
-	w.logf("damage %s %q", n.id, data)
+	w.FailOnError(err)
+	w.Logf("damage %s %q", n.id, data)
 	data[0] |= damagedBit
 	// The task directories can contain hard links to the file. The new inode leaves those intact.
 	w.oracle.runDestructiveFault(func() {
-		w.failOnError(errors.Join(os.Remove(file), os.WriteFile(file, data, info.Mode()), os.Chtimes(file, time.Time{}, info.ModTime())))
+		w.FailOnError(errors.Join(os.Remove(file), os.WriteFile(file, data, info.Mode()), os.Chtimes(file, time.Time{}, info.ModTime())))
 	})
 	return nil
 }
@@ -206,14 +185,14 @@ func (w *simulation) drainNode(n *simNode) (heal func()) {
 
 func (w *simulation) restoreBackup(*simNode) (heal func()) {
 	backups := w.faults.backups
-	if len(backups) == 0 || w.servers.leader == nil || w.oneIn(2) {
+	if len(backups) == 0 || w.servers.Leader == nil || w.OneIn(2) {
 		return nil
 	}
-	backup := backups[len(backups)-1-w.rng.IntN(min(len(backups), 3))]
-	w.logf("restored from %.2f", time.UnixMilli(backup.TimeMS()).Sub(w.start).Seconds())
-	w.servers.restoreBackup(backup)
+	backup := backups[len(backups)-1-w.Rand.IntN(min(len(backups), 3))]
+	w.Logf("restored from %.2f", time.UnixMilli(backup.TimeMS()).Sub(w.Start).Seconds())
+	w.servers.RestoreBackup(backup)
 	w.oracle.recordRestore()
-	w.servers.electLeader()
+	w.servers.ElectLeader()
 	for _, n := range w.nodes {
 		if n.simAgent != nil { // an agent restarts when it sees a new generation
 			n.stopAgent()
@@ -226,34 +205,34 @@ func (w *simulation) restoreBackup(*simNode) (heal func()) {
 // runAdminActions does the administrator's work: it drains nodes, removes destroyed nodes, and
 // resumes a restored cluster once the nodes have reconnected.
 func (w *simulation) runAdminActions() {
-	st := w.servers.state()
+	st := w.servers.State()
 	for _, n := range w.nodes {
 		record := st.Node(n.id)
 		switch drain := w.faults.drains[n.id] > 0; {
-		case n.destroyed && record != nil && w.happensAboutEvery(30*time.Second):
-			w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: n.id}}})
+		case n.destroyed && record != nil && w.HappensAboutEvery(30*time.Second):
+			w.servers.Commit(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: n.id}}})
 		case n.destroyed:
-		case n.session == nil:
-			w.faults.connectedAt = w.now()
+		case !n.w.servers.IsConnected(n.id):
+			w.faults.connectedAt = w.Now()
 		case record != nil && drain != (record.Drain != nil):
 			command := &pb.DrainNode{NodeId: n.id}
 			if drain {
 				command.Drain = &pb.Drain{StopAtMs: time.Now().UnixMilli()}
 			}
-			w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_DrainNode{DrainNode: command}})
+			w.servers.Commit(&pb.Command{Op: &pb.Command_DrainNode{DrainNode: command}})
 		}
 	}
-	if st.Cluster().Paused && w.now()-w.faults.connectedAt > 10*time.Second {
-		w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{Resume: true, StopStrays: true, User: "admin"}}})
+	if st.Cluster().Paused && w.Now()-w.faults.connectedAt > 10*time.Second {
+		w.servers.Commit(&pb.Command{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{Resume: true, StopStrays: true, User: "admin"}}})
 	}
 }
 
 func (w *simulation) hasUnfinishedWork() bool {
-	for range w.servers.state().UnfinishedJobs() {
+	for range w.servers.State().UnfinishedJobs() {
 		return true
 	}
-	return w.servers.state().Cluster().Paused || slices.ContainsFunc(w.nodes, func(n *simNode) bool {
-		return len(n.tasks) > 0 || n.destroyed && w.servers.state().Node(n.id) != nil
+	return w.servers.State().Cluster().Paused || slices.ContainsFunc(w.nodes, func(n *simNode) bool {
+		return len(n.tasks) > 0 || n.destroyed && w.servers.State().Node(n.id) != nil
 	})
 }
 
@@ -262,21 +241,21 @@ func (w *simulation) generateLoad() {
 	role := &pb.RoleSpec{Name: "worker", Count: 1, Command: []string{"true"}, Resources: &pb.Resources{CpuMilli: 1000, MemoryBytes: 1 << 30}}
 	spec := &pb.JobSpec{Name: "short", Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50, Retries: 1000, LostAfterMs: 10_000, Roles: []*pb.RoleSpec{role}}
 	switch {
-	case w.jobs == 0 || w.happensAboutEvery(150*time.Second):
+	case w.jobs == 0 || w.HappensAboutEvery(150*time.Second):
 		spec.Name, role.Count, role.Resources.Gpus = "train", pickRandom[int32](w, 1, 2, 3), 1
 		spec.Checkpoint = &pb.CheckpointSpec{Keep: pickRandom[int32](w, 1, 1, 3), Ranks: pickRandom(w, pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST, pb.CheckpointRanks_CHECKPOINT_RANKS_EACH)}
-		if w.oneIn(2) {
+		if w.OneIn(2) {
 			spec.Checkpoint.MemoryEveryMs, spec.CheckpointEveryMs = saveInterval.Milliseconds(), 40_000
 		}
-	case w.happensAboutEvery(time.Minute):
+	case w.HappensAboutEvery(time.Minute):
 		w.pushArtifact(pickRandom(w, w.nodes...))
 		return
-	case !w.happensAboutEvery(30 * time.Second):
+	case !w.HappensAboutEvery(30 * time.Second):
 		return
 	}
 	w.jobs++
 	spec.Name, spec.GenerateName = "", spec.Name
-	result := w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: fmt.Sprint("request-", w.jobs), Spec: spec, User: "ada"}}})
+	result := w.servers.Commit(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: fmt.Sprint("request-", w.jobs), Spec: spec, User: "ada"}}})
 	if result != nil {
 		w.oracle.checkJobIDIsUnique(result)
 	}
@@ -284,16 +263,16 @@ func (w *simulation) generateLoad() {
 
 // pushArtifact uploads content to a node and publishes the content, as `llmos data push` does.
 func (w *simulation) pushArtifact(n *simNode) {
-	if n.session == nil || w.servers.state().Node(n.id) == nil {
+	if !n.w.servers.IsConnected(n.id) || w.servers.State().Node(n.id) == nil {
 		return
 	}
-	root := n.writeSourceDir(fmt.Sprint("artifact from ", w.now()))
+	root := n.writeSourceDir(fmt.Sprint("artifact from ", w.Now()))
 	defer root.Close()
 	store := n.manager.Store
 	m, err := store.Add(n.ctx, chunk.Source{Root: root, Path: sourceName, OwnerUID: -1, Quiescent: true})
-	w.failOnError(err)
+	w.FailOnError(err)
 	d, name := m.Digest(), pickRandom(w, "model", "dataset")
-	result := w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: n.id, User: "ada",
+	result := w.servers.Commit(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: n.id, User: "ada",
 		Version: &pb.ArtifactVersion{Artifact: name, ManifestSha256: d[:], ContentName: m.Name(), SizeBytes: m.TotalSize(), Files: 1}}}})
 	if result.GetFault() == nil {
 		w.oracle.checkArtifactVersionIsImmutable(name, d)

@@ -40,7 +40,7 @@ func (a *simAgent) queueFetch(ctx context.Context, request content.FetchRequest)
 func (n *simNode) advanceFetches() {
 	for _, f := range slices.Clone(n.fetches) {
 		if f.ctx.Err() == nil {
-			if !n.w.happensAboutEvery(n.w.meanFetchDuration()) {
+			if !n.w.HappensAboutEvery(n.w.meanFetchDuration()) {
 				continue
 			}
 			err := n.tryFetch(f)
@@ -75,7 +75,7 @@ func (n *simNode) tryFetch(f *pendingFetch) error {
 		}
 		err := n.copyFrom(from, f.Digest)
 		if err == nil {
-			n.w.logf("copy %s from %s to %s", f.Name, from.id, n.id)
+			n.w.Logf("copy %s from %s to %s", f.Name, from.id, n.id)
 			return nil
 		}
 		if errors.Is(err, chunk.ErrCorrupt) {

@@ -53,18 +53,18 @@ func stepName(p *pb.ResumePoint) string {
 
 func (o *durabilityOracle) checkJobIDIsUnique(result *pb.Result) {
 	if result.Fault == nil && o.jobIDs[result.JobId] {
-		o.w.failf("the servers assigned the job ID %s twice, want unique IDs", result.JobId)
+		o.w.Failf("the servers assigned the job ID %s twice, want unique IDs", result.JobId)
 	}
 	o.jobIDs[result.JobId] = true
 }
 
 func (o *durabilityOracle) checkArtifactVersionIsImmutable(name string, d chunk.Digest) {
-	for v := range o.w.servers.state().ArtifactVersions(name) {
+	for v := range o.w.servers.State().ArtifactVersions(name) {
 		if id := fmt.Sprint(name, "@", v.Version); bytes.Equal(v.ManifestSha256, d[:]) {
 			if o.versions[id] {
-				o.w.failf("artifact version %s was published with two different digests, want one", id)
+				o.w.Failf("artifact version %s was published with two different digests, want one", id)
 			}
-			o.w.logf("publish %s", id)
+			o.w.Logf("publish %s", id)
 			o.versions[id], o.artifacts[id] = true, d
 		}
 	}
@@ -73,41 +73,41 @@ func (o *durabilityOracle) checkArtifactVersionIsImmutable(name string, d chunk.
 // checkTaskMayStart checks a task whose program starts, and returns the step that the task resumes from.
 func (o *durabilityOracle) checkTaskMayStart(n *simNode, t *simTask) (resumeStep int64) {
 	if o.started[t.id()] {
-		o.w.failf("task %s started twice, want at most once", t.id())
+		o.w.Failf("task %s started twice, want at most once", t.id())
 	}
 	o.started[t.id()] = true
 	for _, other := range n.tasks {
 		if other.Phase == reconcile.Running && slices.ContainsFunc(t.devices(), func(id string) bool { return slices.Contains(other.devices(), id) }) {
-			o.w.failf("tasks %s and %s use the same device, want exclusive devices", t.id(), other.id())
+			o.w.Failf("tasks %s and %s use the same device, want exclusive devices", t.id(), other.id())
 		}
 	}
 	c := t.Assignment.GetResume().GetCheckpoint()
 	name := stepName(&pb.ResumePoint{Epoch: c.GetEpoch(), Step: c.GetStep(), Revision: c.GetRevision()})
 	if first, ok := o.resumed[t.attempt()]; ok && first != name {
-		o.w.failf("task %s resumes from %s and another rank from %s, want the same step", t.id(), name, first)
+		o.w.Failf("task %s resumes from %s and another rank from %s, want the same step", t.id(), name, first)
 	}
 	if o.resumed[t.attempt()] = name; c == nil {
 		return 0
 	}
-	o.w.logf("resume %s from %s", t.id(), name)
+	o.w.Logf("resume %s from %s", t.id(), name)
 	got, err := os.ReadFile(t.env["LLMOS_RESUME"])
 	if want := o.w.checkpointData(content.KeyFromProto(c)); string(got) != want || t.env["LLMOS_RESUME_STEP"] != fmt.Sprint(c.Step) {
-		o.w.failf("task %s restored %q (error %v) as step %s, want %q", t.id(), got, err, t.env["LLMOS_RESUME_STEP"], want)
+		o.w.Failf("task %s restored %q (error %v) as step %s, want %q", t.id(), got, err, t.env["LLMOS_RESUME_STEP"], want)
 	}
 	return c.Step
 }
 
 // checkLogEntryPreservesDurability checks the effect of one log entry.
 func (o *durabilityOracle) checkLogEntryPreservesDurability(before, after *state.State) {
-	if o.w.oneIn(20) {
-		o.w.failOnError(state.CheckInvariants(after))
+	if o.w.OneIn(20) {
+		o.w.FailOnError(state.CheckInvariants(after))
 	}
 	for job := range after.Jobs() {
 		steps := after.SavedSteps(job.Id)
 		for i := range steps {
 			last := o.replicated[job.Id]
 			if s := &steps[i]; s.Usable && (last == nil || compareSteps(s.ResumePoint(), last.ResumePoint()) > 0) && o.isReplicated(s) {
-				o.w.logf("replicated %s %s", job.Id, stepName(s.ResumePoint()))
+				o.w.Logf("replicated %s %s", job.Id, stepName(s.ResumePoint()))
 				o.replicated[job.Id] = s
 			}
 		}
@@ -127,12 +127,12 @@ func (o *durabilityOracle) checkLogEntryPreservesDurability(before, after *state
 			delete(o.replicated, id)
 			continue
 		case !o.unlisted[id]:
-			o.w.failf("the servers dropped %s, the last replicated step of job %s, want it kept while intact copies exist", stepName(point), id)
+			o.w.Failf("the servers dropped %s, the last replicated step of job %s, want it kept while intact copies exist", stepName(point), id)
 		}
 		// A job may skip a step whose holders are all unreachable, after the documented wait.
 		if job := after.Job(id); job.GetEpoch() > before.Job(id).GetEpoch() && (listed == nil && o.unlisted[id] || listed != nil && listed.IsReachable(after.Node)) {
 			if resume := after.Attempt(id, job.Epoch).GetResume(); compareSteps(resume, point) < 0 {
-				o.w.failf("attempt %d of %s resumes from %s, want the replicated %s or later", job.Epoch, id, stepName(resume), stepName(point))
+				o.w.Failf("attempt %d of %s resumes from %s, want the replicated %s or later", job.Epoch, id, stepName(resume), stepName(point))
 			}
 		}
 	}
@@ -205,7 +205,7 @@ func (o *durabilityOracle) findIntactCopy(n *simNode, d chunk.Digest) (found boo
 // checkRequiredContentIsKept checks that the cluster has not deleted the last intact copy of any content that it
 // must keep.
 func (o *durabilityOracle) checkRequiredContentIsKept() {
-	if !o.w.oneIn(8) {
+	if !o.w.OneIn(8) {
 		return
 	}
 	o.checkReplicatedStepsAndArtifactsExist()
@@ -214,12 +214,12 @@ func (o *durabilityOracle) checkRequiredContentIsKept() {
 func (o *durabilityOracle) checkReplicatedStepsAndArtifactsExist() {
 	for id, s := range o.replicated {
 		if !o.hasIntactShards(s) && !o.exceedsQuarantine(id) {
-			o.w.failf("the nodes deleted %s, the last replicated step of job %s, want an intact copy kept", stepName(s.ResumePoint()), id)
+			o.w.Failf("the nodes deleted %s, the last replicated step of job %s, want an intact copy kept", stepName(s.ResumePoint()), id)
 		}
 	}
 	for id, d := range o.artifacts {
 		if !o.hasIntactCopy(d) {
-			o.w.failf("the nodes deleted artifact %s, want an intact copy kept", id)
+			o.w.Failf("the nodes deleted artifact %s, want an intact copy kept", id)
 		}
 	}
 }
@@ -249,7 +249,7 @@ func (o *durabilityOracle) runDestructiveFault(fault func()) {
 // findUnprotectedJob returns the ID of a job whose newest step has a part on only one machine,
 // although another machine has space for a replica. It returns "" if there is no such job.
 func (o *durabilityOracle) findUnprotectedJob() string {
-	st := o.w.servers.state()
+	st := o.w.servers.State()
 	isAtRisk := func(part *pb.Checkpoint) bool {
 		machine := o.w.nodeByID(part.NodeIds[0]).machine
 		isElsewhere := func(id string) bool { return o.w.nodeByID(id).machine != machine }
@@ -267,15 +267,15 @@ func (o *durabilityOracle) findUnprotectedJob() string {
 
 // checkIdleClusterHasConverged checks a cluster that has been idle and free of faults.
 func (o *durabilityOracle) checkIdleClusterHasConverged() {
-	st := o.w.servers.state()
-	o.w.failOnError(state.CheckInvariants(st))
+	st := o.w.servers.State()
+	o.w.FailOnError(state.CheckInvariants(st))
 	o.checkReplicatedStepsAndArtifactsExist()
 	for a := range st.Allocations() {
-		o.w.failf("the idle cluster still has the allocation %v, want none", a)
+		o.w.Failf("the idle cluster still has the allocation %v, want none", a)
 	}
 	for job := range st.Jobs() {
 		if job.State != pb.JobState_JOB_STATE_SUCCEEDED {
-			o.w.failf("job %s is %s (%s), want SUCCEEDED", job.Id, job.State, job.Reason)
+			o.w.Failf("job %s is %s (%s), want SUCCEEDED", job.Id, job.State, job.Reason)
 		}
 	}
 	listed := map[string]*pb.ArtifactVersion{}
@@ -288,7 +288,7 @@ func (o *durabilityOracle) checkIdleClusterHasConverged() {
 		// A surplus copy is only a cache, so a restored cluster does not learn of that copy.
 		isStored := slices.ContainsFunc(o.w.nodes, func(n *simNode) bool { return !o.surplus[[2]string{n.id, id}] && o.findIntactCopy(n, d) })
 		if v := listed[id]; isStored && (!bytes.Equal(v.GetManifestSha256(), d[:]) || len(v.NodeIds) < 2) {
-			o.w.failf("artifact %s has an intact copy but is recorded as %v, want two holders", id, v)
+			o.w.Failf("artifact %s has an intact copy but is recorded as %v, want two holders", id, v)
 		}
 	}
 }
@@ -296,17 +296,17 @@ func (o *durabilityOracle) checkIdleClusterHasConverged() {
 // traceCopies adds the recorded steps and the real copies of the last replicated steps to the trace.
 func (o *durabilityOracle) traceCopies() {
 	for _, id := range slices.Sorted(maps.Keys(o.replicated)) {
-		for _, s := range o.w.servers.state().SavedSteps(id) {
+		for _, s := range o.w.servers.State().SavedSteps(id) {
 			var holders [][]string
 			for _, c := range s.Ranks {
 				holders = append(holders, c.NodeIds)
 			}
-			o.w.logf("state %s %s: usable %t, holders %v", id, stepName(s.ResumePoint()), s.Usable, holders)
+			o.w.Logf("state %s %s: usable %t, holders %v", id, stepName(s.ResumePoint()), s.Usable, holders)
 		}
 		for _, c := range o.replicated[id].Ranks {
 			for _, n := range o.w.nodes {
 				if o.findIntactCopy(n, chunk.Digest(c.ManifestSha256)) {
-					o.w.logf("intact %s rank %d on %s", id, c.Rank, n.id)
+					o.w.Logf("intact %s rank %d on %s", id, c.Rank, n.id)
 				}
 			}
 		}

@@ -81,7 +81,7 @@ func (n *simNode) addTask(a *pb.Assignment) *simTask {
 
 // stageTask stages the task's checkpoint in the background, as the agent's task runner does.
 func (n *simNode) stageTask(t *simTask) {
-	n.w.failOnError(errors.Join(os.RemoveAll(n.taskDir(t)), os.MkdirAll(n.taskDir(t), 0o755)))
+	n.w.FailOnError(errors.Join(os.RemoveAll(n.taskDir(t)), os.MkdirAll(n.taskDir(t), 0o755)))
 	ctx, cancel := context.WithCancel(n.ctx)
 	t.cancelStaging = cancel
 	go func(manager *content.Manager) {
@@ -125,7 +125,7 @@ func (n *simNode) runTasks() {
 		case t.Phase != reconcile.Running:
 		case t.Assignment.Checkpoint == nil || t.step >= lastStep:
 			t.endWithReport(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED})
-		case n.w.happensAboutEvery(saveInterval):
+		case n.w.HappensAboutEvery(saveInterval):
 			n.saveNextStep(t)
 		}
 	}
@@ -152,15 +152,15 @@ func (n *simNode) saveNextStep(t *simTask) {
 	root := n.writeSourceDir(n.w.checkpointData(key))
 	defer root.Close()
 	_, err := n.manager.AddFinishedSave(n.ctx, checkpoint.Source{Root: root, Path: sourceName, Owner: -1, TaskExited: true, WorldSize: int32(len(saves))}, key, spec.MemoryEveryMs > 0)
-	n.w.failOnError(err)
+	n.w.FailOnError(err)
 	n.w.oracle.saves[key.Job] = append(n.w.oracle.saves[key.Job], key)
-	n.w.logf("save %s, attempt %d, on %s", key, key.Epoch, n.id)
+	n.w.Logf("save %s, attempt %d, on %s", key, key.Epoch, n.id)
 }
 
 // checkpointData returns the content of a save. With half of the seeds, a repeated step has the same
 // content in every attempt.
 func (w *simulation) checkpointData(key checkpoint.Key) string {
-	return fmt.Sprintf("%s, attempt %d", key, key.Epoch*uint64(w.seed%2))
+	return fmt.Sprintf("%s, attempt %d", key, key.Epoch*uint64(w.Seed%2))
 }
 
 const sourceName = "data"
@@ -168,7 +168,7 @@ const sourceName = "data"
 // writeSourceDir returns a directory that contains the file sourceName with the given data.
 func (n *simNode) writeSourceDir(data string) *os.Root {
 	root, err := os.OpenRoot(n.dir)
-	n.w.failOnError(err)
-	n.w.failOnError(errors.Join(root.RemoveAll(sourceName), root.WriteFile(sourceName, []byte(data), 0o644)))
+	n.w.FailOnError(err)
+	n.w.FailOnError(errors.Join(root.RemoveAll(sourceName), root.WriteFile(sourceName, []byte(data), 0o644)))
 	return root
 }

@@ -33,6 +33,8 @@ type Cluster struct {
 	JobHider   func(*auth.Principal) *auth.JobHider
 	RankArray  func(jobID string) *pb.ListRunsResponse // returns nil for an unknown array
 	Log        *slog.Logger
+	// Send replaces the network in a simulation. It is nil on a server.
+	Send func(context.Context, *pb.Destination, Message) error
 }
 
 // Run delivers notifications until ctx is canceled.

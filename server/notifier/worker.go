@@ -115,7 +115,7 @@ func (w *worker) deliverBatch(ctx context.Context, d *pb.Destination, due []*pb.
 			settle(n, pb.DeliveryOutcome_DELIVERY_OUTCOME_WITHHELD)
 			continue
 		}
-		err := w.sender.Send(ctx, w.State().NotifySettings(), d, message)
+		err := w.send(ctx, d, message)
 		if err == nil {
 			settle(n, pb.DeliveryOutcome_DELIVERY_OUTCOME_DELIVERED)
 			consecutiveFailures = 0
@@ -131,6 +131,13 @@ func (w *worker) deliverBatch(ctx context.Context, d *pb.Destination, due []*pb.
 		w.retryAt = time.Now().Add(w.backoff.Next())
 	}
 	return record
+}
+
+func (w *worker) send(ctx context.Context, d *pb.Destination, m Message) error {
+	if w.Send != nil {
+		return w.Send(ctx, d, m)
+	}
+	return w.sender.Send(ctx, w.State().NotifySettings(), d, m)
 }
 
 // messageForOwner returns the message for n with only what the destination's owner may see now.

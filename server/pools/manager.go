@@ -45,6 +45,8 @@ type Cluster struct {
 	ServerAddrs  func() []string
 	CommandDir   string
 	Log          *slog.Logger
+	// RunCommand replaces the commands in a simulation. token is empty for a deletion. It is nil on a server.
+	RunCommand func(host, token string) error
 }
 
 // Manager sizes the pools during one leader term.
@@ -165,6 +167,9 @@ func (m *Manager) deleteHost(ctx context.Context, spec *pb.PoolSpec, host string
 
 // run runs a command for a host. token is empty for the delete command.
 func (m *Manager) run(ctx context.Context, spec *pb.PoolSpec, command []string, host, token string) error {
+	if m.cluster.RunCommand != nil {
+		return m.cluster.RunCommand(host, token)
+	}
 	env := []string{"LLMOS_POOL=" + spec.Name, "LLMOS_POOL_HOST=" + host}
 	if token != "" {
 		env = append(env, "LLMOS_POOL_JOIN="+strings.Join(m.cluster.ServerAddrs(), ","), "LLMOS_POOL_TOKEN="+token)

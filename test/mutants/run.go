@@ -82,6 +82,13 @@ func (m mutant) writeOverlay(root, dir string) (string, error) {
 func (m mutant) runTest(root, overlay string) (outcome, string) {
 	cmd := exec.Command("go", "test", "-v", "-count=1", "-vet=off", "-overlay="+overlay, "-exec", filepath.Join(root, "test/isolate"),
 		"-timeout", cmp.Or(m.hang, testTimeout).String(), "-run", "^"+m.test+"$", "./"+m.pkg)
+	switch {
+	case m.search == "":
+	case overlay == "":
+		cmd.Args = append(cmd.Args, "-short")
+	default:
+		cmd.Args = append(cmd.Args, "-failfast", "-simulation.duration="+m.search)
+	}
 	cmd.Dir = root
 	// A failed property test must not spend time on shrinking or write a file into the source tree.
 	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=1ms")

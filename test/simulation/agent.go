@@ -1,0 +1,228 @@
+package simulation
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"llmos/agent/reconcile"
+	"llmos/agent/serverconn"
+	"llmos/proto/compat"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/controller"
+)
+
+// session holds the messages that are in flight between an agent and the leader.
+type session struct {
+	id       uint64
+	toAgent  []*pb.ServerMessage
+	toLeader []controller.Event
+}
+
+// A Host has the tasks and the content of a node. Both survive a restart of the agent.
+type Host interface {
+	Inventory() *pb.Node
+	Tasks() []*reconcile.ObservedTask // sorted by ID
+	TaskReport(id string) *pb.TaskReport
+	// Execute performs any action but Report.
+	Execute(reconcile.Action)
+	// AcknowledgeContent handles committed content reports. The servers rejected the unknown content.
+	AcknowledgeContent(saved []*pb.CheckpointReport, unknown []*pb.Checkpoint)
+	SetHoldings(holdings *pb.Holdings, isFirst bool)
+}
+
+// Agent is the session and the supervisor of one agent process, with the real outbox and reconciler.
+type Agent struct {
+	Outbox   *serverconn.Outbox
+	Assigned map[string]*pb.Assignment // by task ID
+
+	servers *Servers
+	nodeID  string
+	host    Host
+	desired reconcile.DesiredState
+	orphans []*pb.Stray
+}
+
+// NewAgent starts an agent process on host.
+func NewAgent(servers *Servers, nodeID string, host Host) *Agent {
+	for _, t := range host.Tasks() {
+		t.Unreported = true
+		t.Acknowledged = false
+	}
+	return &Agent{Outbox: serverconn.NewOutbox(), Assigned: map[string]*pb.Assignment{}, servers: servers, nodeID: nodeID, host: host,
+		desired: reconcile.DesiredState{Forget: map[string]bool{}, LastServerContact: time.Now()}}
+}
+
+// IsConnected reports whether a node has a session.
+func (s *Servers) IsConnected(nodeID string) bool { return s.sessions[nodeID] != nil }
+
+// Disconnect drops a node's messages in flight. The leader notices only sometimes.
+func (s *Servers) Disconnect(nodeID string) {
+	closed := s.sessions[nodeID]
+	delete(s.sessions, nodeID)
+	if closed != nil && s.w.OneIn(2) {
+		s.step(controller.SessionClosed{NodeID: nodeID, Session: closed.id})
+	}
+}
+
+func (a *Agent) session() *session { return a.servers.sessions[a.nodeID] }
+
+// Receive connects if the agent can reach the servers, handles some messages and reconciles the tasks.
+func (a *Agent) Receive(canConnect bool) {
+	w := a.servers.w
+	if a.session() == nil && canConnect && a.servers.Leader != nil && w.HappensAboutEvery(time.Second) {
+		a.connect()
+	}
+	for s := a.session(); s != nil && len(s.toAgent) > 0 && !w.OneIn(4); {
+		m := s.toAgent[0]
+		s.toAgent = s.toAgent[1:]
+		a.desired.LastServerContact = time.Now()
+		a.handleAcknowledgment(m.GetAcknowledge())
+		a.handleDesired(m.GetDesired())
+	}
+	if a.session() != nil { // the servers answer heartbeats
+		a.desired.LastServerContact = time.Now()
+	}
+	a.reconcileTasks()
+	a.reportOrphans()
+}
+
+func (a *Agent) inventory() *pb.Node {
+	node := a.host.Inventory()
+	node.Strays = a.orphans
+	return node
+}
+
+func (a *Agent) connect() {
+	a.Outbox.ResetForNewSession()
+	cluster := a.servers.State().Cluster()
+	hello := &pb.Hello{Node: a.inventory(), ClusterId: clusterID, Protocol: compat.ProtocolVersion, Generation: cluster.Generation, GenerationTag: cluster.GenerationTag}
+	for _, t := range a.host.Tasks() {
+		hello.Tasks = append(hello.Tasks, a.host.TaskReport(t.Assignment.Task.Id))
+	}
+	a.servers.lastSession++
+	opened := controller.SessionOpened{NodeID: a.nodeID, Session: a.servers.lastSession, Hello: hello}
+	a.servers.sessions[a.nodeID] = &session{id: opened.Session, toLeader: []controller.Event{opened}}
+}
+
+// Send passes some messages to the leader.
+func (a *Agent) Send() {
+	s := a.session()
+	if s == nil {
+		return
+	}
+	w := a.servers.w
+	if m := a.Outbox.TakeReports(); m != nil {
+		s.toLeader = append(s.toLeader, controller.ReportsReceived{NodeID: a.nodeID, Session: s.id, Seq: m.Seq, Reports: m.Reports, Checkpoints: m.Checkpoints})
+	} else if len(s.toLeader) == 0 {
+		s.toLeader = append(s.toLeader, controller.HeartbeatReceived{NodeID: a.nodeID})
+	}
+	for a.session() == s && len(s.toLeader) > 0 && !w.OneIn(4) {
+		event := s.toLeader[0]
+		s.toLeader = s.toLeader[1:]
+		a.servers.step(event)
+	}
+}
+
+func (a *Agent) findTask(id string) *reconcile.ObservedTask {
+	for _, t := range a.host.Tasks() {
+		if t.Assignment.Task.Id == id {
+			return t
+		}
+	}
+	return nil
+}
+
+func (a *Agent) handleAcknowledgment(ack *pb.Acknowledge) {
+	if ack == nil {
+		return
+	}
+	tasks, saved := a.Outbox.Acknowledge(ack.Seq)
+	a.host.AcknowledgeContent(saved, ack.Unknown)
+	for _, r := range tasks {
+		if t := a.findTask(r.TaskId); t != nil && !t.Unreported && a.host.TaskReport(r.TaskId).State == r.State {
+			t.Acknowledged = true
+		}
+	}
+}
+
+func (a *Agent) handleDesired(d *pb.Desired) {
+	if d == nil {
+		return
+	}
+	if d.Full {
+		clear(a.Assigned)
+		a.desired.Complete = true
+		a.desired.Orphans = map[string]bool{}
+		for _, id := range d.Strays {
+			a.desired.Orphans[id] = true
+		}
+	}
+	for _, assignment := range d.Assignments {
+		a.Assigned[assignment.Task.Id] = assignment
+	}
+	for _, id := range d.Forget {
+		delete(a.Assigned, id)
+		if a.findTask(id) != nil {
+			a.desired.Forget[id] = true
+		}
+	}
+	a.desired.Assignments = nil
+	for _, id := range slices.Sorted(maps.Keys(a.Assigned)) {
+		a.desired.Assignments = append(a.desired.Assignments, a.Assigned[id])
+	}
+	if d.Holdings != nil {
+		a.host.SetHoldings(d.Holdings, d.Full)
+	}
+}
+
+// reconcileTasks executes the actions of reconcile.Plan, as the agent's supervisor does.
+func (a *Agent) reconcileTasks() {
+	var observed []reconcile.ObservedTask
+	for _, t := range a.host.Tasks() {
+		observed = append(observed, *t)
+	}
+	for _, action := range reconcile.Plan(a.desired, observed, time.Now()).Actions {
+		switch action.Kind {
+		case reconcile.Report:
+			a.findTask(action.TaskID).Unreported = false
+			a.Outbox.PutTaskReport(a.host.TaskReport(action.TaskID))
+			continue
+		case reconcile.Clean:
+			delete(a.desired.Forget, action.TaskID)
+			a.Outbox.RemoveTask(action.TaskID)
+		}
+		a.host.Execute(action)
+	}
+}
+
+// reportOrphans tells the leader about running tasks that a restored state does not contain.
+func (a *Agent) reportOrphans() {
+	var orphans []*pb.Stray
+	for _, t := range a.host.Tasks() {
+		if !a.desired.Orphans[t.Assignment.Task.Id] || t.Phase == reconcile.Ended {
+			continue
+		}
+		orphan := &pb.Stray{TaskId: t.Assignment.Task.Id}
+		for _, grant := range t.Assignment.Allocation.Devices {
+			orphan.DeviceIds = append(orphan.DeviceIds, grant.DeviceId)
+		}
+		orphans = append(orphans, orphan)
+	}
+	s := a.session()
+	if s != nil && !slices.EqualFunc(orphans, a.orphans, func(x, y *pb.Stray) bool { return x.TaskId == y.TaskId }) {
+		a.orphans = orphans
+		s.toLeader = append(s.toLeader, controller.InventoryChanged{NodeID: a.nodeID, Node: a.inventory()})
+	}
+}
+
+// NewInventory describes a node with two GPUs.
+func NewInventory(id, machine string) *pb.Node {
+	node := &pb.Node{Id: id, Name: id, Addr: id + ":7300", BootId: machine, CpuMilli: 8000, MemoryBytes: 64 << 30, PortMin: 20000, PortMax: 20099}
+	for i := range int32(2) {
+		node.Devices = append(node.Devices, &pb.Device{Id: fmt.Sprintf("%s.%d", id, i), Kind: "gpu", Vendor: "scripted", Model: "H100-80GB",
+			MemoryBytes: 80 << 30, Health: pb.DeviceHealth_DEVICE_HEALTH_OK, Index: i})
+	}
+	return node
+}

@@ -1,0 +1,169 @@
+//go:build !race
+
+package simulation
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/controller"
+)
+
+// A seed has three phases. Users work during the first two, and faults occur only in the first. A new
+// leader runs every loop, so only the calm second phase can reveal a missing wake-up.
+const (
+	faultsUntil     = 6 * time.Minute
+	usersUntil      = 10 * time.Minute
+	recoveryTimeout = 25 * time.Minute // without any progress; shorter than the deadline of a rollout
+	restDuration    = 90 * time.Second
+)
+
+// unsimulatedCommands lists the Raft commands that no seed has to apply, each with the reason.
+var unsimulatedCommands = map[string]string{
+	"init_cluster":           "precedes the simulation",
+	"raise_version":          "all servers have one version; see make e2e-upgrade",
+	"create_token":           "permanent nodes join without a token",
+	"lose_checkpoint":        "the simulation in agent/content damages copies",
+	"change_adapter_names":   "comes from gateways; see the simulation in server/serving",
+	"charge_tokens":          "comes from gateways; see the simulation in server/serving",
+	"charge_gpu_meters":      "the simulated nodes measure no GPU utilization",
+	"report_idle_gpus":       "the simulated nodes measure no GPU utilization",
+	"remark":                 "only records an event",
+	"change_notify_settings": "only the real sender reads the settings",
+}
+
+func TestControlPlaneKeepsItsPromises(t *testing.T) {
+	applied := map[string]bool{}
+	totals := Suite{Name: "system", FixedSeeds: 16, Run: func(w *World) { runCluster(w, applied) }}.RunSeeds(t)
+	if totals == nil {
+		return
+	}
+	kinds := []string{"restored", "continued", "resumed-run", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised"}
+	for _, fault := range faultKinds {
+		kinds = append(kinds, fault.name)
+	}
+	for _, kind := range kinds {
+		if totals[kind] == 0 {
+			t.Errorf("no seed produced an event of kind %s", kind)
+		}
+	}
+	commands := commandOneof.Fields()
+	for i := range commands.Len() {
+		name := string(commands.Get(i).Name())
+		if !applied[name] && unsimulatedCommands[name] == "" {
+			t.Errorf("no seed applied the command %s; simulate it, or add it to unsimulatedCommands with a reason", name)
+		}
+	}
+}
+
+// cluster is the state of one seed.
+type cluster struct {
+	*World
+	*Servers
+	nodes    []*node
+	loops    *leaderLoops // nil without a leader
+	users    *users
+	promises *promises
+	faults   faultState
+
+	usesTrees bool
+	gpus      int                // of the permanent nodes
+	labels    map[string]content // by digest
+	archive   map[string]*pb.Job
+}
+
+func runCluster(w *World, applied map[string]bool) {
+	c := &cluster{World: w, usesTrees: !w.OneIn(4), labels: map[string]content{}, archive: map[string]*pb.Job{}}
+	c.promises = newPromises(c, applied)
+	attemptKey := func(job string, _ uint64) []byte { return slices.Repeat(content{producer: job}.digest(), 2) }
+	config := controller.Config{LeaderID: "s-1", JobRetention: Pick(w, 30*time.Second, time.Hour), AttemptKey: attemptKey, ProofKey: []byte("key")}
+	c.Servers = NewServers(w, ServerOptions{Controller: config, FaultsUntil: faultsUntil, AfterEntry: c.promises.checkEntry})
+	c.Machine.SetArchiver(func(_ uint64, jobs []state.ArchivedJob) error {
+		for _, archived := range jobs {
+			c.archive[archived.Job.Id] = archived.Job
+		}
+		return nil
+	})
+	c.loops = startLeaderLoops(c)
+	defer func() { c.loops.stop() }()
+	for range 3 + w.Rand.IntN(2) {
+		c.gpus += len(c.addNode("").Inventory().Devices)
+	}
+	c.users = newUsers(c)
+	c.chooseFaults()
+	for c.Now() < faultsUntil {
+		c.users.work()
+		c.injectFaults()
+		c.tick()
+	}
+	c.faults.active.HealAll(w)
+	for c.Now() < usersUntil || c.State().Cluster().Paused {
+		c.users.work()
+		c.tick()
+	}
+	c.users.stopSchedules()
+	c.runUntilRest()
+	c.promises.checkRest()
+	c.checkNewLeaderHasNothingToDo()
+}
+
+func (c *cluster) tick() {
+	c.AdvanceClock()
+	c.Tick()
+	c.loops.serveCalls()
+	for _, n := range c.nodes {
+		n.tick()
+	}
+	if c.Now()%time.Second == 0 {
+		c.administer()
+	}
+	if c.Now()%(10*time.Second) == 0 {
+		c.promises.checkPeriodically()
+	}
+}
+
+// runUntilRest runs until only ready services remain, and nothing has changed for restDuration.
+func (c *cluster) runUntilRest() {
+	for c.promises.findUnfinishedWork() != "" || c.Now() < c.promises.changedAt+restDuration {
+		if c.Now() > max(usersUntil, c.promises.progressedAt)+recoveryTimeout {
+			c.Failf("the cluster makes no progress: %s; the last command was %s\n%s", c.promises.findUnfinishedWork(), c.promises.lastChange, c.DescribeJobs())
+		}
+		for range 20 {
+			c.tick()
+		}
+	}
+}
+
+// checkNewLeaderHasNothingToDo forces every loop to run. Work that a new leader finds at rest is work for
+// which the previous leader was not woken.
+func (c *cluster) checkNewLeaderHasNothingToDo() {
+	c.Logf("rest")
+	start := c.Now()
+	c.loseLeader()
+	c.electLeader()
+	for _, n := range c.nodes {
+		if n.agent != nil {
+			n.agent.connect()
+		}
+	}
+	for c.Now() < start+20*time.Second {
+		c.tick()
+	}
+	if c.promises.changedAt > start && c.promises.disturbedAt < start {
+		c.Failf("a new leader proposed %s at rest", c.promises.lastChange)
+	}
+}
+
+func (c *cluster) loseLeader() {
+	c.loops.stop()
+	c.loops = nil
+	c.LoseLeader()
+}
+
+func (c *cluster) electLeader() {
+	c.ElectLeader()
+	c.loops = startLeaderLoops(c)
+}

@@ -1,0 +1,147 @@
+//go:build !race
+
+package simulation
+
+import (
+	"slices"
+	"time"
+
+	"llmos/agent/reconcile"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// faultKind is one kind of fault. inject returns a function that heals the fault, or nil.
+type faultKind struct {
+	name   string
+	inject func(*cluster, *node) (heal func())
+}
+
+var faultKinds = []faultKind{
+	{"fail-task", failTask}, {"restart-agent", restartAgent}, {"destroy-host", destroyHost}, {"partition-node", partitionNode},
+	{"drain-node", drainNode}, {"lose-leader", loseLeader}, {"restore-backup", restoreBackup},
+}
+
+type faultState struct {
+	kinds    []faultKind
+	interval time.Duration
+	active   ActiveFaults
+	backups  []*state.State
+	// disconnectedAt is the last time at which a permanent node had no session.
+	disconnectedAt time.Duration
+}
+
+// chooseFaults enables a random subset of the faults, so that no kind always hides another.
+func (c *cluster) chooseFaults() {
+	c.faults.interval = Pick(c.World, 15*time.Second, 40*time.Second, 2*time.Minute)
+	c.faults.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(kind faultKind) bool { return kind.name != "fail-task" && c.OneIn(3) })
+}
+
+func (c *cluster) injectFaults() {
+	f := &c.faults
+	f.active.HealDue(c.World)
+	if c.HappensAboutEvery(20*time.Second) && !c.State().Cluster().Paused {
+		f.backups = append(f.backups, c.State())
+	}
+	for burst := c.HappensAboutEvery(f.interval); burst; burst = c.OneIn(3) {
+		kind := Pick(c.World, f.kinds...)
+		n := Pick(c.World, c.nodes...)
+		if !n.destroyed {
+			c.Logf("%s %s", kind.name, n.id)
+			f.active.Add(c.World, kind.name+" "+n.id, kind.inject(c, n))
+		}
+	}
+}
+
+func failTask(c *cluster, n *node) func() {
+	running := slices.DeleteFunc(slices.Clone(n.tasks), func(t *task) bool { return t.Phase != reconcile.Running })
+	if len(running) > 0 {
+		Pick(c.World, running...).end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: 1})
+	}
+	return nil
+}
+
+func restartAgent(_ *cluster, n *node) func() {
+	n.stopAgent()
+	return n.startAgent
+}
+
+// destroyHost erases a node's disk. An empty node later replaces a permanent node.
+func destroyHost(c *cluster, n *node) func() {
+	n.destroy()
+	c.promises.excuseLostContent()
+	if n.poolHost != "" {
+		return nil
+	}
+	return func() { c.addNode("") }
+}
+
+func partitionNode(c *cluster, n *node) func() {
+	n.partitions++
+	c.Disconnect(n.id)
+	return func() { n.partitions-- }
+}
+
+func drainNode(_ *cluster, n *node) func() {
+	n.drains++
+	return func() { n.drains-- }
+}
+
+func loseLeader(c *cluster, _ *node) func() {
+	if c.Leader == nil {
+		return nil
+	}
+	c.loseLeader()
+	if c.OneIn(4) {
+		return c.electLeader
+	}
+	c.electLeader()
+	return nil
+}
+
+func restoreBackup(c *cluster, _ *node) func() {
+	backups := c.faults.backups
+	if len(backups) == 0 || c.Leader == nil {
+		return nil
+	}
+	backup := Pick(c.World, backups[max(len(backups)-2, 0):]...)
+	c.Logf("restored from %.2f", time.UnixMilli(backup.TimeMS()).Sub(c.Start).Seconds())
+	c.loseLeader()
+	c.RestoreBackup(backup)
+	c.faults.disconnectedAt = c.Now()
+	c.electLeader()
+	for _, n := range c.nodes {
+		if n.poolHost != "" && backup.Enrollment(n.id) == nil { // the administrator deletes unknown hosts
+			n.destroy()
+		}
+		if n.agent != nil { // an agent restarts when it sees a new generation
+			n.stopAgent()
+			n.startAgent()
+		}
+	}
+	c.promises.recordRestore()
+	return nil
+}
+
+// administer drains nodes, removes destroyed nodes, and resumes a restored cluster once the nodes have
+// reconnected.
+func (c *cluster) administer() {
+	st := c.State()
+	for _, n := range c.nodes {
+		record := st.Node(n.id)
+		switch {
+		case n.destroyed && record != nil && c.OneIn(30):
+			c.commitText(`remove_node {node_id: %q}`, n.id)
+		case n.destroyed || n.poolHost != "":
+		case !c.IsConnected(n.id):
+			c.faults.disconnectedAt = c.Now()
+		case n.drains > 0 && record != nil && record.Drain == nil:
+			c.commitText(`drain_node {node_id: %q, drain {stop_at_ms: %d}}`, n.id, time.Now().UnixMilli())
+		case n.drains == 0 && record.GetDrain() != nil:
+			c.commitText(`drain_node {node_id: %q}`, n.id)
+		}
+	}
+	if st.Cluster().Paused && c.Now() > c.faults.disconnectedAt+15*time.Second {
+		c.commitText(`change_cluster {resume: true, stop_strays: true, user: "admin"}`)
+	}
+}

@@ -1,0 +1,128 @@
+//go:build !race
+
+package simulation
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"llmos/agent/reconcile"
+	pb "llmos/proto/llmos/v1"
+)
+
+// node models a host. It implements Host.
+type node struct {
+	c        *cluster
+	id       string
+	poolHost string  // empty for a permanent node
+	agent    *Agent  // nil while the agent is down
+	tasks    []*task // sorted by ID
+	store    *storeModel
+
+	destroyed  bool
+	partitions int
+	drains     int
+}
+
+func (c *cluster) addNode(poolHost string) *node {
+	n := &node{c: c, id: fmt.Sprint("n-", len(c.nodes)), poolHost: poolHost}
+	n.store = &storeModel{n: n, refs: map[string]*storedRef{}, unreported: map[string]time.Duration{}}
+	c.nodes = append(c.nodes, n)
+	n.startAgent()
+	return n
+}
+
+func (c *cluster) nodeByID(id string) *node {
+	return c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n.id == id })]
+}
+
+// deletePoolHost is no fault, so the content that it loses breaks a promise.
+func (c *cluster) deletePoolHost(name string) {
+	for _, n := range c.nodes {
+		if n.poolHost == name && !n.destroyed {
+			c.Logf("delete-host %s", n.id)
+			n.destroy()
+		}
+	}
+}
+
+func (n *node) startAgent() {
+	if n.agent == nil && !n.destroyed {
+		n.agent = NewAgent(n.c.Servers, n.id, n)
+		n.store.reportAll()
+	}
+}
+
+func (n *node) stopAgent() {
+	n.agent = nil
+	n.store.toFetch = nil
+	n.c.Disconnect(n.id)
+}
+
+func (n *node) destroy() {
+	n.stopAgent()
+	n.destroyed = true
+	n.tasks = nil
+}
+
+func (n *node) isReachable() bool { return n.agent != nil && n.partitions == 0 }
+
+func (n *node) tick() {
+	if n.agent == nil {
+		return
+	}
+	for _, t := range n.tasks {
+		t.tick()
+	}
+	n.agent.Receive(n.partitions == 0)
+	n.store.tick()
+	n.agent.Send()
+}
+
+func (n *node) Inventory() *pb.Node {
+	inventory := NewInventory(n.id, n.id)
+	inventory.TaskUser = "train"
+	inventory.CheckpointTrees = n.c.usesTrees
+	inventory.Sandbox = &pb.NodeSandbox{}
+	inventory.KeySha256 = anyDigest
+	return inventory
+}
+
+func (n *node) Tasks() (tasks []*reconcile.ObservedTask) {
+	for _, t := range n.tasks {
+		tasks = append(tasks, &t.ObservedTask)
+	}
+	return tasks
+}
+
+func (n *node) findTask(id string) (index int, found bool) {
+	return slices.BinarySearchFunc(n.tasks, id, func(t *task, id string) int { return cmp.Compare(t.id(), id) })
+}
+
+func (n *node) TaskReport(id string) *pb.TaskReport {
+	i, _ := n.findTask(id)
+	return n.tasks[i].report()
+}
+
+func (n *node) Execute(action reconcile.Action) {
+	i, found := n.findTask(action.TaskID)
+	if !found {
+		observed := reconcile.ObservedTask{Assignment: action.Assignment, Phase: reconcile.Starting}
+		n.tasks = slices.Insert(n.tasks, i, &task{ObservedTask: observed, n: n, since: n.c.Now()})
+	}
+	switch t := n.tasks[i]; action.Kind {
+	case reconcile.Start:
+	case reconcile.Release:
+		t.Released = true
+		t.startProgram()
+	case reconcile.SkipStart, reconcile.Stop:
+		n.c.promises.checkStop(t)
+		t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED})
+	case reconcile.Clean:
+		n.tasks = slices.Delete(n.tasks, i, i+1)
+	default:
+		n.c.Failf("the simulation does not implement the action %s", action.Kind)
+	}
+}

@@ -1,0 +1,291 @@
+//go:build !race
+
+package simulation
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"llmos/agent/reconcile"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+var commandOneof = (&pb.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op")
+
+// promises checks what llmos promises to its users.
+type promises struct {
+	c       *cluster
+	applied map[string]bool // names of the accepted commands
+
+	runInputs   map[string]content // by run label
+	lost        map[string]bool    // digests of the content whose last copy a fault has destroyed
+	undelivered map[string]bool    // IDs of the finished jobs about which ada has not heard
+
+	lastChange   string
+	changedAt    time.Duration // time of lastChange
+	disturbedAt  time.Duration // when a node's state last changed or a job expired
+	progressedAt time.Duration // when a job last saved or succeeded
+}
+
+func newPromises(c *cluster, applied map[string]bool) *promises {
+	return &promises{c: c, applied: applied, runInputs: map[string]content{}, lost: map[string]bool{}, undelivered: map[string]bool{}}
+}
+
+func (p *promises) checkEntry(before *state.State, commands []*pb.Command, results []*pb.Result) {
+	c := p.c
+	for i, command := range commands {
+		name := string(command.ProtoReflect().WhichOneof(commandOneof).Name())
+		p.applied[name] = p.applied[name] || results[i].Fault == nil
+		switch name {
+		case "set_node_state":
+			p.disturbedAt = c.Now()
+		case "collect", "verify_hash", "register_node", "report_tasks", "keep_logs", "hold_artifact", "register_checkpoint":
+			// Every new session causes these commands.
+		default:
+			p.changedAt = c.Now()
+			p.lastChange = name + " " + results[i].Fault.GetMessage()
+		}
+		if results[i].Fault.GetKind() == pb.ErrorKind_ERROR_KIND_INTERNAL {
+			c.Failf("the command %s failed: %s", name, results[i].Fault.Message)
+		}
+		for _, eviction := range command.GetApplyPlan().GetEvictions() {
+			if run := runOf(before.Job(eviction.JobId)); run != "" && run == runOf(before.Job(eviction.ForJob)) {
+				c.Failf("job %s is preempted for %s, which belongs to the same run", eviction.JobId, eviction.ForJob)
+			}
+		}
+	}
+	if c.State().JobCount() < before.JobCount() {
+		p.disturbedAt = c.Now()
+	}
+	for change := range c.State().DiffUnfinishedJobs(before) {
+		p.checkJobChange(change.Old, c.State().Job(cmp.Or(change.Old, change.New).Id))
+	}
+}
+
+// runOf returns the ID of the trainer to which a job belongs, or else the job's own ID.
+func runOf(j *pb.Job) string { return cmp.Or(state.RunOwnerID(j), j.GetEvaluates(), j.GetId()) }
+
+func (p *promises) checkJobChange(old, job *pb.Job) {
+	c := p.c
+	if job == nil || job.Replica != nil {
+		return
+	}
+	if old == nil && c.State().User(job.User).RevokedMs > 0 {
+		c.Failf("job %s was admitted for the revoked user %s", job.Id, job.User)
+	}
+	if job.SavedStep > old.GetSavedStep() || job.State == pb.JobState_JOB_STATE_SUCCEEDED {
+		p.progressedAt = c.Now()
+	}
+	if state.IsJobFinished(job.State) && job.Parent == "" {
+		p.undelivered[job.Id] = true
+	}
+	if job.SubmittedMs < c.Start.Add(faultsUntil).UnixMilli() || len(p.lost) > 0 {
+		return
+	}
+	if job.State == pb.JobState_JOB_STATE_FAILED && job.EndReason.GetKind() != pb.EndKind_END_KIND_DEPENDENCY_UNMET {
+		c.Failf("job %s failed without a fault: %s", job.Id, job.Reason)
+	}
+	if reason := job.Serving.GetWeights().GetRejectedReason(); reason != "" && job.Spec.Service.Weights.Artifact == nil {
+		c.Failf("service %s rejected valid weights without a fault: %s", job.Id, reason)
+	}
+}
+
+// checkStart checks the inputs of a program, and the weights from which a trainer will sample.
+func (p *promises) checkStart(t *task) {
+	c := p.c
+	job := t.job()
+	run := job.GetSpec().GetLabels()[runLabel]
+	if run == "" {
+		return
+	}
+	input := c.labelOf(t.Assignment.Inputs[0].Content)
+	p.runInputs[run] = cmp.Or(p.runInputs[run], input)
+	if input != p.runInputs[run] {
+		c.Failf("%s reads %s, but its run has the input %s", t.id(), input, p.runInputs[run])
+	}
+	if t.Assignment.Task.Rank > 0 || c.State().Task(t.id()).GetDesired() != pb.TaskDesired_TASK_DESIRED_RUN {
+		return
+	}
+	want := cmp.Or(t.model, input)
+	for _, service := range c.State().OwnedServices(job) {
+		if service.Serving.Weights == nil || service.Serving.Weights.RejectedReason != "" {
+			continue
+		}
+		if t.model.step > 0 {
+			c.Logf("resumed-run %s from %s", t.id(), want)
+		}
+		for _, engine := range c.readyEngines(service) {
+			if engine.model != want {
+				c.Failf("%s starts from %s, but %s serves %s", t.id(), want, engine.id(), engine.model)
+			}
+		}
+	}
+}
+
+// checkStop rejects the stop of a running task in a restored cluster, unless the task's attempt is ending.
+func (p *promises) checkStop(t *task) {
+	st := p.c.State()
+	job := t.job()
+	isEnding := job.GetEpoch() > t.Assignment.Task.Epoch || st.Task(t.id()) != nil && st.Attempt(job.Id, job.Epoch).State != pb.AttemptState_ATTEMPT_STATE_LIVE
+	if st.Cluster().Paused && t.Phase == reconcile.Running && !isEnding {
+		p.c.Failf("the restore stopped the healthy task %s", t.id())
+	}
+}
+
+func (p *promises) recordDelivery(user, jobID string, eventTime time.Time) {
+	c := p.c
+	c.Logf("delivered %s to %s", jobID, user)
+	revokedMS := c.State().User(user).RevokedMs
+	job := cmp.Or(c.State().Job(jobID), c.archive[jobID])
+	switch {
+	case user == "ada":
+		delete(p.undelivered, jobID)
+	case revokedMS > 0 && eventTime.UnixMilli() > revokedMS:
+		c.Failf("the revoked user %s heard about job %s", user, jobID)
+	case user == "guest" && job.GetUser() != user && eventTime.Sub(c.Start) > guestLoginDuration:
+		c.Failf("guest heard about job %s after the end of the login", jobID)
+	}
+}
+
+func (p *promises) recordRestore() {
+	clear(p.undelivered)
+	p.excuseLostContent()
+}
+
+// excuseLostContent records the content of which the servers know no surviving copy after a fault.
+func (p *promises) excuseLostContent() {
+	excuse := func(digest []byte, holders []string) {
+		survives := func(id string) bool { return !p.c.nodeByID(id).destroyed && p.c.nodeByID(id).store.has(digest) }
+		if !slices.ContainsFunc(holders, survives) {
+			p.lost[string(digest)] = true
+		}
+	}
+	for v := range p.c.State().ArtifactVersions("") {
+		excuse(v.ManifestSha256, v.NodeIds)
+	}
+	for k := range p.c.State().Checkpoints() {
+		excuse(k.ManifestSha256, k.NodeIds)
+	}
+	for digest := range p.c.labels { // a report can still be in flight
+		if p.c.countCopies([]byte(digest)) == 0 {
+			p.lost[digest] = true
+		}
+	}
+}
+
+// lacksInput reports whether an input of a job was lost or removed.
+func (c *cluster) lacksInput(job *pb.Job) bool {
+	for in := range state.JobInputs(job.Spec) {
+		if in.Artifact.Version > 0 && c.isGone(in.Artifact) {
+			return true
+		}
+	}
+	return false
+}
+
+func (c *cluster) isGone(ref *pb.ArtifactRef) bool {
+	return c.countCopies(ref.GetManifestSha256()) == 0 || len(c.State().ArtifactVersion(ref.GetName(), ref.GetVersion()).GetNodeIds()) == 0
+}
+
+// checkContentInUse requires copies of all inputs and current weights that no fault has destroyed.
+func (p *promises) checkContentInUse(copies int) {
+	for job := range p.c.State().UnfinishedJobs() {
+		refs := []*pb.ArtifactRef{job.Serving.GetWeights().GetCurrent().GetContent()}
+		for in := range state.JobInputs(job.Spec) {
+			refs = append(refs, in.Artifact)
+		}
+		for _, ref := range refs {
+			digest := ref.GetManifestSha256()
+			if got := p.c.countCopies(digest); len(digest) > 0 && got < copies && !p.lost[string(digest)] {
+				p.c.Failf("job %s uses %s, which has %d copies, want %d", job.Id, p.c.labels[string(digest)], got, copies)
+			}
+		}
+	}
+}
+
+func (p *promises) checkPeriodically() {
+	c := p.c
+	if c.Now()%time.Minute == 0 {
+		c.FailOnError(state.CheckInvariants(c.State()))
+	}
+	p.checkContentInUse(1)
+	if c.Leader == nil || c.State().Cluster().Paused {
+		return
+	}
+	for _, n := range c.nodes {
+		for _, t := range n.tasks {
+			if n.agent == nil || t.Phase != reconcile.Ready || c.Now() < max(t.since, faultsUntil)+time.Minute {
+				continue
+			}
+			wasSilent := t.waitsSilently
+			t.waitsSilently = c.Leader.Explain(t.Assignment.Task.JobId).GetReason() == ""
+			if wasSilent && t.waitsSilently {
+				c.Failf("%s holds a GPU and waits without a reason", t.id())
+			}
+		}
+	}
+	for job := range c.State().UnfinishedJobs() { // the owner of a job with a lost input gives up
+		if c.lacksInput(job) && !job.StopRequested && state.RunOwnerID(job) == "" {
+			c.commitText(`stop_job {job_id: %q, reason: "an input is lost"}`, job.Id)
+		}
+	}
+}
+
+// newestWeights returns what a standalone service must serve at rest. ok is false if no copy exists.
+func (c *cluster) newestWeights(service *pb.Job) (model content, ok bool) {
+	st := c.State()
+	spec := service.Spec.Service.Weights
+	status := service.Serving.Weights
+	step := state.NewestUsableStep(st.SavedSteps(spec.Job))
+	switch v := st.FindArtifactVersion(spec.Artifact); {
+	case status.RejectedReason != "":
+	case len(v.GetNodeIds()) > 0:
+		return c.labels[string(v.ManifestSha256)], true
+	case step != nil:
+		model = c.labels[string(step.Main().ManifestSha256)]
+		model.isCheckpoint = false
+		return model, true
+	}
+	return c.labels[string(status.Current.GetContent().GetManifestSha256())], !c.isGone(status.Current.GetContent())
+}
+
+// findUnfinishedWork returns something that must still happen, or "".
+func (p *promises) findUnfinishedWork() string {
+	c := p.c
+	for job := range c.State().UnfinishedJobs() {
+		if job.Replica != nil {
+			continue
+		}
+		if !state.IsService(job) || state.RunOwnerID(job) != "" || job.StopRequested {
+			return "job " + job.Id + " has not finished"
+		}
+		want, exists := c.newestWeights(job)
+		if !exists && c.Now() > usersUntil+restDuration {
+			c.commitText(`stop_job {job_id: %q, reason: "the service has no weights"}`, job.Id)
+		}
+		engines := c.readyEngines(job)
+		if len(engines) != int(job.Serving.Replicas) || slices.ContainsFunc(engines, func(t *task) bool { return t.model != want }) {
+			return fmt.Sprintf("service %s is not ready with %s", job.Id, want)
+		}
+	}
+	for _, n := range c.nodes {
+		if n.destroyed && c.State().Node(n.id) != nil || !n.destroyed && n.poolHost != "" && len(n.tasks) == 0 {
+			return "node " + n.id + " was not removed"
+		}
+	}
+	if c.State().OutboxLen() > 0 {
+		return "notifications are pending"
+	}
+	return ""
+}
+
+func (p *promises) checkRest() {
+	p.checkContentInUse(state.DefaultReplicaCount)
+	if len(p.undelivered) > 0 {
+		p.c.Failf("ada did not hear about the end of %q", slices.Sorted(maps.Keys(p.undelivered)))
+	}
+}

@@ -1,0 +1,199 @@
+package simulation
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/controller"
+	"llmos/server/raftrecovery"
+)
+
+const clusterID = "c-000000000001"
+
+// ServerOptions configures Servers.
+type ServerOptions struct {
+	Controller controller.Config
+	// FaultsUntil is the time until which proposals can time out.
+	FaultsUntil time.Duration
+	// AfterEntry is called after each log entry but the first.
+	AfterEntry func(before *state.State, commands []*pb.Command, results []*pb.Result)
+}
+
+// Servers simulates the servers as one state machine and the controller of the current leader. As in
+// package server, the controller runs only after an event or at the time that it has requested.
+type Servers struct {
+	Machine *fsm.FSM
+	Leader  *controller.Controller // nil during an election
+
+	w           *World
+	options     ServerOptions
+	proposals   []controller.ProposeCommands
+	sessions    map[string]*session // by node ID
+	lastSession uint64
+	wakeAt      time.Duration
+}
+
+// NewServers returns the servers of a new cluster.
+func NewServers(w *World, options ServerOptions) *Servers {
+	s := &Servers{w: w, options: options, Machine: fsm.New(), sessions: map[string]*session{}}
+	meta := &pb.ClusterMeta{ClusterId: clusterID, Name: "simulation", StateVersion: fsm.StateVersion, CreatedMs: time.Now().UnixMilli()}
+	s.apply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: meta}}})
+	s.ElectLeader()
+	return s
+}
+
+// State returns the latest committed state. Any goroutine may call it.
+func (s *Servers) State() *state.State { return s.Machine.State() }
+
+// ElectLeader starts a term with a new controller.
+func (s *Servers) ElectLeader() {
+	s.Leader = controller.New(s.options.Controller, s.State(), s.w.Now())
+	s.wakeAt = 0
+}
+
+// LoseLeader ends all sessions. Each proposal in flight may still be committed.
+func (s *Servers) LoseLeader() {
+	s.Leader = nil
+	for _, p := range s.proposals[:s.w.Rand.IntN(len(s.proposals)+1)] {
+		s.commitEntry(p.Commands...)
+	}
+	s.proposals = nil
+	clear(s.sessions)
+}
+
+// RestoreBackup replaces the state with a backup, as `llmos server restore` does. It leaves the cluster
+// without a leader.
+func (s *Servers) RestoreBackup(backup *state.State) {
+	s.LoseLeader()
+	next, err := raftrecovery.NextGenerationState(backup, []byte("secret"), true, s.State().Cluster().GetGeneration(), time.Now())
+	s.w.FailOnError(err)
+	s.Machine.Restore(next)
+}
+
+func (s *Servers) apply(commands ...*pb.Command) []*pb.Result {
+	results := s.Machine.Apply(s.State().Index()+1, &pb.Entry{TimeMs: time.Now().UnixMilli(), Proposer: "s-1", Commands: commands})
+	s.w.FailOnError(s.Machine.Diverged())
+	return results
+}
+
+func (s *Servers) commitEntry(commands ...*pb.Command) []*pb.Result {
+	before := s.State()
+	results := s.apply(commands...)
+	s.traceEvents(before)
+	s.options.AfterEntry(before, commands, results)
+	return results
+}
+
+// traceEvents adds the events of the latest log entry to the trace.
+func (s *Servers) traceEvents(before *state.State) {
+	st := s.State()
+	events := st.ClusterEvents()
+	changes, _ := st.ChangesSince(before)
+	slices.Sort(changes.Jobs)
+	for _, id := range slices.Compact(changes.Jobs) {
+		events = append(events, st.JobEvents(id)...)
+	}
+	for _, e := range events {
+		if e.Index == st.Index() {
+			s.w.Logf("%s %s %s %s", e.Kind, e.JobId, e.NodeId, e.Message)
+		}
+	}
+}
+
+// CommitAll commits the commands of a client in one entry. It returns nil if there is no leader.
+func (s *Servers) CommitAll(commands ...*pb.Command) []*pb.Result {
+	if s.Leader == nil {
+		return nil
+	}
+	results := s.commitEntry(commands...)
+	s.step(controller.StateChanged{State: s.State()})
+	return results
+}
+
+// Commit is CommitAll for one command.
+func (s *Servers) Commit(command *pb.Command) *pb.Result {
+	if s.Leader == nil {
+		return nil
+	}
+	return s.CommitAll(command)[0]
+}
+
+// Tick runs the controller if its timer has expired, and commits some proposals.
+func (s *Servers) Tick() {
+	if s.Leader == nil {
+		return
+	}
+	if s.w.Now() >= s.wakeAt {
+		s.Leader.Tick(s.w.Now())
+		s.executeEffects()
+	}
+	for len(s.proposals) > 0 && !s.w.OneIn(4) {
+		s.commitProposal()
+	}
+}
+
+// commitProposal decides the oldest proposal. During faults, the leader sometimes does not learn the
+// outcome.
+func (s *Servers) commitProposal() {
+	p := s.proposals[0]
+	s.proposals = s.proposals[1:]
+	done := controller.ProposalDone{ID: p.ID}
+	timesOut := s.w.Now() < s.options.FaultsUntil && s.w.OneIn(40)
+	if !timesOut || s.w.OneIn(2) {
+		done.Results = s.commitEntry(p.Commands...)
+	}
+	if timesOut {
+		done = controller.ProposalDone{ID: p.ID, Err: errors.New("timeout"), Unknown: true}
+	}
+	events := []controller.Event{done, controller.StateChanged{State: s.State()}}
+	first := s.w.Rand.IntN(2)
+	s.step(events[first])
+	s.step(events[1-first])
+}
+
+func (s *Servers) step(event controller.Event) {
+	s.Leader.Step(event, s.w.Now())
+	if _, isHeartbeat := event.(controller.HeartbeatReceived); !isHeartbeat {
+		s.executeEffects()
+	}
+}
+
+func (s *Servers) executeEffects() {
+	for _, effect := range s.Leader.Ready() {
+		switch e := effect.(type) {
+		case controller.ProposeCommands:
+			s.proposals = append(s.proposals, e)
+		case controller.SendMessage:
+			if session := s.sessions[e.NodeID]; session != nil && session.id == e.Session {
+				session.toAgent = append(session.toAgent, proto.CloneOf(e.Message))
+			}
+		case controller.CloseSession:
+			if session := s.sessions[e.NodeID]; session != nil && session.id == e.Session {
+				s.w.Logf("refused %s: %s", e.NodeID, e.Fault.GetMessage())
+				delete(s.sessions, e.NodeID)
+			}
+		}
+	}
+	at, ok := s.Leader.NextTick()
+	if !ok {
+		at = math.MaxInt64
+	}
+	s.wakeAt = at
+}
+
+// DescribeJobs returns one line for each unfinished job.
+func (s *Servers) DescribeJobs() (text string) {
+	for j := range s.State().UnfinishedJobs() {
+		text += fmt.Sprintf("%s %s attempt %d: %s\n", j.Id, j.State, j.Epoch, cmp.Or(s.Leader.Explain(j.Id).GetReason(), j.Reason))
+	}
+	return text
+}

@@ -1,0 +1,155 @@
+//go:build !race
+
+package simulation
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// content is the label of a checkpoint, a model or an artifact version.
+type content struct {
+	producer     string
+	step         int64
+	isCheckpoint bool // includes the optimizer's state
+}
+
+func (k content) String() string { return fmt.Sprintf("%s@%d", k.producer, k.step) }
+
+func (k content) digest() []byte {
+	sum := sha256.Sum256(fmt.Append(nil, k, k.isCheckpoint))
+	return sum[:]
+}
+
+var anyDigest = content{}.digest()
+
+// unreportedLifetime is how long a node keeps content for which it has no reference.
+const unreportedLifetime = time.Minute
+
+// storeModel models the content manager of a node.
+type storeModel struct {
+	n          *node
+	refs       map[string]*storedRef
+	unreported map[string]time.Duration // expiry by digest
+	toFetch    []*pb.Holding
+}
+
+type storedRef struct {
+	checkpoint   *pb.Checkpoint
+	acknowledged bool
+}
+
+func refKey(k *pb.Checkpoint) string {
+	return fmt.Sprint(k.JobId, "/", k.Artifact, "/", k.Epoch, k.Step, k.Revision)
+}
+
+func (s *storeModel) has(digest []byte) bool {
+	for _, ref := range s.refs {
+		if bytes.Equal(ref.checkpoint.ManifestSha256, digest) {
+			return true
+		}
+	}
+	return s.unreported[string(digest)] > s.n.c.Now()
+}
+
+func (s *storeModel) addUnreported(k content) (digest []byte) {
+	digest = k.digest()
+	s.n.c.labels[string(digest)] = k
+	s.unreported[string(digest)] = s.n.c.Now() + unreportedLifetime
+	return digest
+}
+
+func (s *storeModel) addAndReport(k *pb.Checkpoint) {
+	s.refs[refKey(k)] = &storedRef{checkpoint: k}
+	s.n.agent.Outbox.PutCheckpointReport(&pb.CheckpointReport{Checkpoint: proto.CloneOf(k)})
+}
+
+func (s *storeModel) reportAll() {
+	for _, key := range slices.Sorted(maps.Keys(s.refs)) {
+		s.addAndReport(s.refs[key].checkpoint)
+	}
+}
+
+// fetch reports whether the node has some content now. A peer must be a recorded holder.
+func (s *storeModel) fetch(h *pb.Holding) bool {
+	k := h.Checkpoint
+	c := s.n.c
+	sources := c.State().ArtifactVersion(k.Artifact, k.Epoch).GetNodeIds()
+	for _, source := range h.Sources {
+		sources = append(slices.Clip(sources), source.NodeId)
+	}
+	canSend := func(id string) bool {
+		return c.nodeByID(id).isReachable() && c.nodeByID(id).store.has(k.ManifestSha256)
+	}
+	if h.Stored != nil {
+		return true
+	}
+	if !s.has(k.ManifestSha256) && !(s.n.isReachable() && slices.ContainsFunc(sources, canSend)) {
+		return false
+	}
+	if ref := s.refs[refKey(k)]; ref == nil || !bytes.Equal(ref.checkpoint.ManifestSha256, k.ManifestSha256) {
+		s.addAndReport(k)
+	}
+	return true
+}
+
+func (s *storeModel) tick() {
+	s.toFetch = slices.DeleteFunc(s.toFetch, func(h *pb.Holding) bool { return s.n.c.HappensAboutEvery(2*time.Second) && s.fetch(h) })
+}
+
+func (n *node) AcknowledgeContent(saved []*pb.CheckpointReport, _ []*pb.Checkpoint) {
+	for _, report := range saved {
+		if ref := n.store.refs[refKey(report.Checkpoint)]; ref != nil && !report.Lost {
+			ref.acknowledged = true
+		}
+	}
+}
+
+// SetHoldings deletes the content that the servers know and no longer list.
+func (n *node) SetHoldings(holdings *pb.Holdings, isFirst bool) {
+	s := n.store
+	s.toFetch = nil
+	listed := map[string]bool{}
+	for _, h := range holdings.Holdings {
+		key := refKey(h.Checkpoint)
+		listed[key] = true
+		switch {
+		case !h.Held:
+			if s.refs[key] != nil && s.refs[key].acknowledged {
+				delete(s.refs, key)
+			}
+			s.toFetch = append(s.toFetch, h)
+		case s.has(h.Checkpoint.ManifestSha256):
+			s.refs[key] = &storedRef{checkpoint: h.Checkpoint, acknowledged: true}
+		default:
+			n.agent.Outbox.PutCheckpointReport(&pb.CheckpointReport{Checkpoint: h.Checkpoint, Lost: true})
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(s.refs)) {
+		switch ref := s.refs[key]; {
+		case listed[key] || !ref.acknowledged:
+		case isFirst:
+			s.addAndReport(ref.checkpoint)
+		default:
+			delete(s.refs, key)
+		}
+	}
+}
+
+// countCopies returns the number of hosts that have some content.
+func (c *cluster) countCopies(digest []byte) (copies int) {
+	for _, n := range c.nodes {
+		if !n.destroyed && n.store.has(digest) {
+			copies++
+		}
+	}
+	return copies
+}

@@ -1,0 +1,234 @@
+//go:build !race
+
+package simulation
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/agent/reconcile"
+	"llmos/agent/weights"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+const (
+	lastStep       = 6
+	stagingTimeout = 2 * time.Minute
+)
+
+// task models a process. A task with a service is an engine, and a task with checkpoints is a trainer.
+// Any other task exits after a moment.
+type task struct {
+	reconcile.ObservedTask
+	n     *node
+	since time.Duration // when the phase began
+	exit  *pb.TaskReport
+
+	waitsSilently bool // llmos why had no reason at the last check
+
+	model content // what a trainer has loaded or saved last, or what an engine serves
+	saves uint32
+
+	answersAt time.Duration
+	answers   bool
+	weights   weights.State
+	staged    content
+}
+
+func (t *task) id() string { return t.Assignment.Task.Id }
+
+func (t *task) job() *pb.Job { return t.n.c.State().Job(t.Assignment.Task.JobId) }
+
+func (t *task) setPhase(phase reconcile.Phase) {
+	t.Phase = phase
+	t.since = t.n.c.Now()
+	t.markChanged()
+}
+
+func (t *task) markChanged() {
+	t.Unreported = true
+	t.Acknowledged = false
+}
+
+func (t *task) end(exit *pb.TaskReport) {
+	t.exit = exit
+	t.answers = false
+	t.setPhase(reconcile.Ended)
+}
+
+func (t *task) report() *pb.TaskReport {
+	r := &pb.TaskReport{State: pb.TaskState_TASK_STATE_ASSIGNED, Ready: t.Phase == reconcile.Ready}
+	switch t.Phase {
+	case reconcile.Ended:
+		r = proto.CloneOf(t.exit)
+	case reconcile.Running:
+		r = &pb.TaskReport{State: pb.TaskState_TASK_STATE_RUNNING, Answers: t.answers}
+	}
+	r.TaskId = t.id()
+	r.Epoch = t.Assignment.Task.Epoch
+	if t.weights.Loaded != 0 {
+		r.Weights = t.weights.Report()
+	}
+	return r
+}
+
+func (t *task) tick() {
+	c := t.n.c
+	switch a := t.Assignment; {
+	case t.Phase == reconcile.Starting && c.HappensAboutEvery(time.Second):
+		t.stage()
+	case t.Phase != reconcile.Running:
+	case a.Service != nil:
+		t.serve()
+	case !c.HappensAboutEvery(5 * time.Second):
+	case a.Checkpoint == nil:
+		t.publishAndExit()
+	default:
+		t.train()
+	}
+}
+
+func (t *task) stage() {
+	a := t.Assignment
+	needed := []*pb.Holding{a.Resume, a.Weights.GetTarget().GetContent()}
+	for _, in := range a.Inputs {
+		needed = append(needed, in.Content)
+	}
+	switch isMissing := func(h *pb.Holding) bool { return h != nil && !t.n.store.fetch(h) }; {
+	case slices.ContainsFunc(needed, isMissing):
+		if t.n.c.Now() > t.since+stagingTimeout {
+			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: 125, Blameless: true, Reason: "staging failed"})
+		}
+	case a.Hold:
+		t.setPhase(reconcile.Ready)
+	default:
+		t.startProgram()
+	}
+}
+
+func (c *cluster) labelOf(h *pb.Holding) content {
+	return c.labels[string(h.GetCheckpoint().GetManifestSha256())]
+}
+
+func (t *task) startProgram() {
+	c := t.n.c
+	t.model = c.labelOf(t.Assignment.Resume)
+	t.model.isCheckpoint = false
+	if target := t.Assignment.Weights.GetTarget(); target != nil {
+		t.model = c.labelOf(target.Content)
+		t.weights.FinishLoad(target.Version)
+	}
+	t.answersAt = c.Now() + Pick(c.World, 0, 2*time.Second, 5*time.Second, 25*time.Second)
+	c.promises.checkStart(t)
+	t.setPhase(reconcile.Running)
+}
+
+// serve follows the assigned weights, as the agent's updater does.
+func (t *task) serve() {
+	c := t.n.c
+	if !t.answers && c.Now() >= t.answersAt {
+		t.answers = true
+		t.markChanged()
+	}
+	assigned := t.n.agent.Assigned[t.id()].GetWeights()
+	switch {
+	case assigned == nil || !c.HappensAboutEvery(time.Second):
+	case t.weights.MustLoad(assigned.Target.Version):
+		if t.staged != c.labelOf(assigned.Target.Content) {
+			c.Failf("%s must load %s, but its node has staged %s", t.id(), c.labelOf(assigned.Target.Content), t.staged)
+		}
+		c.Logf("load %s %s", t.id(), t.staged)
+		t.model = t.staged
+		t.staged = content{}
+		t.weights.FinishLoad(assigned.Target.Version)
+		t.markChanged()
+	case t.weights.MustStage(assigned.Next.GetVersion()) && t.n.store.fetch(assigned.Next.Content):
+		t.staged = c.labelOf(assigned.Next.Content)
+		t.weights.Staged = assigned.Next.Version.Serial
+		t.markChanged()
+	}
+}
+
+// train saves the next step. The first rank saves for the gang, and samples from its last save first.
+func (t *task) train() {
+	a := t.Assignment
+	switch {
+	case a.Task.Rank > 0:
+		if state.IsTaskTerminal(t.n.c.State().Task(state.TaskID(a.Task.JobId, a.Task.Epoch, 0)).GetState()) {
+			t.publishAndExit()
+		}
+	case t.saves > 0 && !t.canSample():
+	case t.model.step >= lastStep:
+		t.publishAndExit()
+	default:
+		t.save()
+	}
+}
+
+// canSample reports whether each service that follows the trainer has loaded or rejected the last save.
+func (t *task) canSample() bool {
+	c := t.n.c
+	for _, service := range c.State().OwnedServices(t.job()) {
+		status := service.Serving.Weights
+		hasModel := func(engine *task) bool { return engine.model == t.model }
+		if status != nil && status.RejectedNumber != t.model.step && !slices.ContainsFunc(c.readyEngines(service), hasModel) {
+			return false
+		}
+	}
+	return true
+}
+
+// readyEngines returns the engines to which a gateway would send the requests of a service.
+func (c *cluster) readyEngines(service *pb.Job) (engines []*task) {
+	st := c.State()
+	for replica := range st.Replicas(service.Id) {
+		record := st.Task(state.TaskID(replica.Id, replica.Epoch, 0))
+		if !replica.Replica.Ready || !state.IsActiveReplica(replica) || st.Node(record.NodeId).GetState() != pb.NodeState_NODE_STATE_READY {
+			continue
+		}
+		n := c.nodeByID(record.NodeId)
+		if i, found := n.findTask(record.Id); found && n.tasks[i].answers {
+			engines = append(engines, n.tasks[i])
+		}
+	}
+	return engines
+}
+
+func (t *task) save() {
+	a := t.Assignment
+	c := t.n.c
+	t.saves++
+	t.model = content{producer: t.id(), step: t.model.step + 1}
+	saved := t.model
+	saved.isCheckpoint = true
+	c.labels[string(saved.digest())] = saved
+	now := time.Now().UnixMilli()
+	k := &pb.Checkpoint{JobId: a.Task.JobId, Epoch: a.Task.Epoch, Step: saved.step, Name: fmt.Sprint("step-", saved.step), ManifestSha256: saved.digest(),
+		SizeBytes: 1, Files: 1, SavedMs: now, WorldSize: a.Attempt.WorldSize, Proof: a.CheckpointProof}
+	if a.Attempt.CheckpointTrees {
+		k.Revision = t.saves
+		k.Tree = &pb.CheckpointTree{EntryPath: k.Name, State: pb.TreeState_TREE_STATE_FINISHED, Explicit: true, KeptSteps: []int64{k.Step},
+			OtherContent: &pb.CheckpointContent{ManifestSha256: t.model.digest()}, Saves: []*pb.TreeSave{{Series: 1, Step: k.Step, BeganMs: now, SavedMs: now}}}
+	}
+	t.n.store.addAndReport(k)
+}
+
+// publishAndExit ends the task once the servers have acknowledged its outputs and its checkpoints.
+func (t *task) publishAndExit() {
+	a := t.Assignment
+	if len(a.Outputs) > 0 && t.saves == 0 {
+		t.saves++
+		digest := t.n.store.addUnreported(content{producer: a.Task.JobId})
+		t.n.store.addAndReport(&pb.Checkpoint{JobId: a.Task.JobId, Epoch: a.Task.Epoch, Artifact: a.Outputs[0].Artifact, Name: "out", ManifestSha256: digest, SizeBytes: 1, Files: 1})
+	}
+	for _, ref := range t.n.store.refs {
+		if ref.checkpoint.JobId == a.Task.JobId && !ref.acknowledged {
+			return
+		}
+	}
+	t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED})
+}
