@@ -71,6 +71,12 @@ func (a *applier) checkpointAtStateVersion(c *pb.Checkpoint) *pb.Checkpoint {
 		c = state.CopyCheckpoint(c)
 		c.Tree = nil
 	}
+	if !a.txn.Supports(stateversion.SavedModels) && c.GetTree() != nil {
+		c = state.CopyCheckpoint(c)
+		c.Tree = state.CopyCheckpointTree(c.Tree)
+		c.Tree.Model = nil
+		c.Tree.FinalModel = nil
+	}
 	if a.txn.Supports(stateversion.Revisions) || c.GetRevision() == 0 && c.GetFallbackLevel() == 0 {
 		return c
 	}
@@ -170,6 +176,10 @@ func (a *applier) refreshSavedStep(jobID string, ranks ...int32) *pb.Fault {
 		next.SavedMs, next.SavedStep = good.RegisteredMS(), good.Step
 	}
 	if next.SavedMs == job.SavedMs && next.SavedStep == job.SavedStep {
+		// A final model can arrive in the same millisecond as the last numbered save.
+		if good != nil && next.SavedMs == a.txn.TimeMS() && a.txn.Supports(stateversion.SavedModels) {
+			return a.evaluateCheckpoint(next, good)
+		}
 		return nil
 	}
 	if f := a.txn.PutJob(next); f != nil {

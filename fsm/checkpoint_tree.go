@@ -26,10 +26,15 @@ func checkTree(c *pb.Checkpoint) *pb.Fault {
 	case c.Revision == 0 || t.State < pb.TreeState_TREE_STATE_WRITING || t.State > pb.TreeState_TREE_STATE_FINISHED:
 		return invalidFieldError("checkpoint.tree", "a tree needs a revision and a state")
 	case len(t.Saves) > maxTreeSaves || len(t.KeptSteps) > maxTreeKeptSteps || len(t.CoveredRanks) > maxTasks || len(t.EntryPath) > maxTreePathBytes ||
-		len(t.Notice) > maxTextBytes || len(t.OtherContent.GetManifestSha256()) > manifestDigestBytes:
+		len(t.Notice) > maxTextBytes || len(t.OtherContent.GetManifestSha256()) > manifestDigestBytes ||
+		isModelTooLarge(t.Model) || isModelTooLarge(t.FinalModel):
 		return invalidFieldError("checkpoint.tree", "the description of the tree is too large")
 	}
 	return nil
+}
+
+func isModelTooLarge(m *pb.SavedModel) bool {
+	return len(m.GetPath())+len(m.GetProblem()) > maxTreePathBytes || len(m.GetSha256()) > manifestDigestBytes
 }
 
 // recordsTrees reports whether the tasks of a placement can all record their checkpoint directories.

@@ -113,7 +113,8 @@ func (mgr *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment)
 		if err != nil {
 			return nil, tree, err
 		}
-		return resumeEnv(c, filepath.Join(dir, tree.merged.Primary)), tree, nil
+		env = resumeEnv(c, filepath.Join(dir, tree.merged.Primary))
+		return append(env, resumeModelEnv(tree, dir)...), tree, nil
 	}
 	defer part.release()
 	path, err := mgr.stageResumeEntry(ctx, a, part)
@@ -246,4 +247,21 @@ func isPermanentFetchError(err error) bool {
 func resumeEnv(c *pb.Checkpoint, path string) []string {
 	return []string{"LLMOS_RESUME=" + path, "LLMOS_RESUME_STEP=" + strconv.FormatInt(c.GetStep(), 10),
 		"LLMOS_RESUME_RANK=" + strconv.Itoa(int(c.GetRank())), "LLMOS_RESUME_WORLD_SIZE=" + strconv.Itoa(int(cmp.Or(c.GetTrainingTasks(), c.GetWorldSize())))}
+}
+
+// resumeModelEnv returns the variable with the path of the newest model of a tree that is staged in
+// dir. It returns nil if the tree has no model, or several.
+func resumeModelEnv(tree *stagedTree, dir string) []string {
+	for _, part := range tree.parts {
+		described := part.checkpoint().GetTree()
+		model := cmp.Or(described.GetFinalModel(), described.GetModel())
+		if model == nil {
+			continue
+		}
+		if !filepath.IsLocal(model.Path) {
+			return nil
+		}
+		return []string{"LLMOS_RESUME_MODEL=" + filepath.Join(dir, checkpoint.ModelLoadPath(model.Path))}
+	}
+	return nil
 }

@@ -392,6 +392,9 @@ func (sv *CheckpointSaver) describeTree(m *chunk.Manifest, plan *checkpoint.Tree
 	digest := entry.Digest()
 	tree := &pb.CheckpointTree{State: pb.TreeState_TREE_STATE_FINISHED, Saves: savesToProto(plan.Saves...), First: plan.First, Explicit: plan.Explicit,
 		OtherContent: &pb.CheckpointContent{ManifestSha256: digest[:], SizeBytes: entry.TotalSize(), Files: clampFileCount(entry.NumFiles())}}
+	model, final := checkpoint.FindTreeModels(m, plan.Index, &plan.Primary, sv.tree.assignment.GetCheckpoint().GetModel())
+	tree.Model = modelToProto(model)
+	tree.FinalModel = modelToProto(final)
 	if plan.Primary.Shard {
 		tree.State = pb.TreeState_TREE_STATE_QUIET
 	}

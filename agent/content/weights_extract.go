@@ -19,19 +19,13 @@ import (
 // This file extracts a model in Hugging Face's layout from a checkpoint.
 
 const (
-	extractedName     = "weights" // name of the extracted content
-	safetensorsSuffix = ".safetensors"
-	singleWeightsFile = "model" + safetensorsSuffix
+	extractedName = "weights" // name of the extracted content
 	// extractedPinTime is how long extracted weights are kept while the servers have not recorded them.
 	extractedPinTime = time.Minute
 )
 
-var (
-	// modelFileSuffixes selects the configuration, the tokenizer and custom code.
-	modelFileSuffixes = []string{".json", ".model", ".txt", ".jinja", ".tiktoken", ".py"}
-	// trainerFilePrefixes selects the files that trainers save beside a model.
-	trainerFilePrefixes = []string{"optim", "scheduler", "scaler", "rng_state", "trainer_state", "zero_to_fp32"}
-)
+// modelFileSuffixes selects the configuration, the tokenizer and custom code.
+var modelFileSuffixes = []string{".json", ".model", ".txt", ".jinja", ".tiktoken", ".py"}
 
 // ExtractWeights stores the model files of a checkpoint as content of their own.
 func (s *Service) ExtractWeights(ctx context.Context, req *pb.ExtractWeightsRequest) (*pb.ExtractWeightsResponse, error) {
@@ -55,13 +49,9 @@ func (s *Service) ExtractWeights(ctx context.Context, req *pb.ExtractWeightsRequ
 		return nil, s.toAPIError(err)
 	}
 	defer source.Close()
-	entry := source.Manifest().Name()
-	if source.Manifest().IsTree() {
-		entry = savetree.StoredPath(req.GetEntryPath())
-	}
-	pieces := findModelFiles(source.Manifest(), entry)
-	if len(pieces) == 0 {
-		return &pb.ExtractWeightsResponse{Problem: "the checkpoint has no .safetensors file; save the model with save_pretrained"}, nil
+	pieces, problem := findModelFiles(source.Manifest(), req)
+	if problem != "" {
+		return &pb.ExtractWeightsResponse{Problem: problem}, nil
 	}
 	m, origins, err := chunk.Compose(append(pieces, chunk.Piece{Path: extractedName, Mode: 0o755}))
 	if err != nil {
@@ -104,42 +94,57 @@ func (s *Service) copyChunks(ctx context.Context, source *chunk.Content, m *chun
 	return s.manager.Store.Pin(m.Digest())
 }
 
-// findModelFiles returns the files of the model in a checkpoint's entry, which is a file or a directory of
-// m. In a directory, it prefers a model with a config.json, and then the model nearest to the top.
-func findModelFiles(m *chunk.Manifest, entry string) (pieces []chunk.Piece) {
-	isModelFile := func(e chunk.Entry) bool {
-		name := path.Base(e.Path)
-		return !e.Dir && !slices.ContainsFunc(trainerFilePrefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+// findModelFiles returns the files of the requested checkpoint's model, or why there are none.
+func findModelFiles(m *chunk.Manifest, req *pb.ExtractWeightsRequest) (pieces []chunk.Piece, problem string) {
+	root, entry := ".", m.Name()
+	if m.IsTree() {
+		root, entry = savetree.StoredPath(""), req.GetEntryPath()
 	}
-	rank := func(dir string) int {
-		if _, hasConfig := m.FindFile(dir + "/config.json"); hasConfig {
-			return strings.Count(dir, "/")
-		}
-		return len(m.Entries) + strings.Count(dir, "/")
+	model := &checkpoint.Model{Path: entry}
+	if !req.GetIsModelPath() {
+		model = checkpoint.FindEntryModel(m, root, entry, req.GetModelPatterns())
 	}
-	_, isFile := m.FindFile(entry)
-	// A file such as step-10.safetensors is one save among others. Any other file is a part of a save.
-	isWholeModel := isFile && strings.HasSuffix(entry, safetensorsSuffix) && !strings.Contains(path.Base(entry), "-of-")
-	dir := ""
-	for _, e := range m.Entries {
-		isInSave := savetree.IsWithin(e.Path, entry) || isFile && path.Dir(e.Path) == path.Dir(entry)
-		if isInSave && isModelFile(e) && strings.HasSuffix(e.Path, safetensorsSuffix) && (dir == "" || rank(path.Dir(e.Path)) < rank(dir)) {
-			dir = path.Dir(e.Path)
-		}
+	switch {
+	case model == nil:
+		return nil, "the checkpoint has no .safetensors file; save the model with save_pretrained"
+	case model.Problem != "":
+		return nil, model.Problem
 	}
+	return listModelFiles(m, path.Join(root, model.Path)), ""
+}
+
+// listModelFiles returns the files of a model, which is a directory or a weights file of m.
+func listModelFiles(m *chunk.Manifest, model string) (pieces []chunk.Piece) {
+	dir := model
+	_, isFile := m.FindFile(model)
+	if isFile {
+		dir = path.Dir(model)
+	}
+	// A file such as step-10.safetensors is one save among others.
+	isWholeModel := isFile && !checkpoint.IsWeightsShard(path.Base(model))
 	for i, e := range m.Entries {
 		name := path.Base(e.Path)
+		isWeights := path.Ext(name) == checkpoint.WeightsSuffix
 		switch {
-		case dir == "" || path.Dir(e.Path) != dir || !isModelFile(e):
+		case e.Dir || path.Dir(e.Path) != dir || checkpoint.IsTrainerFile(name):
 			continue
-		case isWholeModel && e.Path == entry:
-			name = singleWeightsFile
-		case isWholeModel && strings.Contains(name, safetensorsSuffix):
+		case isWholeModel && e.Path == model:
+			name = checkpoint.SingleWeightsFile
+		case isWholeModel && strings.Contains(name, checkpoint.WeightsSuffix):
 			continue
-		case !strings.HasSuffix(name, safetensorsSuffix) && !slices.Contains(modelFileSuffixes, path.Ext(name)):
+		case isFile && isWeights && !checkpoint.IsWeightsShard(name):
+			continue
+		case !isWeights && !slices.Contains(modelFileSuffixes, path.Ext(name)):
 			continue
 		}
 		pieces = append(pieces, chunk.Piece{Path: extractedName + "/" + name, Mode: 0o644, From: m, File: i})
 	}
 	return pieces
+}
+
+func modelToProto(m *checkpoint.Model) *pb.SavedModel {
+	if m == nil {
+		return nil
+	}
+	return &pb.SavedModel{Path: strings.ToValidUTF8(m.Path, "?"), Sha256: m.Sum, Problem: m.Problem}
 }

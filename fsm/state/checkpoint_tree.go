@@ -207,7 +207,8 @@ func (s *SavedStep) StoredParts() (parts []*pb.StoredPart) {
 	for _, c := range s.RequiredCheckpoints() {
 		p := &pb.StoredPart{Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256, SizeBytes: c.SizeBytes, Files: c.Files}
 		if c.Tree != nil {
-			p.Tree = &pb.CheckpointTree{EntryPath: c.Tree.EntryPath, State: c.Tree.State, CoveredRanks: c.Tree.CoveredRanks}
+			p.Tree = &pb.CheckpointTree{EntryPath: c.Tree.EntryPath, State: c.Tree.State, CoveredRanks: c.Tree.CoveredRanks,
+				Model: c.Tree.Model, FinalModel: c.Tree.FinalModel}
 		}
 		if c == s.Leader {
 			for _, other := range s.Ranks {

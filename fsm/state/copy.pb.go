@@ -184,6 +184,8 @@ func CopyCheckpointTree(m *pb.CheckpointTree) *pb.CheckpointTree {
 		Notice:           m.Notice,
 		Members:          m.Members,
 		SourceFinishedMs: m.SourceFinishedMs,
+		Model:            m.Model,
+		FinalModel:       m.FinalModel,
 	}
 }
 

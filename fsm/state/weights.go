@@ -18,7 +18,18 @@ func ContentIdentity(number int64, digests ...[]byte) []byte {
 	return h.Sum(nil)
 }
 
-// Identity identifies the save that a step is named after. Other files of a tree do not affect it.
+// Model returns the model in the step's main part, or nil if the part describes none. A job that
+// inherited the step trains on from the numbered save, so the final model has no precedence there.
+func (s *SavedStep) Model() *pb.SavedModel {
+	tree := s.Main().Tree
+	if s.Epoch == 0 {
+		return cmp.Or(tree.GetModel(), tree.GetFinalModel())
+	}
+	return cmp.Or(tree.GetFinalModel(), tree.GetModel())
+}
+
+// Identity identifies the save that a step is named after, and the step's model. Other files of a
+// tree do not affect it.
 func (s *SavedStep) Identity() []byte {
 	var digests [][]byte
 	for _, c := range s.RequiredCheckpoints() {
@@ -28,6 +39,7 @@ func (s *SavedStep) Identity() []byte {
 		}
 		digests = append(digests, digest)
 	}
+	digests = append(digests, s.Model().GetSha256())
 	return ContentIdentity(s.Step, digests...)
 }
 

@@ -36,7 +36,13 @@ func (s *State) FollowedSave(service *pb.Job) (save FollowedSave, ok bool) {
 	hasSaved := newest != nil && newest.Epoch >= job.Epoch
 	switch stored := job.Store.GetNewest(); {
 	case isOwn && attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE && !hasSaved:
-		return s.startingSave(job, attempt)
+		save, ok = s.startingSave(job, attempt)
+		if save.Step != nil {
+			inherited := *save.Step
+			inherited.Epoch = 0 // see SavedStep.Model
+			save.Step = &inherited
+		}
+		return save, ok
 	case !isOwn && IsStoredNewer(stored, newest):
 		return FollowedSave{Step: StoredStep(job.Id, stored), Stored: stored}, true
 	}

@@ -109,7 +109,7 @@ func (c Cluster) extract(ctx context.Context, next *candidate, node *pb.Node) er
 	}
 	ctx, cancel := context.WithTimeout(ctx, extractTimeout)
 	defer cancel()
-	resp, err := agent.ExtractWeights(ctx, &pb.ExtractWeightsRequest{ManifestSha256: next.checkpoint.ManifestSha256, EntryPath: next.checkpoint.Tree.GetEntryPath(), Stored: next.stored})
+	resp, err := agent.ExtractWeights(ctx, next.request)
 	if err != nil {
 		return fault.Crossed(err, false)
 	}

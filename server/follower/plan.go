@@ -17,8 +17,8 @@ type candidate struct {
 	offer *pb.WeightsOffer // without content
 	// The remaining fields are set only for a checkpoint.
 	checkpoint *pb.Checkpoint
-	holders    []*pb.Node        // the ready nodes that have or can download the checkpoint; at least one
-	stored     *pb.StoredVersion // set if the checkpoint comes from a store
+	request    *pb.ExtractWeightsRequest
+	holders    []*pb.Node // the ready nodes that have or can download the checkpoint; at least one
 }
 
 // findCandidate returns what a service must be offered at the Unix time nowMS, or nil.
@@ -50,9 +50,13 @@ func findCandidate(st *state.State, service *pb.Job, nowMS int64) *candidate {
 	if bytes.Equal(c.offer.Source, status.Source) && !isLost(status.Current) && !isLost(status.Next) {
 		return nil
 	}
+	if c.offer.Problem = step.Model().GetProblem(); c.offer.Problem != "" {
+		return &candidate{offer: c.offer}
+	}
 	job := st.Job(spec.Job)
+	c.request = extractRequest(job, step)
 	if save.Stored != nil {
-		c.stored = state.StoredPartVersion(save.Stored, c.checkpoint)
+		c.request.Stored = state.StoredPartVersion(save.Stored, c.checkpoint)
 		c.holders = nodesForQueue(st, state.JobQueue(job.Spec))
 	}
 	if len(c.holders) == 0 {
@@ -106,4 +110,15 @@ func readyNodes(st *state.State, ids []string) (nodes []*pb.Node) {
 		}
 	}
 	return nodes
+}
+
+// extractRequest selects the model of a job's step. If the step describes no model, the node
+// searches the entry that the step is named after.
+func extractRequest(job *pb.Job, step *state.SavedStep) *pb.ExtractWeightsRequest {
+	part := step.Main()
+	if model := step.Model(); model != nil {
+		return &pb.ExtractWeightsRequest{ManifestSha256: part.ManifestSha256, EntryPath: model.Path, IsModelPath: true}
+	}
+	patterns := job.GetSpec().GetCheckpoint().GetModel()
+	return &pb.ExtractWeightsRequest{ManifestSha256: part.ManifestSha256, EntryPath: part.Tree.GetEntryPath(), ModelPatterns: patterns}
 }

@@ -24,10 +24,29 @@ func BuildCheckpointViews(st *state.State, steps []state.SavedStep) (views []*pb
 	return views
 }
 
-// CheckpointWarnings returns the limitations that affect how a job resumes from its newest checkpoint.
-func CheckpointWarnings(st *state.State, job *pb.Job, steps []state.SavedStep) (warnings []string) {
+// CheckpointWarnings returns the limitations that affect the use of a job's newest checkpoint.
+func CheckpointWarnings(st *state.State, job *pb.Job, steps []state.SavedStep) []string {
 	step := state.NewestUsableStep(steps)
-	if step == nil || job.FinishedMs > 0 {
+	if step == nil {
+		return nil
+	}
+	return append(resumeWarnings(st, job, step), modelWarnings(job, step)...)
+}
+
+// modelWarnings explains why a step has no model, if the job needs one. A service that follows the
+// job reports the same problem as a rejected version.
+func modelWarnings(job *pb.Job, step *state.SavedStep) []string {
+	needsModel := job.Spec.GetEachCheckpoint() != nil || len(job.Spec.GetCheckpoint().GetModel()) > 0
+	problem := step.Model().GetProblem()
+	if !needsModel || problem == "" {
+		return nil
+	}
+	return []string{fmt.Sprintf("services and evaluations get no model for step %d: %s", step.Step, problem)}
+}
+
+// resumeWarnings returns the limitations that affect how a job resumes from a step.
+func resumeWarnings(st *state.State, job *pb.Job, step *state.SavedStep) (warnings []string) {
+	if job.FinishedMs > 0 {
 		return nil
 	}
 	if step.Leader == nil {

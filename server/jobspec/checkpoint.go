@@ -16,6 +16,9 @@ import (
 // maxCheckpointReplicas is the maximum number of nodes that store each checkpoint.
 const maxCheckpointReplicas = 16
 
+// maxModelPatterns is the maximum length of checkpoint.model.
+const maxModelPatterns = 16
+
 // decodeCheckpoint decodes the checkpoint field. A bare duration is shorthand for the checkpoint
 // interval.
 func (d *decoder) decodeCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
@@ -27,6 +30,7 @@ func (d *decoder) decodeCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 	var ranks, restore string
 	d.decodeMapping(n, field+".", []fieldRule{
 		{"path", d.stringReader(&c.Path)},
+		{"model", d.stringOrListReader(&c.Model)},
 		{"every", d.quantityReader(&s.CheckpointEveryMs, ParseDuration)},
 		{"memory", d.quantityReader(&c.MemoryEveryMs, ParseDuration)},
 		{"keep", func(n *yamlNode, field string) {
@@ -46,7 +50,7 @@ func (d *decoder) decodeCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 	c.Restore = map[string]pb.CheckpointRestore{"all": pb.CheckpointRestore_CHECKPOINT_RESTORE_ALL,
 		"own": pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN}[restore]
 	// A mapping with only every or restart gives hints to the scheduler. An empty one selects the defaults.
-	if len(n.fields) == 0 || restore != "" || c.Path != "" || c.Keep != 0 || c.Copies != 0 || c.MemoryEveryMs != 0 || ranks != "" || s.EachCheckpoint != nil {
+	if len(n.fields) == 0 || restore != "" || c.Path != "" || len(c.Model) > 0 || c.Keep != 0 || c.Copies != 0 || c.MemoryEveryMs != 0 || ranks != "" || s.EachCheckpoint != nil {
 		s.Checkpoint = c
 	}
 }
@@ -94,6 +98,7 @@ func (vl *validator) checkCheckpointAndResume(s *pb.JobSpec) {
 		} else if k.Restore != 0 && k.Path == "" {
 			vl.addErrorf("checkpoint.restore", "restore applies only to a job that sets checkpoint.path").Hint("set path to the directory in which the script saves, or omit restore")
 		}
+		vl.checkModelPatterns(k)
 		vl.checkOptionalDuration("checkpoint.memory", k.MemoryEveryMs)
 		vl.checkCheckpointPath(s, k.Path)
 	}
@@ -110,6 +115,24 @@ func (vl *validator) checkCheckpointAndResume(s *pb.JobSpec) {
 			vl.addErrorf("resume", "resume is not supported for cron jobs").Hint("omit resume, or submit a single job")
 		case s.Array != nil && (s.StoreResume != nil || r.Step != 0):
 			vl.addErrorf("resume", "a job array cannot resume from a step or from a store").Hint("name another job array, or submit a single job")
+		}
+	}
+}
+
+func (vl *validator) checkModelPatterns(k *pb.CheckpointSpec) {
+	const field = "checkpoint.model"
+	if len(k.Model) > 0 && k.Path == "" {
+		vl.addErrorf(field, "model applies only to a job that sets checkpoint.path").Hint("set path to the directory in which the script saves")
+	}
+	if len(k.Model) > maxModelPatterns {
+		vl.addErrorf(field, "there are %d patterns; the limit is %d", len(k.Model), maxModelPatterns).Hint("use * for the step, as in step-*/actor")
+		return
+	}
+	for _, pattern := range k.Model {
+		vl.checkString(field, pattern, limits.TextBytes)
+		_, err := path.Match(pattern, "")
+		if err != nil || pattern == "" || path.IsAbs(pattern) || !isLocalPath(pattern) || strings.Contains(pattern, "$") {
+			vl.addErrorf(field, "invalid model path %s", quoteInput(pattern)).Hint("use a path relative to checkpoint.path, with * for the step, as in step-*/actor")
 		}
 	}
 }

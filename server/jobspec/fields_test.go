@@ -252,7 +252,7 @@ func TestDocumentedFieldExamplesAreValid(t *testing.T) {
 				if f.path == "extras" || f.path == "dependency_groups" {
 					src = append(src, "workdir: .\n"...)
 				}
-				if f.path == "checkpoint.restore" {
+				if f.path == "checkpoint.restore" || f.path == "checkpoint.model" {
 					src = bytes.Replace(src, []byte("checkpoint:\n"), []byte("checkpoint:\n  path: out\n"), 1)
 				}
 				if field, ok := strings.CutPrefix(f.path, "service.weights."); ok && !slices.Contains([]string{"follow", "job", "artifact"}, field) {

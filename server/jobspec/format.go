@@ -170,6 +170,7 @@ func failureFields(s *pb.JobSpec) (m yamlMapping) {
 	}
 	var c yamlMapping
 	c.text("path", s.Checkpoint.GetPath())
+	c.list("model", s.Checkpoint.GetModel())
 	c.duration("every", s.CheckpointEveryMs)
 	c.duration("memory", s.Checkpoint.GetMemoryEveryMs())
 	c.integer("keep", s.Checkpoint.GetKeep())

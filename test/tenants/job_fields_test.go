@@ -143,7 +143,7 @@ var otherFields = strings.Fields(`
 	CronSpec.schedule CronSpec.time_zone
 	ExprMatch.key ExprMatch.values PlacementSpec.within PlacementSpec.prefer_within PlacementSpec.spread Probe.http_path Probe.command Probe.port
 	PlacementSpec.near PlacementSpec.apart ScaleSpec.metric TrafficSpec.affinity WeightsSpec.initial WeightsSpec.reload_path
-	TimeLimitWarning.signal SlurmSpec.options SlurmSpec.script SlurmSpec.user SlurmSpec.submit_host SlurmSpec.submit_dir
+	CheckpointSpec.model TimeLimitWarning.signal SlurmSpec.options SlurmSpec.script SlurmSpec.user SlurmSpec.submit_host SlurmSpec.submit_dir
 `)
 
 // TestIsolationTestCoversEveryJobField fails until a new text field of a job is added to one of the

@@ -107,8 +107,12 @@ type CheckpointTree struct {
 	// For a tree inherited from another job: when that job finished, in Unix milliseconds. 0 if the
 	// job had not finished. Set by the state machine.
 	SourceFinishedMs int64 `protobuf:"varint,11,opt,name=source_finished_ms,json=sourceFinishedMs,proto3" json:"source_finished_ms,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The model of the entry's save. Unset if the save has none, or if the agent does not report it.
+	Model *SavedModel `protobuf:"bytes,2200,opt,name=model,proto3" json:"model,omitempty"`
+	// A model without a step that the task saved as its result, after the entry.
+	FinalModel    *SavedModel `protobuf:"bytes,2201,opt,name=final_model,json=finalModel,proto3" json:"final_model,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckpointTree) Reset() {
@@ -218,6 +222,82 @@ func (x *CheckpointTree) GetSourceFinishedMs() int64 {
 	return 0
 }
 
+func (x *CheckpointTree) GetModel() *SavedModel {
+	if x != nil {
+		return x.Model
+	}
+	return nil
+}
+
+func (x *CheckpointTree) GetFinalModel() *SavedModel {
+	if x != nil {
+		return x.FinalModel
+	}
+	return nil
+}
+
+// SavedModel locates a model in a checkpoint directory.
+type SavedModel struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The model's directory, or a .safetensors file, relative to the checkpoint directory.
+	Path          string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Sha256        []byte `protobuf:"bytes,2,opt,name=sha256,proto3" json:"sha256,omitempty"`   // Identifies the weights, the configuration and the tokenizer.
+	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"` // Why no model was selected. If set, the other fields are unset.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SavedModel) Reset() {
+	*x = SavedModel{}
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SavedModel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SavedModel) ProtoMessage() {}
+
+func (x *SavedModel) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SavedModel.ProtoReflect.Descriptor instead.
+func (*SavedModel) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_checkpoint_tree_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SavedModel) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *SavedModel) GetSha256() []byte {
+	if x != nil {
+		return x.Sha256
+	}
+	return nil
+}
+
+func (x *SavedModel) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 // CheckpointContent identifies a stored file or directory.
 type CheckpointContent struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -230,7 +310,7 @@ type CheckpointContent struct {
 
 func (x *CheckpointContent) Reset() {
 	*x = CheckpointContent{}
-	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[1]
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -242,7 +322,7 @@ func (x *CheckpointContent) String() string {
 func (*CheckpointContent) ProtoMessage() {}
 
 func (x *CheckpointContent) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[1]
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -255,7 +335,7 @@ func (x *CheckpointContent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointContent.ProtoReflect.Descriptor instead.
 func (*CheckpointContent) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_checkpoint_tree_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_checkpoint_tree_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *CheckpointContent) GetManifestSha256() []byte {
@@ -293,7 +373,7 @@ type TreeSave struct {
 
 func (x *TreeSave) Reset() {
 	*x = TreeSave{}
-	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[2]
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -305,7 +385,7 @@ func (x *TreeSave) String() string {
 func (*TreeSave) ProtoMessage() {}
 
 func (x *TreeSave) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[2]
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -318,7 +398,7 @@ func (x *TreeSave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeSave.ProtoReflect.Descriptor instead.
 func (*TreeSave) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_checkpoint_tree_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_checkpoint_tree_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *TreeSave) GetSeries() uint64 {
@@ -369,7 +449,7 @@ type TreeMember struct {
 
 func (x *TreeMember) Reset() {
 	*x = TreeMember{}
-	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[3]
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +461,7 @@ func (x *TreeMember) String() string {
 func (*TreeMember) ProtoMessage() {}
 
 func (x *TreeMember) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[3]
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +474,7 @@ func (x *TreeMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeMember.ProtoReflect.Descriptor instead.
 func (*TreeMember) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_checkpoint_tree_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_checkpoint_tree_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TreeMember) GetRank() int32 {
@@ -440,7 +520,7 @@ type TreeRetention struct {
 
 func (x *TreeRetention) Reset() {
 	*x = TreeRetention{}
-	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[4]
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -452,7 +532,7 @@ func (x *TreeRetention) String() string {
 func (*TreeRetention) ProtoMessage() {}
 
 func (x *TreeRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[4]
+	mi := &file_llmos_v1_checkpoint_tree_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -465,7 +545,7 @@ func (x *TreeRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeRetention.ProtoReflect.Descriptor instead.
 func (*TreeRetention) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_checkpoint_tree_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_checkpoint_tree_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TreeRetention) GetJobId() string {
@@ -514,7 +594,7 @@ var File_llmos_v1_checkpoint_tree_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
 	"\n" +
-	"\x1ellmos/v1/checkpoint_tree.proto\x12\bllmos.v1\"\xb2\x03\n" +
+	"\x1ellmos/v1/checkpoint_tree.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\"\xa3\x04\n" +
 	"\x0eCheckpointTree\x12\x1d\n" +
 	"\n" +
 	"entry_path\x18\x01 \x01(\tR\tentryPath\x12@\n" +
@@ -529,7 +609,15 @@ const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
 	"\x06notice\x18\t \x01(\tR\x06notice\x12.\n" +
 	"\amembers\x18\n" +
 	" \x03(\v2\x14.llmos.v1.TreeMemberR\amembers\x12,\n" +
-	"\x12source_finished_ms\x18\v \x01(\x03R\x10sourceFinishedMs\"q\n" +
+	"\x12source_finished_ms\x18\v \x01(\x03R\x10sourceFinishedMs\x121\n" +
+	"\x05model\x18\x98\x11 \x01(\v2\x14.llmos.v1.SavedModelB\x04\xc0\xf3\x18\tR\x05model\x12<\n" +
+	"\vfinal_model\x18\x99\x11 \x01(\v2\x14.llmos.v1.SavedModelB\x04\xc0\xf3\x18\tR\n" +
+	"finalModel\"R\n" +
+	"\n" +
+	"SavedModel\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
+	"\x06sha256\x18\x02 \x01(\fR\x06sha256\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"q\n" +
 	"\x11CheckpointContent\x12'\n" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
@@ -574,25 +662,28 @@ func file_llmos_v1_checkpoint_tree_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_checkpoint_tree_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_checkpoint_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_llmos_v1_checkpoint_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_llmos_v1_checkpoint_tree_proto_goTypes = []any{
 	(TreeState)(0),            // 0: llmos.v1.TreeState
 	(*CheckpointTree)(nil),    // 1: llmos.v1.CheckpointTree
-	(*CheckpointContent)(nil), // 2: llmos.v1.CheckpointContent
-	(*TreeSave)(nil),          // 3: llmos.v1.TreeSave
-	(*TreeMember)(nil),        // 4: llmos.v1.TreeMember
-	(*TreeRetention)(nil),     // 5: llmos.v1.TreeRetention
+	(*SavedModel)(nil),        // 2: llmos.v1.SavedModel
+	(*CheckpointContent)(nil), // 3: llmos.v1.CheckpointContent
+	(*TreeSave)(nil),          // 4: llmos.v1.TreeSave
+	(*TreeMember)(nil),        // 5: llmos.v1.TreeMember
+	(*TreeRetention)(nil),     // 6: llmos.v1.TreeRetention
 }
 var file_llmos_v1_checkpoint_tree_proto_depIdxs = []int32{
-	2, // 0: llmos.v1.CheckpointTree.other_content:type_name -> llmos.v1.CheckpointContent
+	3, // 0: llmos.v1.CheckpointTree.other_content:type_name -> llmos.v1.CheckpointContent
 	0, // 1: llmos.v1.CheckpointTree.state:type_name -> llmos.v1.TreeState
-	3, // 2: llmos.v1.CheckpointTree.saves:type_name -> llmos.v1.TreeSave
-	4, // 3: llmos.v1.CheckpointTree.members:type_name -> llmos.v1.TreeMember
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	4, // 2: llmos.v1.CheckpointTree.saves:type_name -> llmos.v1.TreeSave
+	5, // 3: llmos.v1.CheckpointTree.members:type_name -> llmos.v1.TreeMember
+	2, // 4: llmos.v1.CheckpointTree.model:type_name -> llmos.v1.SavedModel
+	2, // 5: llmos.v1.CheckpointTree.final_model:type_name -> llmos.v1.SavedModel
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_checkpoint_tree_proto_init() }
@@ -600,13 +691,14 @@ func file_llmos_v1_checkpoint_tree_proto_init() {
 	if File_llmos_v1_checkpoint_tree_proto != nil {
 		return
 	}
+	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_checkpoint_tree_proto_rawDesc), len(file_llmos_v1_checkpoint_tree_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1983,7 +1983,10 @@ type CheckpointSpec struct {
 	// memory at this interval. 0 means that the directory is on disk.
 	MemoryEveryMs int64 `protobuf:"varint,810,opt,name=memory_every_ms,json=memoryEveryMs,proto3" json:"memory_every_ms,omitempty"`
 	// What each rank finds in its checkpoint directory after a restart. Applies only if path is set.
-	Restore       CheckpointRestore `protobuf:"varint,1100,opt,name=restore,proto3,enum=llmos.v1.CheckpointRestore" json:"restore,omitempty"`
+	Restore CheckpointRestore `protobuf:"varint,1100,opt,name=restore,proto3,enum=llmos.v1.CheckpointRestore" json:"restore,omitempty"`
+	// Glob patterns, relative to path, that select the model for services and evaluations. Empty
+	// means that each save has only one model.
+	Model         []string `protobuf:"bytes,2200,rep,name=model,proto3" json:"model,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2058,6 +2061,13 @@ func (x *CheckpointSpec) GetRestore() CheckpointRestore {
 		return x.Restore
 	}
 	return CheckpointRestore_CHECKPOINT_RESTORE_UNSPECIFIED
+}
+
+func (x *CheckpointSpec) GetModel() []string {
+	if x != nil {
+		return x.Model
+	}
+	return nil
 }
 
 // ResumeSpec identifies a checkpoint of another job.
@@ -9525,14 +9535,15 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"1\n" +
 	"\aStandby\x12\x16\n" +
 	"\x06spares\x18\x01 \x03(\tR\x06spares\x12\x0e\n" +
-	"\x02of\x18\x02 \x01(\tR\x02of\"\xee\x01\n" +
+	"\x02of\x18\x02 \x01(\tR\x02of\"\x8b\x02\n" +
 	"\x0eCheckpointSpec\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\x05R\x04keep\x12/\n" +
 	"\x05ranks\x18\x03 \x01(\x0e2\x19.llmos.v1.CheckpointRanksR\x05ranks\x12\x16\n" +
 	"\x06copies\x18\x04 \x01(\x05R\x06copies\x12-\n" +
 	"\x0fmemory_every_ms\x18\xaa\x06 \x01(\x03B\x04\xc0\xf3\x18\x06R\rmemoryEveryMs\x12<\n" +
-	"\arestore\x18\xcc\b \x01(\x0e2\x1b.llmos.v1.CheckpointRestoreB\x04\xc0\xf3\x18\bR\arestore\"2\n" +
+	"\arestore\x18\xcc\b \x01(\x0e2\x1b.llmos.v1.CheckpointRestoreB\x04\xc0\xf3\x18\bR\arestore\x12\x1b\n" +
+	"\x05model\x18\x98\x11 \x03(\tB\x04\xc0\xf3\x18\tR\x05model\"2\n" +
 	"\n" +
 	"ResumeSpec\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\tR\x03job\x12\x12\n" +

@@ -705,6 +705,8 @@ type ExtractWeightsRequest struct {
 	EntryPath      string                 `protobuf:"bytes,2,opt,name=entry_path,json=entryPath,proto3" json:"entry_path,omitempty"` // See CheckpointTree.entry_path. Empty if the checkpoint is not a tree.
 	// If set, the node first downloads the checkpoint, which is the only part of this version.
 	Stored        *StoredVersion `protobuf:"bytes,3,opt,name=stored,proto3" json:"stored,omitempty"`
+	IsModelPath   bool           `protobuf:"varint,2200,opt,name=is_model_path,json=isModelPath,proto3" json:"is_model_path,omitempty"`    // True if entry_path is a SavedModel.path.
+	ModelPatterns []string       `protobuf:"bytes,2201,rep,name=model_patterns,json=modelPatterns,proto3" json:"model_patterns,omitempty"` // See CheckpointSpec.model. Unused with is_model_path.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -756,6 +758,20 @@ func (x *ExtractWeightsRequest) GetEntryPath() string {
 func (x *ExtractWeightsRequest) GetStored() *StoredVersion {
 	if x != nil {
 		return x.Stored
+	}
+	return nil
+}
+
+func (x *ExtractWeightsRequest) GetIsModelPath() bool {
+	if x != nil {
+		return x.IsModelPath
+	}
+	return false
+}
+
+func (x *ExtractWeightsRequest) GetModelPatterns() []string {
+	if x != nil {
+		return x.ModelPatterns
 	}
 	return nil
 }
@@ -871,12 +887,14 @@ const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\x06number\x18\x02 \x01(\x03R\x06number\x123\n" +
 	"\acontent\x18\x03 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x1e\n" +
-	"\ainitial\x18\x05 \x01(\bB\x04\xc0\xf3\x18\tR\ainitial\"\x90\x01\n" +
+	"\ainitial\x18\x05 \x01(\bB\x04\xc0\xf3\x18\tR\ainitial\"\xdd\x01\n" +
 	"\x15ExtractWeightsRequest\x12'\n" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
 	"entry_path\x18\x02 \x01(\tR\tentryPath\x12/\n" +
-	"\x06stored\x18\x03 \x01(\v2\x17.llmos.v1.StoredVersionR\x06stored\"g\n" +
+	"\x06stored\x18\x03 \x01(\v2\x17.llmos.v1.StoredVersionR\x06stored\x12#\n" +
+	"\ris_model_path\x18\x98\x11 \x01(\bR\visModelPath\x12&\n" +
+	"\x0emodel_patterns\x18\x99\x11 \x03(\tR\rmodelPatterns\"g\n" +
 	"\x16ExtractWeightsResponse\x123\n" +
 	"\acontent\x18\x01 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem*\x84\x01\n" +

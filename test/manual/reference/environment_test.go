@@ -102,6 +102,7 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_CHECKPOINT_DIR", "The job sets `checkpoint`.", "The directory in which the task must save its [checkpoints](../jobs/checkpoints.md)."},
 		{"LLMOS_CHECKPOINT_SECONDS", "The job sets `checkpoint.memory`.", "The requested interval between in-memory checkpoints, in seconds."},
 		{"LLMOS_RESUME", whenResuming, "The local path of the checkpoint to load."},
+		{"LLMOS_RESUME_MODEL", "The checkpoint is from a job with `checkpoint.path`, and has one model.", "The path of the [checkpoint's model](../jobs/post-training.md#select-the-model)."},
 		{"LLMOS_RESUME_STEP", whenResuming, "The training step of the checkpoint in `LLMOS_RESUME`."},
 		{"LLMOS_RESUME_RANK", whenResuming, "The rank that saved the checkpoint in `LLMOS_RESUME`."},
 		{"LLMOS_RESUME_WORLD_SIZE", whenResuming, "The number of tasks that the job had when the checkpoint was saved, without auxiliary tasks."},
