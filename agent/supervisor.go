@@ -220,6 +220,7 @@ func (sup *supervisor) applyDesiredState(d *pb.Desired) {
 		sup.hasFullDesiredState = true
 	}
 	for _, a := range d.GetAssignments() {
+		a = taskenv.ExpandCheckpointPath(a)
 		sup.desired[a.GetTask().GetId()] = a
 		if t := sup.tasks[a.GetTask().GetId()]; t != nil && t.handle != nil {
 			sup.logs.ReplicateTaskLogs(a) // the nodes that replicate the log may have changed

@@ -1,12 +1,29 @@
 package taskenv
 
 import (
+	"cmp"
 	"path"
 	"path/filepath"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
+
+// ExpandCheckpointPath returns the assignment with the variables in its checkpoint path replaced.
+// A spare gets the path of its gang.
+func ExpandCheckpointPath(a *pb.Assignment) *pb.Assignment {
+	if len(taskconventions.EnvReferences(a.GetCheckpoint().GetPath())) == 0 {
+		return a
+	}
+	jobID := cmp.Or(a.SpareOf, a.GetTask().GetJobId())
+	variables := taskconventions.NewRunVariables(jobID, a.ArrayCount > 0, a.ArrayIndex, a.Parameters)
+	a = proto.CloneOf(a)
+	a.Checkpoint.Path = variables.Expand(a.Checkpoint.Path)
+	return a
+}
 
 // UsesPrivateCheckpointDir reports whether the task saves checkpoints to a directory that the agent
 // creates for it. That is the case if the job uses checkpoints and specifies either no path or a

@@ -43,7 +43,10 @@ func normalizeAndValidateSpec(spec *pb.JobSpec) error {
 			r.NotRoot = false
 		}
 	}
-	return jobspec.Validate(spec)
+	if err := jobspec.Validate(spec); err != nil {
+		return err
+	}
+	return jobspec.CheckSeparateCheckpointDirs(spec)
 }
 
 // checkFrameworkVersion rejects a framework that a server of an earlier release could not dispatch.

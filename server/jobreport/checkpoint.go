@@ -5,7 +5,9 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // BuildCheckpointViews describes a job's steps. It omits an earlier version of a step unless the job
@@ -28,9 +30,21 @@ func BuildCheckpointViews(st *state.State, steps []state.SavedStep) (views []*pb
 func CheckpointWarnings(st *state.State, job *pb.Job, steps []state.SavedStep) []string {
 	step := state.NewestUsableStep(steps)
 	if step == nil {
-		return nil
+		return unusedPathWarnings(job)
 	}
 	return append(resumeWarnings(st, job, step), modelWarnings(job, step)...)
+}
+
+// unusedPathWarnings warns about a job without checkpoints whose script may have saved under the
+// unexpanded checkpoint path. The warning appears once an attempt has ended.
+func unusedPathWarnings(job *pb.Job) []string {
+	dir := job.Spec.GetCheckpoint().GetPath()
+	attempts := compat.AttemptCount(job)
+	hasEndedAttempt := attempts > 1 || attempts == 1 && job.FinishedMs > 0
+	if !hasEndedAttempt || job.SavedMs > 0 || len(job.SavingRanks) > 0 || len(taskconventions.EnvReferences(dir)) == 0 {
+		return nil
+	}
+	return []string{"the job has stored no checkpoint; llmos expands the variables in " + dir + ", so the script must save in $LLMOS_CHECKPOINT_DIR"}
 }
 
 // modelWarnings explains why a step has no model, if the job needs one. A service that follows the

@@ -101,6 +101,7 @@ func (vl *validator) checkCheckpointAndResume(s *pb.JobSpec) {
 		vl.checkModelPatterns(k)
 		vl.checkOptionalDuration("checkpoint.memory", k.MemoryEveryMs)
 		vl.checkCheckpointPath(s, k.Path)
+		vl.checkCheckpointVariables(s)
 	}
 	vl.checkStore("store", s.Store)
 	if r := resumeReference(s); r != nil {

@@ -151,7 +151,7 @@ var Failures = []Field{
 
 var checkpoint = mapping(
 	Field{"path", text, "a private directory for each task", "out",
-		"The directory to which the job writes checkpoints, relative to the working directory. With an `image`, the path can also be an absolute path in the container. Tasks find the path in `$LLMOS_CHECKPOINT_DIR`."},
+		"The directory to which the job writes checkpoints, relative to the working directory. With an `image`, the path can also be an absolute path in the container. Tasks find the path in `$LLMOS_CHECKPOINT_DIR`. The path can contain [variables](../jobs/checkpoints.md#checkpoints-of-arrays-and-sweeps)."},
 	Field{"keep", integer, "`3`", "5", "The number of most recent checkpoints to keep."},
 	Field{"copies", integer, "`2`", "3", "The number of nodes that store each checkpoint, including the node that wrote the checkpoint."},
 	Field{"ranks", enum("first", "each"), "every rank that has saved before", "each",
