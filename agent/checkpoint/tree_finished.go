@@ -146,7 +146,7 @@ func (p *treePlanner) isSaveFinished(it *treeItem) bool {
 	case it.isExplicit():
 		return true
 	case e.ChangeTime.After(e.WriteTime) && !it.extends():
-		// The entry was renamed in a subdirectory, or while the agent was not running.
+		// The entry was renamed while the agent was not watching its directory.
 		return ended || p.isSettled(it, shortSettleDelay)
 	case e.IncompleteReason != "", it.WrittenFiles == 0 && it.stored == nil:
 		return false

@@ -34,7 +34,7 @@ type Observation struct {
 	Task TaskState
 	Now  time.Time // the latest time at which the task could write
 
-	Renames       map[string]time.Time    // top-level entries that were renamed into place
+	Renames       map[string]time.Time    // the entries that were renamed into place
 	Announcements map[string]Announcement // by path; the announcements that no stored tree reflects yet
 	Tolerance     time.Duration           // see ClockTolerance
 	// Another rank records the directory, which this task shares. This task records only what it announces.
@@ -64,6 +64,8 @@ type TreeScan struct {
 	present map[string]bool // every path in the directory
 	// Directories that contain checkpoints, and that a tree of the working directory does not include.
 	Unselected []string
+	// The subdirectories into which the task may rename a save.
+	Containers []string
 }
 
 // treeItem is an entry that differs from its stored version.
@@ -115,6 +117,7 @@ func (t *TreeTracker) Scan(dir TreeDir, obs *Observation) (*TreeScan, error) {
 	}
 	textBytes := 0
 	for _, n := range t.partition(top, obs) {
+		s.noteContainer(n)
 		if t.isUnchanged(n, obs) {
 			continue
 		}
@@ -126,6 +129,21 @@ func (t *TreeTracker) Scan(dir TreeDir, obs *Observation) (*TreeScan, error) {
 	}
 	t.forgetMissing(s)
 	return s, nil
+}
+
+// noteContainer records the parent of an entry that is a directory. It also records an empty entry,
+// which may become such a parent.
+func (s *TreeScan) noteContainer(entry *treeNode) {
+	if !entry.isDir() || len(s.Containers) >= maxWatchedDirs {
+		return
+	}
+	dir := path.Dir(entry.path)
+	if len(entry.children) == 0 && labelOfName(entry.name()) == savetree.NoStep && !savetree.IsTemporaryName(entry.name()) {
+		dir = entry.path
+	}
+	if dir != "." && !slices.Contains(s.Containers, dir) {
+		s.Containers = append(s.Containers, dir)
+	}
 }
 
 func (t *TreeTracker) walk(dir TreeDir, obs *Observation) (*treeNode, error) {

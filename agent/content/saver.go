@@ -107,7 +107,8 @@ func (sv *CheckpointSaver) peekState(p string) pathState {
 }
 
 // WatchCheckpointDir starts watching a task's checkpoint directory before the task starts, so that
-// the task's first rename is not missed. It returns nil if there is nothing to watch yet.
+// the task's first rename is not missed. It creates a missing directory as the task's user, because
+// only an existing directory can be watched. It returns nil if there is nothing to watch yet.
 func (mgr *Manager) WatchCheckpointDir(a *pb.Assignment) *checkpoint.RenameWatcher {
 	if a.GetCheckpoint() == nil || a.GetSpareOf() != "" {
 		return nil
@@ -117,6 +118,9 @@ func (mgr *Manager) WatchCheckpointDir(a *pb.Assignment) *checkpoint.RenameWatch
 		return nil
 	}
 	defer d.root.Close()
+	if mgr.isLastingDir(d, a) {
+		_ = d.root.MkdirAll(d.dir, 0o755) // the task reports a directory that it cannot create
+	}
 	watcher, _ := checkpoint.WatchRenames(d.root, d.dir) // the saver tries again
 	return watcher
 }
@@ -394,22 +398,38 @@ func (sv *CheckpointSaver) openDirs() bool {
 			sv.shared = newSharedDir(d, a, sv.ownerUID)
 		}
 	}
-	if sv.watcher == nil && sv.scanDir != "" {
-		sv.startWatcher()
+	if sv.scanDir != "" {
+		sv.refreshWatcher()
 	}
 	return true
 }
 
-// startWatcher watches the checkpoint directory, or its parent while the directory is missing. After an
-// error, the next scan tries again.
-func (sv *CheckpointSaver) startWatcher() {
+// watchDirs adds subdirectories of the checkpoint directory to the rename watcher.
+func (sv *CheckpointSaver) watchDirs(names ...string) {
+	if sv.watcher == nil {
+		return
+	}
 	root, dir := sv.rootAndRelPath(sv.scanDir)
+	for _, name := range names {
+		_ = sv.watcher.Watch(root, dir, name) // the next scan tries again
+	}
+}
+
+// refreshWatcher watches the checkpoint directory, or its parent while the directory is missing. The
+// task can delete or replace the directory at any time. After an error, the next scan tries again.
+func (sv *CheckpointSaver) refreshWatcher() {
+	root, dir := sv.rootAndRelPath(sv.scanDir)
+	if sv.watcher != nil && !errors.Is(sv.watcher.Watch(root, dir, "."), fs.ErrNotExist) {
+		return
+	}
+	sv.watcher.Close()
 	if sv.watcher, _ = checkpoint.WatchRenames(root, dir); sv.watcher == nil && sv.parentWatcher == nil {
 		sv.parentWatcher, _ = checkpoint.WatchRenames(root, path.Dir(dir))
 		sv.watcher, _ = checkpoint.WatchRenames(root, dir) // the task may have created it just now
 	}
 	if sv.watcher != nil {
 		sv.parentWatcher.Close()
+		sv.parentWatcher = nil
 	}
 }
 

@@ -242,6 +242,7 @@ func (sv *CheckpointSaver) storeNextTree(obs *checkpoint.Observation, users dirU
 	if err != nil || !sv.isDirComplete() {
 		return false, err
 	}
+	sv.watchDirs(scan.Containers...)
 	decision := r.Plan(scan)
 	if took := time.Since(start); took > slowScan && decision.Tree == nil {
 		r.nextScan = sv.manager.now().Add(min(scanPauseFactor*took, time.Minute))
