@@ -4,11 +4,17 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"maps"
 	"os"
 	"path"
+	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -21,6 +27,11 @@ import (
 // RenameWatcher uses inotify to track entries that are renamed into a directory. In the
 // subdirectories that are passed to Watch, it tracks only directories with a step.
 type RenameWatcher struct {
+	root       chunk.Root
+	dir        string
+	ownedRoot  io.Closer   // may be nil
+	mustAttach atomic.Bool // dir may have appeared or disappeared
+
 	events  *os.File
 	raw     syscall.RawConn // raw connection of the events file
 	changed chan struct{}
@@ -42,15 +53,19 @@ const (
 // maxWatchedDirs limits a task's share of the host's inotify watches.
 const maxWatchedDirs = 64
 
-// WatchRenames starts watching dir, an existing directory under root.
+// ancestorName marks the watch of an ancestor in RenameWatcher.dirs.
+const ancestorName = ".."
+
+// WatchRenames starts watching the directory dir under root. The task may create or replace dir later.
+// root must stay open until Close.
 func WatchRenames(root chunk.Root, dir string) (*RenameWatcher, error) {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {
 		return nil, fmt.Errorf("cannot watch the checkpoint directory: %w", err)
 	}
-	w := &RenameWatcher{events: os.NewFile(uintptr(fd), "inotify"), changed: make(chan struct{}, 1), renamed: map[string]time.Time{}, dirs: map[int32]string{}}
+	w := &RenameWatcher{root: root, dir: dir, events: os.NewFile(uintptr(fd), "inotify"), changed: make(chan struct{}, 1), renamed: map[string]time.Time{}, dirs: map[int32]string{}}
 	if w.raw, err = w.events.SyscallConn(); err == nil {
-		err = w.Watch(root, dir, ".")
+		err = w.attach()
 	}
 	if err != nil {
 		w.events.Close()
@@ -58,16 +73,42 @@ func WatchRenames(root chunk.Root, dir string) (*RenameWatcher, error) {
 	}
 	w.done.Go(func() {
 		for w.raw.Read(w.drainEvents) == nil {
+			w.attachIfNeeded()
 		}
 	})
 	return w, nil
 }
 
-// Watch adds the subdirectory name of the watched directory dir. Repeat the call to follow a
-// directory that the task has replaced.
-func (w *RenameWatcher) Watch(root chunk.Root, dir, name string) error {
+// attach watches the directory, or else its nearest existing ancestor.
+func (w *RenameWatcher) attach() error { return w.watchOrAwait(w.dir, ".") }
+
+func (w *RenameWatcher) watchOrAwait(dir, name string) error {
+	err := w.watchPath(dir, name)
+	if !errors.Is(err, fs.ErrNotExist) || dir == path.Dir(dir) {
+		return err
+	}
+	if err := w.watchOrAwait(path.Dir(dir), ancestorName); err != nil {
+		return err
+	}
+	_ = w.watchPath(dir, name) // the task may have created dir before its parent was watched
+	return nil
+}
+
+func (w *RenameWatcher) attachIfNeeded() {
+	if w.mustAttach.Swap(false) {
+		_ = w.attach() // the next scan calls Watch
+	}
+}
+
+// OwnRoot makes Close also close the root.
+func (w *RenameWatcher) OwnRoot(root io.Closer) { w.ownedRoot = root }
+
+// Watch adds a subdirectory. Repeat the call to follow a directory that the task has replaced.
+func (w *RenameWatcher) Watch(name string) error { return w.watchPath(path.Join(w.dir, name), name) }
+
+func (w *RenameWatcher) watchPath(dir, name string) error {
 	// O_NONBLOCK, because the directory could be a FIFO.
-	dirFile, err := root.OpenFile(path.Join(dir, name), os.O_RDONLY|unix.O_NONBLOCK, 0)
+	dirFile, err := w.root.OpenFile(dir, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return err
 	}
@@ -101,6 +142,7 @@ func (w *RenameWatcher) Changed() <-chan struct{} { return w.changed }
 // watcher learned of the rename.
 func (w *RenameWatcher) Renames() map[string]time.Time {
 	_ = w.raw.Control(func(fd uintptr) { w.drainEvents(fd) })
+	w.attachIfNeeded()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.renamed)
@@ -108,9 +150,13 @@ func (w *RenameWatcher) Renames() map[string]time.Time {
 
 // Close stops the watcher. It does nothing if w is nil or already closed.
 func (w *RenameWatcher) Close() {
-	if w != nil {
-		w.events.Close()
-		w.done.Wait()
+	if w == nil {
+		return
+	}
+	wasOpen := w.events.Close() == nil
+	w.done.Wait()
+	if wasOpen && w.ownedRoot != nil {
+		w.ownedRoot.Close()
 	}
 }
 
@@ -152,6 +198,11 @@ func (w *RenameWatcher) parseEvents(buf []byte) (changed bool) {
 		switch {
 		case mask&unix.IN_IGNORED != 0:
 			delete(w.dirs, descriptor)
+			w.mustAttach.Store(true)
+		case dir == ancestorName && !slices.Contains(strings.Split(w.dir, "/"), name):
+			continue
+		case dir == ancestorName:
+			w.mustAttach.Store(true)
 		case !isTop && mask&unix.IN_ISDIR == 0: // the file may be only a part of a save
 			continue
 		case mask&unix.IN_MOVED_TO != 0 && len(w.renamed) < maxScanEntries && (isTop || labelOfName(name) != savetree.NoStep):

@@ -17,7 +17,7 @@ func TestRenameInSubdirectoryFinishesOnlyNumberedDirectory(t *testing.T) {
 	scan, err := d.Scan(dir, &Observation{Now: time.Now()})
 	d.failOnError(err)
 	for _, name := range scan.Containers {
-		d.failOnError(w.Watch(d.root, "out", name))
+		d.failOnError(w.Watch(name))
 	}
 
 	d.writeFile("weights/tmp/model.safetensors", "weights")

@@ -56,8 +56,7 @@ type CheckpointSaver struct {
 	workRoot         *taskfs.Dir
 	homeRoot         *taskfs.Dir // root for homeDir
 	watcher          *checkpoint.RenameWatcher
-	parentWatcher    *checkpoint.RenameWatcher // wakes the saver when the task creates the checkpoint directory
-	lastAnnouncement int64                     // sequence number of the last announcement processed
+	lastAnnouncement int64 // sequence number of the last announcement processed
 	paths            map[string]*pathState
 	announces        bool           // the task has announced a checkpoint
 	recentlyStored   []string       // the last maxDeepScans paths that were stored
@@ -107,8 +106,8 @@ func (sv *CheckpointSaver) peekState(p string) pathState {
 }
 
 // WatchCheckpointDir starts watching a task's checkpoint directory before the task starts, so that
-// the task's first rename is not missed. It creates a missing directory as the task's user, because
-// only an existing directory can be watched. It returns nil if there is nothing to watch yet.
+// the task's first rename is not missed. It does not create the directory, because a script may
+// require that the directory is missing. It returns nil if there is nothing to watch yet.
 func (mgr *Manager) WatchCheckpointDir(a *pb.Assignment) *checkpoint.RenameWatcher {
 	if a.GetCheckpoint() == nil || a.GetSpareOf() != "" {
 		return nil
@@ -117,11 +116,12 @@ func (mgr *Manager) WatchCheckpointDir(a *pb.Assignment) *checkpoint.RenameWatch
 	if d == nil || err != nil {
 		return nil
 	}
-	defer d.root.Close()
-	if mgr.isLastingDir(d, a) {
-		_ = d.root.MkdirAll(d.dir, 0o755) // the task reports a directory that it cannot create
+	watcher, err := checkpoint.WatchRenames(d.root, d.dir)
+	if err != nil { // the saver tries again
+		d.root.Close()
+		return nil
 	}
-	watcher, _ := checkpoint.WatchRenames(d.root, d.dir) // the saver tries again
+	watcher.OwnRoot(d.root)
 	return watcher
 }
 
@@ -235,8 +235,6 @@ func (sv *CheckpointSaver) run() {
 		var changed <-chan struct{}
 		if sv.watcher != nil {
 			changed = sv.watcher.Changed()
-		} else if sv.parentWatcher != nil {
-			changed = sv.parentWatcher.Changed()
 		}
 		select {
 		case <-sv.ctx.Done():
@@ -259,7 +257,6 @@ func (sv *CheckpointSaver) run() {
 
 func (sv *CheckpointSaver) close() {
 	sv.watcher.Close()
-	sv.parentWatcher.Close()
 	if sv.tree != nil {
 		sv.tree.unpin()
 	}
@@ -409,28 +406,17 @@ func (sv *CheckpointSaver) watchDirs(names ...string) {
 	if sv.watcher == nil {
 		return
 	}
-	root, dir := sv.rootAndRelPath(sv.scanDir)
 	for _, name := range names {
-		_ = sv.watcher.Watch(root, dir, name) // the next scan tries again
+		_ = sv.watcher.Watch(name) // the next scan tries again
 	}
 }
 
-// refreshWatcher watches the checkpoint directory, or its parent while the directory is missing. The
-// task can delete or replace the directory at any time. After an error, the next scan tries again.
+// refreshWatcher watches the checkpoint directory. After an error, the next scan tries again.
 func (sv *CheckpointSaver) refreshWatcher() {
-	root, dir := sv.rootAndRelPath(sv.scanDir)
-	if sv.watcher != nil && !errors.Is(sv.watcher.Watch(root, dir, "."), fs.ErrNotExist) {
-		return
+	if sv.watcher == nil {
+		sv.watcher, _ = checkpoint.WatchRenames(sv.rootAndRelPath(sv.scanDir))
 	}
-	sv.watcher.Close()
-	if sv.watcher, _ = checkpoint.WatchRenames(root, dir); sv.watcher == nil && sv.parentWatcher == nil {
-		sv.parentWatcher, _ = checkpoint.WatchRenames(root, path.Dir(dir))
-		sv.watcher, _ = checkpoint.WatchRenames(root, dir) // the task may have created it just now
-	}
-	if sv.watcher != nil {
-		sv.parentWatcher.Close()
-		sv.parentWatcher = nil
-	}
+	sv.watchDirs(".")
 }
 
 // openRoot opens dir as *root, unless dir is empty or already open. It returns false on failure, and

@@ -110,7 +110,7 @@ func TestPrometheusShowsDashboardAndDrillAlerts(t *testing.T) {
 	p := startPrometheus(t, root, targets)
 
 	c.mustRunCLI("run", "--name", "train", "-n", "2", "--gpus", "1", "--store", "/nonexistent", "--workdir", t.TempDir(), "--checkpoint-path", "out", "--", "sh", "-c",
-		`[ "$RANK" = 0 ] && echo weights >out/.s && mv out/.s out/step-1; for i in 1 2 3 4; do echo "@llmos step=$i"; sleep 1; done; sleep 600`)
+		`[ "$RANK" = 0 ] && mkdir out && echo weights >out/.s && mv out/.s out/step-1; for i in 1 2 3 4; do echo "@llmos step=$i"; sleep 1; done; sleep 600`)
 	c.mustRunCLI("run", "--name", "waits", "-n", "4", "--gpus", "1", "--", "true")
 	c.mustRunCLI("serve", "--name", "web", "--", "sh", "-c", `exec python3 -m http.server "$LLMOS_PORT_HTTP"`)
 	request, err := http.NewRequest("GET", "http://"+gateway+"/services/web/", nil)
