@@ -38,14 +38,19 @@ func (a *applier) changeWeights(c *pb.ChangeWeights) *pb.Fault {
 	case c.Accept:
 		f = a.acceptNextWeights(service)
 	case c.Restart && status.NextRevision == 0:
-		a.startNextRevision(service, old)
-		status.NextRevision = service.Serving.Revision
-		a.addEvent("service.revised", service.Id, "", "", "revision %d restarts the replicas with version %d of the weights", status.NextRevision, status.Next.Number)
+		a.restartWithNextWeights(service)
 	}
 	if f != nil {
 		return f
 	}
 	return a.putWeights(service)
+}
+
+func (a *applier) restartWithNextWeights(service *pb.Job) {
+	a.startNextRevision(service, a.txn.Job(service.Id))
+	status := service.Serving.Weights
+	status.NextRevision = service.Serving.Revision
+	a.addEvent("service.revised", service.Id, "", "", "revision %d restarts the replicas with version %d of the weights", status.NextRevision, status.Next.Number)
 }
 
 // copyForWeights returns a copy of a service whose weights status can be modified.
@@ -68,7 +73,8 @@ func (a *applier) putWeights(service *pb.Job) (f *pb.Fault) {
 // offerWeights makes a new checkpoint or artifact version the next version.
 func (a *applier) offerWeights(service *pb.Job, offer *pb.WeightsOffer) *pb.Fault {
 	status := service.Serving.Weights
-	if status.Trials > 0 || status.NextRevision > 0 {
+	replacesLostVersion := state.RestartsWithLostWeights(a.txn, service)
+	if status.Trials > 0 || status.NextRevision > 0 && !replacesLostVersion {
 		return conflictError(staleDecisionHint, "service %s is trying other weights", service.Id)
 	}
 	status.Source = offer.Source
@@ -76,6 +82,11 @@ func (a *applier) offerWeights(service *pb.Job, offer *pb.WeightsOffer) *pb.Faul
 	if v == nil {
 		a.recordRejectedWeights(service, offer.Number, problem)
 		return nil
+	}
+	if replacesLostVersion {
+		f := a.setNextWeights(service, a.newWeightVersion(status, offer.Number, v))
+		a.restartWithNextWeights(service)
+		return f
 	}
 	if isWeightVersion(status.Current, offer.Number, v.ManifestSha256) {
 		if a.txn.Supports(stateversion.WeightsAsContent) { // a lost version can return under another number

@@ -69,6 +69,10 @@ func (a *applier) evaluateCheckpoint(job *pb.Job, step *state.SavedStep) *pb.Fau
 	if job.Spec.EachCheckpoint == nil || !a.txn.Supports(stateversion.Evaluations) || step.Epoch == 0 || bytes.Equal(job.Evaluated, step.Identity()) {
 		return nil
 	}
+	// After a restore, a job can get a checkpoint while it waits for the job that writes its inputs.
+	if len(job.BlockedBy) > 0 && a.txn.Supports(stateversion.InnerJobs) {
+		return nil
+	}
 	job = state.CopyJob(job)
 	job.Evaluated = step.Identity()
 	if f := a.txn.PutJob(job); f != nil {

@@ -113,6 +113,10 @@ func (a *applier) syncWeights(service *pb.Job, old *pb.JobSpec) *pb.Fault {
 	isNewModel := was == nil || !bytes.Equal(initial.GetManifestSha256(), state.InitialWeights(old).GetArtifact().GetManifestSha256())
 	if isNewModel || spec.Job != was.Job || !proto.Equal(spec.Artifact, was.Artifact) || spec.Update != was.Update {
 		status.Source, status.RejectedNumber, status.RejectedReason = nil, 0, ""
+		// A change of only the source keeps the replicas, and some of them already have the next version.
+		if status.NextRevision > 0 && !isNewModel && spec.Update == was.Update && a.txn.Supports(stateversion.WeightsAsContent) {
+			return nil
+		}
 		if f := a.setNextWeights(service, nil); f != nil {
 			return f
 		}

@@ -61,7 +61,23 @@ func (s *State) startingSave(job *pb.Job, attempt *pb.Attempt) (save FollowedSav
 }
 
 // IsWeightVersionReachable reports whether a ready node stores a version.
-func (s *State) IsWeightVersionReachable(v *pb.WeightVersion) bool {
+func (s *State) IsWeightVersionReachable(v *pb.WeightVersion) bool { return isReachable(s, v) }
+
+// weightsReader is a State or a Txn.
+type weightsReader interface {
+	ArtifactVersion(name string, version uint64) *pb.ArtifactVersion
+	Node(id string) *pb.Node
+	Supports(version uint32) bool
+}
+
+// RestartsWithLostWeights reports whether a rollout is stuck on a version that no ready node stores.
+// Another offer may then replace that version.
+func RestartsWithLostWeights(s weightsReader, service *pb.Job) bool {
+	status := service.Serving.Weights
+	return status.NextRevision > 0 && s.Supports(stateversion.WeightsAsContent) && !isReachable(s, status.Next)
+}
+
+func isReachable(s weightsReader, v *pb.WeightVersion) bool {
 	holders := s.ArtifactVersion(v.GetContent().GetName(), v.GetContent().GetVersion()).GetNodeIds()
 	return slices.ContainsFunc(holders, func(id string) bool { return s.Node(id).GetState() == pb.NodeState_NODE_STATE_READY })
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/routes"
 	"llmos/server/scheduler"
@@ -155,6 +156,16 @@ func (c *Controller) isHeldForServices(j *pb.Job) bool {
 	return true
 }
 
+// repeatsAttempt reports whether a restored state is about to start an attempt that has saved after the
+// backup. The services follow that save, so the job needs a new attempt that resumes from it.
+func (c *Controller) repeatsAttempt(j *pb.Job) bool {
+	if !c.isHeldForServices(j) || !compat.ClusterGeneration(c.st.Cluster()).IsEarlierEpoch(j.Epoch) {
+		return false
+	}
+	newest := state.NewestUsableStep(c.st.SavedSteps(j.Id))
+	return newest != nil && newest.Epoch >= j.Epoch
+}
+
 // lacksReplica reports whether a service has a pending replacement.
 func (c *Controller) lacksReplica(serviceID string) bool {
 	for r := range c.st.Replicas(serviceID) {
@@ -184,6 +195,7 @@ func (c *Controller) notifyRunOwner(serviceID string) {
 func (t *timerScan) checkRun(j *pb.Job) {
 	c := t.c
 	switch last := c.st.Attempt(j.Id, j.Epoch); {
+	case c.st.Cluster().GetPaused(): // nothing can start until the administrator resumes
 	case j.State == pb.JobState_JOB_STATE_PENDING && last != nil:
 		for _, service := range c.st.OwnedServices(j) {
 			stop := &pb.ChangeReplicas{JobId: service.Id, Revision: service.Serving.Revision, Replicas: -1, Reason: "job " + j.Id + " is waiting to restart"}
@@ -195,6 +207,11 @@ func (t *timerScan) checkRun(j *pb.Job) {
 			if len(stop.Stop) > 0 && (last.Preempted && last.EvictedFor != "" || t.isDue(j.ReadyMs+state.RepairMS(j.Spec))) {
 				t.commands = append(t.commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: stop}})
 			}
+		}
+	case c.repeatsAttempt(j):
+		if t.isDue(t.nowMS) {
+			requeue := &pb.ChangeJob{JobId: j.Id, Change: &pb.JobChange{Requeue: true}}
+			t.commands = append(t.commands, &pb.Command{Op: &pb.Command_ChangeJob{ChangeJob: requeue}})
 		}
 	case c.isHeldForServices(j):
 		if reason := t.serviceStartFailure(j, last); reason != "" {

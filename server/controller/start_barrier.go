@@ -62,7 +62,7 @@ func (c *Controller) releaseReadyGangs() {
 		if j == nil || c.st.Attempt(id, j.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || len(c.unreadyTasks(j, 1)) > 0 || !c.reconcileGangImages(j) {
 			continue
 		}
-		if unready, _ := c.unreadyService(j); unready != nil && c.isHeldForServices(j) {
+		if unready, _ := c.unreadyService(j); unready != nil && c.isHeldForServices(j) || c.repeatsAttempt(j) {
 			continue
 		}
 		for t := range c.st.JobTasks(id, j.Epoch) {

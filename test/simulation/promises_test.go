@@ -159,7 +159,7 @@ func (p *promises) recordRestore() {
 // excuseLostContent records the content of which the servers know no surviving copy after a fault.
 func (p *promises) excuseLostContent() {
 	excuse := func(digest []byte, holders []string) {
-		survives := func(id string) bool { return !p.c.nodeByID(id).destroyed && p.c.nodeByID(id).store.has(digest) }
+		survives := func(id string) bool { return !p.c.nodeByID(id).destroyed && p.c.nodeByID(id).store.hasRef(digest) }
 		if !slices.ContainsFunc(holders, survives) {
 			p.lost[string(digest)] = true
 		}

@@ -52,12 +52,16 @@ func refKey(k *pb.Checkpoint) string {
 }
 
 func (s *storeModel) has(digest []byte) bool {
+	return s.hasRef(digest) || s.unreported[string(digest)] > s.n.c.Now()
+}
+
+func (s *storeModel) hasRef(digest []byte) bool {
 	for _, ref := range s.refs {
 		if bytes.Equal(ref.checkpoint.ManifestSha256, digest) {
 			return true
 		}
 	}
-	return s.unreported[string(digest)] > s.n.c.Now()
+	return false
 }
 
 func (s *storeModel) addUnreported(k content) (digest []byte) {
