@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -84,6 +85,29 @@ func (w *checkpointWait) explain(nowMS int64) *pb.Explanation {
 	left := (time.Duration(w.untilMS-nowMS) * time.Millisecond).Round(time.Second)
 	return &pb.Explanation{Reason: fmt.Sprintf("waiting for unreachable node %s, which has the only copy of checkpoint %d", w.node.Name, w.step),
 		Remedy: fmt.Sprintf("%s in %s unless the node reconnects; to abandon the checkpoint and continue now, run: llmos nodes rm %s --force", otherwise, left, w.node.Name), ExpectedStartMs: w.untilMS}
+}
+
+// explainUnreachableResume returns why a job that must resume cannot be placed now, or nil.
+func (c *Controller) explainUnreachableResume(j *pb.Job) *pb.Explanation {
+	if j.Spec.Resume == nil || j.Store.GetNewest() != nil {
+		return nil
+	}
+	steps := c.st.SavedSteps(j.Id)
+	newest := state.NewestUsableStep(steps)
+	canResume := func(s state.SavedStep) bool { return s.Usable && s.IsReachable(c.st.Node) }
+	if newest == nil || slices.ContainsFunc(steps, canResume) {
+		return nil
+	}
+	var names []string
+	for _, part := range newest.RequiredCheckpoints() {
+		for _, id := range part.NodeIds {
+			if n := c.st.Node(id); n != nil && n.State != pb.NodeState_NODE_STATE_READY && !slices.Contains(names, n.Name) {
+				names = append(names, n.Name)
+			}
+		}
+	}
+	return &pb.Explanation{Reason: fmt.Sprintf("no reachable node has the checkpoint that job %s resumes from", j.Id),
+		Remedy: "reconnect a node with a copy: " + humanize.TruncatedList(names, maxBlockersShown)}
 }
 
 // hasLostResumePoint reports whether a pending job must start from a checkpoint that no longer exists.

@@ -300,6 +300,10 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 			resumes = earlierNonZero(resumes, c.now+time.Duration(e.job.RetryMs-nowMS)*time.Millisecond)
 			continue
 		}
+		if c.explainUnreachableResume(e.job) != nil {
+			resumes = earlierNonZero(resumes, c.now+c.cfg.PlanInterval)
+			continue
+		}
 		if w := c.checkpointWaitFor(e.job); w != nil {
 			resumes = earlierNonZero(resumes, c.now+time.Duration(w.untilMS-nowMS)*time.Millisecond)
 			continue

@@ -119,7 +119,7 @@ func (c *Controller) serviceKey(jobID string) (key string, record *pb.AccessKey)
 func (c *Controller) unreadyService(j *pb.Job) (service *pb.Job, ready int32) {
 	for _, service := range c.st.OwnedServices(j) {
 		ready = 0
-		isBehind := c.lacksStartingWeights(service, j)
+		isBehind, _ := c.lacksStartingWeights(service, j)
 		for r := range c.st.Replicas(service.Id) {
 			if r.Replica.Ready && state.IsActiveReplica(r) && !isBehind && !state.HasOldWeights(service, r) {
 				ready++
@@ -132,15 +132,22 @@ func (c *Controller) unreadyService(j *pb.Job) (service *pb.Job, ready int32) {
 	return nil, 0
 }
 
-// lacksStartingWeights reports whether a service that follows j has yet to accept or reject the
-// checkpoint from which j resumes. A resumed trainer must not sample from other weights.
-func (c *Controller) lacksStartingWeights(service, j *pb.Job) bool {
+// lacksStartingWeights reports whether a service that follows j has not accepted the checkpoint from
+// which j resumes. A resumed trainer must not sample from other weights. rejection is set if the
+// service will never accept that checkpoint.
+func (c *Controller) lacksStartingWeights(service, j *pb.Job) (lacks bool, rejection string) {
 	if service.Spec.Service.Weights.GetJob() != j.Id {
-		return false
+		return false, ""
 	}
 	status := service.Serving.Weights
 	save, ok := c.st.FollowedSave(service)
-	return ok && (status.Next != nil || !bytes.Equal(save.Identity(), status.Source))
+	switch {
+	case !ok:
+		return false, ""
+	case status.Next != nil || !bytes.Equal(save.Identity(), status.Source):
+		return true, ""
+	}
+	return status.RejectedReason != "", status.RejectedReason
 }
 
 // isHeldForServices reports whether j is placed and none of its tasks has started.
@@ -227,6 +234,9 @@ func (t *timerScan) serviceStartFailure(j *pb.Job, attempt *pb.Attempt) string {
 		return ""
 	}
 	name := service.Serving.Owner.Name
+	if _, rejection := t.c.lacksStartingWeights(service, j); rejection != "" {
+		return fmt.Sprintf("service %s rejected the weights from which the job resumes: %s", name, rejection)
+	}
 	if crashed := serving.CrashLoopSince(t.c.serviceSnapshot(service), attempt.PlacedMs); crashed != nil {
 		return fmt.Sprintf("the replicas of service %s keep exiting; replica %s: %s", name, crashed.Id, crashed.Reason)
 	}
@@ -251,7 +261,7 @@ func (c *Controller) explainRun(j *pb.Job) *pb.Explanation {
 		var ready int32
 		if service, ready = c.unreadyService(j); service != nil {
 			reason = fmt.Sprintf("waiting for service %s: %d of %d replicas are ready", service.Serving.Owner.Name, ready, service.Spec.Service.ReplicasMin)
-			if c.lacksStartingWeights(service, j) {
+			if lacks, _ := c.lacksStartingWeights(service, j); lacks {
 				reason += " with the weights from which the job starts"
 			}
 		}

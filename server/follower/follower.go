@@ -5,6 +5,7 @@ package follower
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"runtime/pprof"
 	"sync"
@@ -23,6 +24,8 @@ const (
 	extractTimeout   = 30 * time.Minute
 	minRetryDelay    = 250 * time.Millisecond
 	maxRetryDelay    = 30 * time.Second
+	// maxRetriesForRun covers about a minute. A job holds GPUs while it waits for its service.
+	maxRetriesForRun = 8
 )
 
 // Cluster is the leader's access to the cluster.
@@ -90,8 +93,13 @@ func (c Cluster) follow(ctx context.Context, id string) {
 // offer extracts the weights if necessary, and proposes the offer. try selects another node for a retry.
 func (c Cluster) offer(ctx context.Context, service *pb.Job, next *candidate, try int) error {
 	if next.checkpoint != nil {
-		if err := c.extract(ctx, next, next.holders[try%len(next.holders)]); err != nil {
+		node := next.holders[try%len(next.holders)]
+		switch err := c.extract(ctx, next, node); {
+		case err == nil:
+		case try < maxRetriesForRun || state.RunOwnerID(service) == "":
 			return err
+		default:
+			next.offer.Problem = fmt.Sprintf("node %s cannot read the checkpoint: %v", node.Name, err)
 		}
 	}
 	results, err := c.Propose(ctx, &pb.Command{Op: &pb.Command_ChangeWeights{ChangeWeights: &pb.ChangeWeights{JobId: service.Id, Serial: service.Serving.Weights.Serial, Offer: next.offer}}})

@@ -50,10 +50,13 @@ func findCandidate(st *state.State, service *pb.Job, nowMS int64) *candidate {
 	if bytes.Equal(c.offer.Source, status.Source) && !isLost(status.Current) && !isLost(status.Next) {
 		return nil
 	}
-	if c.offer.Problem = step.Model().GetProblem(); c.offer.Problem != "" {
+	job := st.Job(spec.Job)
+	// The job's own patterns can find a model in the checkpoint of another job.
+	searchesAgain := step.Epoch == 0 && len(job.Spec.Checkpoint.GetModel()) > 0
+	if problem := step.Model().GetProblem(); problem != "" && !searchesAgain {
+		c.offer.Problem = problem
 		return &candidate{offer: c.offer}
 	}
-	job := st.Job(spec.Job)
 	c.request = extractRequest(job, step)
 	if save.Stored != nil {
 		c.request.Stored = state.StoredPartVersion(save.Stored, c.checkpoint)
@@ -116,7 +119,7 @@ func readyNodes(st *state.State, ids []string) (nodes []*pb.Node) {
 // searches the entry that the step is named after.
 func extractRequest(job *pb.Job, step *state.SavedStep) *pb.ExtractWeightsRequest {
 	part := step.Main()
-	if model := step.Model(); model != nil {
+	if model := step.Model(); model != nil && model.Problem == "" {
 		return &pb.ExtractWeightsRequest{ManifestSha256: part.ManifestSha256, EntryPath: model.Path, IsModelPath: true}
 	}
 	patterns := job.GetSpec().GetCheckpoint().GetModel()

@@ -58,14 +58,14 @@ func (p *reconcilePass) firstPendingLongerThan(replicas []*Replica, duration tim
 }
 
 // retireOldToFreeCapacity retires one old replica if a new replica cannot be placed and another
-// replica remains available. The service is never more than one replica short. New weights also
-// replace the only replica, because no user is there to choose the downtime.
+// replica remains available. The service is never more than one replica short. A job's new weights also
+// replace the only replica of its service, because the job waits for them.
 func (p *reconcilePass) retireOldToFreeCapacity() {
 	if len(p.old) == 0 || len(p.retiring)+len(p.change.Retire)+len(p.change.Stop) > 0 {
 		return
 	}
 	ready := countAvailable(p.old) + countAvailable(p.current)
-	if ready < 2 && !p.restartsWithWeights() || ready < p.desired || countAvailable(p.old) == 0 {
+	if ready < 2 && !p.restartsForOwner() || ready < p.desired || countAvailable(p.old) == 0 {
 		return
 	}
 	if r := p.firstPendingLongerThan(p.current, freeCapacityDelay); r != nil {
@@ -75,9 +75,9 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 	}
 }
 
-// restartsWithWeights reports whether the rollout changes only the weights.
-func (p *reconcilePass) restartsWithWeights() bool {
-	return p.status.GetWeights().GetNextRevision() == p.status.GetRevision()
+// restartsForOwner reports whether the rollout changes only the weights of a service that a job owns.
+func (p *reconcilePass) restartsForOwner() bool {
+	return p.status.GetOwner() != nil && p.status.GetWeights().GetNextRevision() == p.status.GetRevision()
 }
 
 // countRetiredForCapacity returns the number of old replicas that were retired to free capacity and
@@ -94,7 +94,7 @@ func (p *reconcilePass) countRetiredForCapacity() int {
 func (p *reconcilePass) unschedulableReason() string {
 	made := p.service.capacity.freedAt
 	// New weights need no more resources, so a rollback would not fit either.
-	if made == 0 || len(p.retiring) > 0 || p.restartsWithWeights() {
+	if made == 0 || len(p.retiring) > 0 || p.restartsForOwner() {
 		return ""
 	}
 	if left := made + unschedulableTimeout - p.Now; left > 0 {

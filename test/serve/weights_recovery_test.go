@@ -79,3 +79,18 @@ func TestRestoredClusterAdoptsLoadedWeights(t *testing.T) {
 		t.Errorf("task %s answers after the restore, want %s", after.Task, before.Task)
 	}
 }
+
+func TestRunFailsIfItsStartingWeightsAreRejected(t *testing.T) {
+	s := startSmallCluster(t)
+	model := newTestModel(t)
+	dir := s.pushBaseAndSave(model)
+	s.startRun(dir, "")
+	s.askRollout(model, 1)
+	model.save(dir+"/step-2", 2, "other", "")
+	s.WaitForOutput("version 2 was rejected", "why", "rl-1")
+	s.mustRunCLI("stop", "rl-1")
+	s.WaitForOutput("cancelled", "why", "rl-rollout-1")
+
+	s.mustRunCLI("run", "--continue", "rl-1")
+	s.WaitForOutput("service rollout rejected the weights from which the job resumes", "why", "rl-2")
+}

@@ -70,6 +70,9 @@ func (n *node) destroy() {
 func (n *node) isReachable() bool { return n.agent != nil && n.partitions == 0 }
 
 func (n *node) tick() {
+	if !n.c.IsConnected(n.id) {
+		n.store.postponeExpiry()
+	}
 	if n.agent == nil {
 		return
 	}

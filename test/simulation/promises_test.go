@@ -112,7 +112,7 @@ func (p *promises) checkStart(t *task) {
 	}
 	want := cmp.Or(t.model, input)
 	for _, service := range c.State().OwnedServices(job) {
-		if service.Serving.Weights == nil || service.Serving.Weights.RejectedReason != "" {
+		if service.Serving.Weights == nil {
 			continue
 		}
 		if t.model.step > 0 {

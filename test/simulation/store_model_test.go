@@ -71,6 +71,15 @@ func (s *storeModel) addUnreported(k content) (digest []byte) {
 	return digest
 }
 
+// postponeExpiry is called in each tick without a session. The servers may list the content later.
+func (s *storeModel) postponeExpiry() {
+	for digest, expiry := range s.unreported {
+		if expiry >= s.n.c.Now() {
+			s.unreported[digest] += TickInterval
+		}
+	}
+}
+
 func (s *storeModel) addAndReport(k *pb.Checkpoint) {
 	s.refs[refKey(k)] = &storedRef{checkpoint: k}
 	s.n.agent.Outbox.PutCheckpointReport(&pb.CheckpointReport{Checkpoint: proto.CloneOf(k)})
