@@ -1,6 +1,7 @@
 package checkpoint
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"maps"
@@ -70,6 +71,16 @@ func (c *modelCandidate) isNamedFinal() bool {
 	return strings.Contains(strings.ToLower(c.path), "final")
 }
 
+func (c *modelCandidate) isConfigured() bool { return c.hasConfig }
+
+// depth returns the number of names in the path of the model's directory.
+func (c *modelCandidate) depth() int {
+	if c.dir == "." {
+		return 0
+	}
+	return strings.Count(c.dir, "/") + 1
+}
+
 // modelFinder searches the files below root in a manifest.
 type modelFinder struct {
 	manifest *chunk.Manifest
@@ -88,14 +99,14 @@ func FindTreeModels(m *chunk.Manifest, x *savetree.Index, primary *savetree.Entr
 		isNear := e.Inherited == primary.Inherited && eventOf(e).isWith(eventOf(primary))
 		isLater := compareWritten(*e, *primary) > 0
 		switch {
-		case savetree.IsWithin(e.Path, x.Primary):
+		case savetree.IsWithin(e.Path, x.Primary), !isNamed && f.isBesideStateFile(c, x.Primary):
 			ofSave = append(ofSave, c)
 		case e.OtherJob != primary.OtherJob, isBestName(e.Path) && !isBestName(primary.Path) && !isNamed:
 		case e.Step != savetree.NoStep:
 			if isOfSameStep(e, primary) {
 				ofSave = append(ofSave, c)
 			}
-		case c.isNamedFinal() && (isLater || isNear), isLater && (isNamed || c.name() == "."):
+		case isLater && (c.isNamedFinal() || isNamed || c.name() == "."):
 			finals = append(finals, c)
 		case isLater:
 			later = append(later, c)
@@ -106,17 +117,68 @@ func FindTreeModels(m *chunk.Manifest, x *savetree.Index, primary *savetree.Entr
 		}
 	}
 	if len(ofSave) == 0 {
-		ofSave = earlier
+		ofSave = slices.Concat(earlier, later)
 	}
 	if primary.Step == savetree.NoStep {
 		ofSave = prefer(ofSave, (*modelCandidate).isNamedFinal)
 	}
-	model = f.choose(append(ofSave, later...))
-	final = f.choose(prefer(finals, (*modelCandidate).isNamedFinal))
+	if !isNamed {
+		ofSave = f.preferPrimary(ofSave, x.Primary)
+	}
+	model = f.choose(ofSave)
+	final = f.chooseFinal(finals, ofSave)
 	if model == nil && final == nil {
 		return f.explainNoMatch(), nil
 	}
 	return model, final
+}
+
+// isStateFile reports whether an entry is a file without weights. Such a file is a part of a save,
+// whose model is in the same directory.
+func (f modelFinder) isStateFile(entry string) bool {
+	_, isFile := f.manifest.FindFile(path.Join(f.root, entry))
+	return isFile && path.Ext(entry) != WeightsSuffix
+}
+
+// isBesideStateFile reports whether entry is a state file in the directory from which c is loaded.
+func (f modelFinder) isBesideStateFile(c *modelCandidate, entry string) bool {
+	return c.name() == path.Dir(entry) && f.isStateFile(entry)
+}
+
+// preferPrimary returns the default model of the primary entry, or all candidates if it has none.
+func (f modelFinder) preferPrimary(candidates []*modelCandidate, primary string) []*modelCandidate {
+	isInPrimary := func(c *modelCandidate) bool {
+		return savetree.IsWithin(c.entry.Path, primary) || f.isBesideStateFile(c, primary)
+	}
+	if !slices.ContainsFunc(candidates, isInPrimary) {
+		return candidates
+	}
+	return keepDefault(prefer(candidates, isInPrimary))
+}
+
+// keepDefault reduces the models of one entry to the model for a job without patterns. It prefers a
+// config.json, then the model nearest to the top, and then the first model in the manifest. Released
+// jobs depend on this order.
+func keepDefault(candidates []*modelCandidate) []*modelCandidate {
+	candidates = prefer(candidates, (*modelCandidate).isConfigured)
+	first := slices.MinFunc(candidates, func(a, b *modelCandidate) int {
+		return cmp.Or(cmp.Compare(a.depth(), b.depth()), cmp.Compare(a.weights[0], b.weights[0]))
+	})
+	return []*modelCandidate{first}
+}
+
+// chooseFinal returns the final model, or nil. Without patterns, a final model does not replace the
+// save's model if the final model is ambiguous, or if only the save's model has a config.json.
+func (f modelFinder) chooseFinal(finals, ofSave []*modelCandidate) *Model {
+	hasDefault := len(f.patterns) == 0 && len(ofSave) > 0
+	if hasDefault && slices.ContainsFunc(ofSave, (*modelCandidate).isConfigured) {
+		finals = slices.DeleteFunc(finals, func(c *modelCandidate) bool { return !c.hasConfig })
+	}
+	final := f.choose(prefer(finals, (*modelCandidate).isNamedFinal))
+	if hasDefault && final != nil && final.Problem != "" {
+		return nil
+	}
+	return final
 }
 
 // isOfSameStep reports whether two numbered entries belong to one save. Paths such as
@@ -130,9 +192,7 @@ func isOfSameStep(a, b *savetree.Entry) bool {
 // the result are relative to the directory root of the manifest.
 func FindEntryModel(m *chunk.Manifest, root, entry string, patterns []string) *Model {
 	f := modelFinder{manifest: m, root: root, patterns: patterns}
-	_, isFile := m.FindFile(path.Join(root, entry))
-	// A file without weights is a part of a save, whose model is in the same directory.
-	hasSiblings := isFile && path.Ext(entry) != WeightsSuffix
+	hasSiblings := f.isStateFile(entry)
 	save := savetree.Entry{Path: entry}
 	for _, e := range m.Entries {
 		name := strings.TrimPrefix(e.Path, root+"/")
@@ -201,13 +261,17 @@ func (f modelFinder) explainNoMatch() *Model {
 		"name a directory with .safetensors files, relative to checkpoint.path", joinForMessage(f.patterns))}
 }
 
-// choose returns the only model among the candidates, or a problem that names the rivals.
+// choose returns the preferred model among the candidates, or a problem that names the rivals.
 func (f modelFinder) choose(candidates []*modelCandidate) *Model {
 	if len(candidates) == 0 {
 		return nil
 	}
-	candidates = prefer(candidates, func(c *modelCandidate) bool { return c.hasConfig })
+	candidates = prefer(candidates, (*modelCandidate).isConfigured)
 	candidates = prefer(candidates, func(c *modelCandidate) bool { return c.entry.Announced })
+	spansEntries := slices.ContainsFunc(candidates, func(c *modelCandidate) bool { return c.entry != candidates[0].entry })
+	if len(f.patterns) == 0 && !spansEntries {
+		candidates = keepDefault(candidates)
+	}
 	first := candidates[0]
 	weights := f.sum(first.weights)
 	names := []string{first.name()}

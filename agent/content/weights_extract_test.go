@@ -22,7 +22,7 @@ func TestFindModelFiles(t *testing.T) {
 		{"t/step-1/model.safetensors t/step-2/model.pt", "t/step-2", noModel},
 		{"t/step-1/model.safetensors t/step-2.pt", "t/step-2.pt", noModel},
 		{"t/m-1-of-2.safetensors t/m-2-of-2.safetensors t/step-1.safetensors", "t/m-1-of-2.safetensors", "t/m-1-of-2.safetensors t/m-2-of-2.safetensors"},
-		{"s/a/model.safetensors s/b/model.safetensors", "s", "the checkpoint has several models (s/a, s/b); select one with checkpoint.model in the training job"},
+		{"s/a/model.safetensors s/b/model.safetensors", "s", "s/a/model.safetensors"},
 	} {
 		m := treeManifestOf(t, strings.Fields(c.files))
 		pieces, problem := findModelFiles(m, &pb.ExtractWeightsRequest{EntryPath: c.entry})

@@ -33,7 +33,7 @@ func TestServicesAndEvaluationsFindModel(t *testing.T) {
 	model.save(dir+"/final", final, "w", "")
 	const trainer = copyingTrainer + `; cp $1/final/config.json $1/final/model.safetensors .`
 	const evaluate = `sha256sum < $LLMOS_RESUME_MODEL/model.safetensors; echo step $LLMOS_RESUME_STEP`
-	for name, patterns := range map[string]string{"named": "[step-*/actor, .]", "unnamed": "[]"} {
+	for name, patterns := range map[string]string{"named": "[step-*/critic, .]", "ambiguous": "[step-*/*, .]", "unnamed": "[]"} {
 		s.mustRunCLI("run", s.writeFile("train.yaml", `{name: %s, command: [sh, -c, %q, sh, %q], resources: {cpu: 10m},
   checkpoint: {path: out, model: %s, each: {name: evaluate, command: %q, resources: {cpu: 10m}}}}`, name, trainer, dir, patterns, evaluate))
 		s.mustRunCLI("serve", s.writeFile("policy.yaml", "{%s, inputs: [base]}", engineFields(name+"-policy", 1, "{follow: "+name+", initial: base, reload: /reload}")))
@@ -44,13 +44,15 @@ func TestServicesAndEvaluationsFindModel(t *testing.T) {
 	}
 
 	const problem = "the checkpoint has several models (step-1/actor, step-1/critic); select one with checkpoint.model in the training job"
-	s.WaitForOutput(problem, "why", "unnamed-policy")
-	s.WaitForOutput("services and evaluations get no model for step 1: "+problem, "why", "unnamed-1")
-	s.waitForModel("named-policy", model, actor, 1)
-	waitForEvaluation("named-evaluate-1", actor)
+	s.WaitForOutput(problem, "why", "ambiguous-policy")
+	s.WaitForOutput("services and evaluations get no model for step 1: "+problem, "why", "ambiguous-1")
+	for name, key := range map[string]int64{"named": critic, "unnamed": actor} {
+		s.waitForModel(name+"-policy", model, key, 1)
+		waitForEvaluation(name+"-evaluate-1", key)
+	}
 
 	s.Must(os.WriteFile(dir+"/end", nil, 0o644))
-	for _, name := range []string{"named", "unnamed"} {
+	for _, name := range []string{"named", "ambiguous", "unnamed"} {
 		s.waitForModel(name+"-policy", model, final, 1)
 		waitForEvaluation(name+"-evaluate-2", final)
 	}

@@ -163,7 +163,7 @@ var checkpoint = mapping(
 	Field{"memory", duration, "disabled", "30s", "Keeps the checkpoint directory in memory, and copies a checkpoint to another node's memory at this interval."},
 	Field{"restart", duration, "the setting `scheduler.restart`", "2m",
 		"How long the job takes from a restart to its first training step. The scheduler uses this value to estimate the cost of a preemption."},
-	Field{"model", anyOf(text, listOf(text)), "the only model of each save", "step-*/actor",
+	Field{"model", anyOf(text, listOf(text)), "selected automatically", "step-*/actor",
 		"The [model that services and evaluations use](../jobs/post-training.md#select-the-model), as up to 16 glob patterns relative to `path`."},
 	Field{"each", anyOf(text, mapOf(Type{Name: "any"})), "none", "{command: python3 evaluate.py}",
 		"A job to [submit for each checkpoint](../jobs/post-training.md#evaluate-every-checkpoint): the path of a job file, relative to this file, or the job's fields."},
