@@ -50,7 +50,7 @@ func (vl *validator) checkCheckpointVariables(s *pb.JobSpec) {
 		}
 		dir := runVariables(s, int32(index)).Expand(s.Checkpoint.Path)
 		if dir == "" {
-			vl.addErrorf("checkpoint.path", "the checkpoint path of run %d is empty", index).Hint("use a path such as out/${LLMOS_ARRAY_INDEX}")
+			vl.addErrorf("checkpoint.path", "the checkpoint path of run %d is empty", index).Hint("use a path such as out/${LLMOS_JOB_ID}")
 		}
 		vl.checkCheckpointPath(s, dir)
 	}
@@ -87,6 +87,6 @@ type runDir struct {
 
 func sharedCheckpointDirError(first, second int32, dir string) error {
 	return invalidf("runs %d and %d would share the checkpoint directory %s, and resume from each other's checkpoints", first, second, quoteInput(dir)).
-		Hint("use a path such as out/${LLMOS_ARRAY_INDEX} and save in $LLMOS_CHECKPOINT_DIR, or set code: upload").
+		Hint("use a path such as out/${LLMOS_JOB_ID} and save in $LLMOS_CHECKPOINT_DIR, or set code: upload").
 		At("checkpoint.path", 0)
 }

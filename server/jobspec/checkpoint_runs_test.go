@@ -10,7 +10,7 @@ import (
 func TestRunsNeedSeparateCheckpointDirs(t *testing.T) {
 	shared := func(runs, dir string) string {
 		return fmt.Sprintf("checkpoint.path: runs %s would share the checkpoint directory %q, and resume from each other's checkpoints "+
-			"(hint: use a path such as out/${LLMOS_ARRAY_INDEX} and save in $LLMOS_CHECKPOINT_DIR, or set code: upload)", runs, dir)
+			"(hint: use a path such as out/${LLMOS_JOB_ID} and save in $LLMOS_CHECKPOINT_DIR, or set code: upload)", runs, dir)
 	}
 	const accepted = "<nil>"
 	array := &pb.ArraySpec{Indices: "0-2", Parameters: []*pb.SweepParameter{
