@@ -7,7 +7,9 @@ import (
 
 	"llmos/fsm/admission"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
 )
 
 // This file continues a job array. Each element resumes from the same index of an earlier array.
@@ -56,4 +58,21 @@ func (a *applier) storedElementResume(array *pb.Job, index int32) *pb.StoredVers
 	}
 	source := a.txn.Job(state.ChildJobID(array.Spec.Resume.Job, index))
 	return a.storedResume(source, state.NewestUsableStep(a.txn.SavedSteps(source.Id)))
+}
+
+// inheritedEvaluationMetrics returns the scores that an array's element takes from the element that
+// it continues. It omits the scores after the resumed step, because the element repeats those steps.
+func (a *applier) inheritedEvaluationMetrics(array *pb.Job, index int32) []*pb.EvaluationMetric {
+	if array.Spec.Resume == nil || !a.txn.Supports(stateversion.EvaluationMetrics) {
+		return nil
+	}
+	source := a.txn.Job(state.ChildJobID(array.Spec.Resume.Job, index))
+	local := state.NewestUsableStep(a.txn.SavedSteps(source.Id))
+	if stored := a.storedResume(source, local); stored != nil {
+		return runmetrics.EvaluationsUpTo(source.EvaluationMetrics, stored.Number)
+	}
+	if local == nil {
+		return nil
+	}
+	return runmetrics.EvaluationsUpTo(source.EvaluationMetrics, local.Step)
 }

@@ -50,6 +50,7 @@ func (a *applier) createArrayTasks(parent *pb.Job, ticket admission.Ticket, bloc
 			number++
 			c.Number = number
 		}
+		c.EvaluationMetrics = a.inheritedEvaluationMetrics(parent, n)
 		a.applyStartControls(c)
 		if f := a.bindUpstreamInputs(c, outputs); f != nil {
 			return f

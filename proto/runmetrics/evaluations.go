@@ -50,6 +50,26 @@ func AddEvaluation(metrics []*pb.EvaluationMetric, evaluation *pb.Job) []*pb.Eva
 	return out
 }
 
+// EvaluationsUpTo returns a run's evaluation metrics without the scores after step. The argument is
+// not modified.
+func EvaluationsUpTo(metrics []*pb.EvaluationMetric, step int64) []*pb.EvaluationMetric {
+	var out []*pb.EvaluationMetric
+	for _, m := range metrics {
+		kept := &pb.EvaluationMetric{Name: m.Name, Count: m.Count}
+		for _, score := range m.Scores {
+			if score.Step <= step {
+				kept.Scores = append(kept.Scores, score)
+			} else if score.NonFinite == "" {
+				kept.Count--
+			}
+		}
+		if len(kept.Scores) > 0 {
+			out = append(out, kept)
+		}
+	}
+	return out
+}
+
 // addScore inserts a score in step order. If a step was saved twice, the later save counts.
 func addScore(m *pb.EvaluationMetric, score *pb.EvaluationScore) {
 	if score.NonFinite == "" {
