@@ -6,6 +6,8 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
+	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -37,9 +39,7 @@ func (s *clusterService) resolveStoreResume(ctx context.Context, st *state.State
 		}
 		agent, err := s.agentClient(node)
 		if err == nil {
-			callCtx, cancel := context.WithTimeout(ctx, storeLookupTimeout)
-			submit.Stored, err = agent.FindStored(callCtx, req)
-			cancel()
+			submit.Stored, err = findStored(ctx, agent, req, st.StateVersion())
 		}
 		if err == nil {
 			return nil
@@ -53,4 +53,19 @@ func (s *clusterService) resolveStoreResume(ctx context.Context, st *state.State
 		}
 	}
 	return last.At("resume", 0)
+}
+
+// findStored asks an agent for a stored checkpoint. A newer cluster may have written the checkpoint,
+// so findStored clears the fields that the Raft log does not accept at stateVersion.
+func findStored(ctx context.Context, agent pb.AgentServiceClient, req *pb.FindStoredRequest, stateVersion uint32) (*pb.StoredVersion, error) {
+	ctx, cancel := context.WithTimeout(ctx, storeLookupTimeout)
+	defer cancel()
+	stored, err := agent.FindStored(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	// A tree cannot be restored without its description. The description stays, so that a cluster
+	// without trees rejects the job.
+	compat.ClearNewerFields(stored, max(stateVersion, stateversion.CheckpointTrees))
+	return stored, nil
 }
