@@ -77,6 +77,9 @@ func (a *applier) offerWeights(service *pb.Job, offer *pb.WeightsOffer) *pb.Faul
 	if status.Trials > 0 || status.NextRevision > 0 && !replacesLostVersion {
 		return conflictError(staleDecisionHint, "service %s is trying other weights", service.Id)
 	}
+	if holders := offer.Content.GetNodeIds(); len(holders) == 1 && a.txn.Node(holders[0]) == nil && a.txn.Supports(stateversion.WeightsAsContent) {
+		return conflictError(staleDecisionHint, "the node with the new weights of service %s was removed", service.Id)
+	}
 	status.Source = offer.Source
 	v, problem := a.offeredContent(service, offer)
 	if v == nil {

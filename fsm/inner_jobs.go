@@ -92,7 +92,9 @@ func (a *applier) passPriorityToInnerJobs(owner *pb.Job, oldPriority int32) (f *
 	}
 	if owner.Spec.EachCheckpoint != nil && a.txn.Supports(stateversion.InnerJobs) {
 		for _, job := range a.txn.UnfinishedOwnedJobs(state.OwnerLink{JobID: owner.Id, Relation: state.Evaluation}) {
-			if job.Spec.Priority == oldPriority && job.User == owner.User && job.Spec.Queue == owner.Spec.Queue {
+			// A lower priority needs no admission, and keeps the evaluation from preempting its job.
+			isAdmitted := owner.Spec.Priority < oldPriority || job.User == owner.User && job.Spec.Queue == owner.Spec.Queue
+			if job.Spec.Priority == oldPriority && isAdmitted {
 				jobs = append(jobs, job)
 			}
 		}

@@ -113,6 +113,9 @@ func (a *applier) syncWeights(service *pb.Job, old *pb.JobSpec) *pb.Fault {
 	isNewModel := was == nil || !bytes.Equal(initial.GetManifestSha256(), state.InitialWeights(old).GetArtifact().GetManifestSha256())
 	if isNewModel || spec.Job != was.Job || !proto.Equal(spec.Artifact, was.Artifact) || spec.Update != was.Update {
 		status.Source, status.RejectedNumber, status.RejectedReason = nil, 0, ""
+		if was != nil && a.txn.Supports(stateversion.WeightsAsContent) {
+			a.advanceWeightsSerial(status) // an offer from the old source may be in flight
+		}
 		// A change of only the source keeps the replicas, and some of them already have the next version.
 		if status.NextRevision > 0 && !isNewModel && spec.Update == was.Update && a.txn.Supports(stateversion.WeightsAsContent) {
 			return nil
@@ -132,12 +135,16 @@ func (a *applier) syncWeights(service *pb.Job, old *pb.JobSpec) *pb.Fault {
 }
 
 // newWeightVersion assigns the next serial of status, which must be a mutable copy, to the content v.
-// After a restore, it skips the serials that the agents may know.
 func (a *applier) newWeightVersion(status *pb.WeightsStatus, number int64, v *pb.ArtifactVersion) *pb.WeightVersion {
+	a.advanceWeightsSerial(status)
+	return &pb.WeightVersion{Serial: status.Serial, Number: number, Content: &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}}
+}
+
+// advanceWeightsSerial increments the serial. After a restore, it skips the serials that the agents may know.
+func (a *applier) advanceWeightsSerial(status *pb.WeightsStatus) {
 	if a.txn.Supports(stateversion.WeightsAsContent) {
 		status.Serial = compat.ClusterGeneration(a.txn.Cluster()).NextNumberAfter(status.Serial)
 	} else {
 		status.Serial++
 	}
-	return &pb.WeightVersion{Serial: status.Serial, Number: number, Content: &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}}
 }

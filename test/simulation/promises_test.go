@@ -53,9 +53,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 			c.Failf("the command %s failed: %s", name, results[i].Fault.Message)
 		}
 		for _, eviction := range command.GetApplyPlan().GetEvictions() {
-			if run := runOf(before.Job(eviction.JobId)); run != "" && run == runOf(before.Job(eviction.ForJob)) {
-				c.Failf("job %s is preempted for %s, which belongs to the same run", eviction.JobId, eviction.ForJob)
-			}
+			p.checkEviction(before.Job(eviction.JobId), before.Job(eviction.ForJob), eviction.Kind)
 		}
 	}
 	if c.State().JobCount() < before.JobCount() {
@@ -63,6 +61,18 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 	}
 	for change := range c.State().DiffUnfinishedJobs(before) {
 		p.checkJobChange(change.Old, c.State().Job(cmp.Or(change.Old, change.New).Id))
+	}
+}
+
+// checkEviction rejects a preemption within a run. An evaluation may return capacity that it has borrowed,
+// and it leaves the run when the trainer is given to another user.
+func (p *promises) checkEviction(victim, preemptor *pb.Job, kind pb.EvictionKind) {
+	if preemptor == nil || runOf(victim) != runOf(preemptor) {
+		return
+	}
+	mayYield := kind == pb.EvictionKind_EVICTION_KIND_FAIR || victim.User != preemptor.User
+	if victim.Evaluates == "" || !mayYield {
+		p.c.Failf("job %s is preempted for %s, which belongs to the same run", victim.Id, preemptor.Id)
 	}
 }
 
