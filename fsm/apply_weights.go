@@ -73,8 +73,7 @@ func (a *applier) putWeights(service *pb.Job) (f *pb.Fault) {
 // offerWeights makes a new checkpoint or artifact version the next version.
 func (a *applier) offerWeights(service *pb.Job, offer *pb.WeightsOffer) *pb.Fault {
 	status := service.Serving.Weights
-	replacesLostVersion := state.RestartsWithLostWeights(a.txn, service)
-	if status.Trials > 0 || status.NextRevision > 0 && !replacesLostVersion {
+	if state.IsTryingWeights(a.txn, service) {
 		return conflictError(staleDecisionHint, "service %s is trying other weights", service.Id)
 	}
 	if holders := offer.Content.GetNodeIds(); len(holders) == 1 && a.txn.Node(holders[0]) == nil && a.txn.Supports(stateversion.WeightsAsContent) {
@@ -86,7 +85,7 @@ func (a *applier) offerWeights(service *pb.Job, offer *pb.WeightsOffer) *pb.Faul
 		a.recordRejectedWeights(service, offer.Number, problem)
 		return nil
 	}
-	if replacesLostVersion {
+	if status.NextRevision > 0 { // the version of the rollout is lost
 		f := a.setNextWeights(service, a.newWeightVersion(status, offer.Number, v))
 		a.restartWithNextWeights(service)
 		return f
@@ -296,6 +295,25 @@ func (a *applier) applyWeightsReport(task *pb.Task, report *pb.WeightsReport) *p
 		return f
 	}
 	return cmp.Or(a.putWeights(service), a.refreshReplicaReadiness(replica.Id))
+}
+
+// cancelWeightsTrial forgets the trial of a replica that is being stopped or preempted, because its exit
+// says nothing about the version.
+func (a *applier) cancelWeightsTrial(replica *pb.Job) *pb.Fault {
+	if !state.IsLoadingWeights(replica) || !a.txn.Supports(stateversion.WeightsAsContent) {
+		return nil
+	}
+	service, status := copyForWeights(a.txn.Job(replica.Parent))
+	isOnTrial := status.Trials > 0 && replica.Replica.Weights.Target.Serial == status.Next.GetSerial()
+	isStopped := replica.StopRequested || a.txn.Attempt(replica.Id, replica.Epoch).GetPreempted()
+	if !isOnTrial || !isStopped {
+		return nil
+	}
+	status.Trials--
+	if f := a.txn.PutJob(service); f != nil {
+		return f
+	}
+	return a.changeReplicaWeights(replica, func(w *pb.ReplicaWeights) { w.Target = w.Loaded })
 }
 
 // markWeightsProven records that a replica of a service has been ready.

@@ -104,6 +104,10 @@ func (a *applier) passPriorityToInnerJobs(owner *pb.Job, oldPriority int32) (f *
 			next := state.CopyJob(job)
 			next.Spec = proto.CloneOf(job.Spec)
 			next.Spec.Priority = owner.Spec.Priority
+			if job.Serving.GetPrevious() != nil && a.txn.Supports(stateversion.InnerJobs) { // a rollout can still start old replicas
+				next.Serving = state.CopyServiceStatus(job.Serving)
+				next.Serving.Previous = next.Spec
+			}
 			f = cmp.Or(f, a.txn.PutJob(next))
 		}
 	}

@@ -30,6 +30,10 @@ func (a *applier) refreshReplicaReadiness(jobID string) *pb.Fault {
 	if !state.IsReplica(job) {
 		return nil
 	}
+	if f := a.cancelWeightsTrial(job); f != nil {
+		return f
+	}
+	job = a.txn.Job(jobID)
 	why := a.notReadyReason(job)
 	if ready := why == ""; ready == job.Replica.Ready {
 		return nil

@@ -70,11 +70,14 @@ type weightsReader interface {
 	Supports(version uint32) bool
 }
 
-// RestartsWithLostWeights reports whether a rollout is stuck on a version that no ready node stores.
-// Another offer may then replace that version.
-func RestartsWithLostWeights(s weightsReader, service *pb.Job) bool {
+// IsTryingWeights reports whether a trial or a rollout must end before the service gets another offer.
+// Neither can end while no ready node stores the version.
+func IsTryingWeights(s weightsReader, service *pb.Job) bool {
 	status := service.Serving.Weights
-	return status.NextRevision > 0 && s.Supports(stateversion.WeightsAsContent) && !isReachable(s, status.Next)
+	if status.Trials == 0 && status.NextRevision == 0 {
+		return false
+	}
+	return isReachable(s, status.Next) || !s.Supports(stateversion.WeightsAsContent)
 }
 
 func isReachable(s weightsReader, v *pb.WeightVersion) bool {

@@ -163,14 +163,19 @@ func (c *Controller) isHeldForServices(j *pb.Job) bool {
 	return true
 }
 
-// repeatsAttempt reports whether a restored state is about to start an attempt that has saved after the
-// backup. The services follow that save, so the job needs a new attempt that resumes from it.
+// repeatsAttempt reports whether a restored state is about to start an attempt that may have run after
+// the backup. The services may have its weights, so the job needs a new attempt with a new resume point.
 func (c *Controller) repeatsAttempt(j *pb.Job) bool {
-	if !c.isHeldForServices(j) || !compat.ClusterGeneration(c.st.Cluster()).IsEarlierEpoch(j.Epoch) {
+	if len(j.Spec.GetServices()) == 0 || !compat.ClusterGeneration(c.st.Cluster()).IsEarlierEpoch(j.Epoch) {
 		return false
 	}
-	newest := state.NewestUsableStep(c.st.SavedSteps(j.Id))
-	return newest != nil && newest.Epoch >= j.Epoch
+	isLive := c.st.Attempt(j.Id, j.Epoch).GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE
+	for t := range c.st.JobTasks(j.Id, j.Epoch) {
+		if isLive && t.State == pb.TaskState_TASK_STATE_ASSIGNED {
+			return len(c.unreadyTasks(j, 1)) == 0
+		}
+	}
+	return false
 }
 
 // lacksReplica reports whether a service has a pending replacement.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -62,7 +63,11 @@ func (c *Controller) releaseReadyGangs() {
 		if j == nil || c.st.Attempt(id, j.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || len(c.unreadyTasks(j, 1)) > 0 || !c.reconcileGangImages(j) {
 			continue
 		}
-		if unready, _ := c.unreadyService(j); unready != nil && c.isHeldForServices(j) || c.repeatsAttempt(j) {
+		if c.repeatsAttempt(j) {
+			c.timers.nextDueAt = c.now + time.Millisecond // checkRun requeues the job
+			continue
+		}
+		if unready, _ := c.unreadyService(j); unready != nil && c.isHeldForServices(j) {
 			continue
 		}
 		for t := range c.st.JobTasks(id, j.Epoch) {

@@ -78,7 +78,7 @@ func findCandidate(st *state.State, service *pb.Job, nowMS int64) *candidate {
 func acceptsOffer(st *state.State, service *pb.Job, nowMS int64) bool {
 	status := service.Serving.Weights
 	// After a restore, the replicas first report what they have loaded since the backup.
-	if st.Cluster().GetPaused() || status.Trials > 0 || status.NextRevision > 0 && !state.RestartsWithLostWeights(st, service) {
+	if st.Cluster().GetPaused() || state.IsTryingWeights(st, service) {
 		return false
 	}
 	if nowMS-status.ChangedMs >= stallTimeout.Milliseconds() {
