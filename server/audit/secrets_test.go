@@ -24,6 +24,7 @@ var harmlessFields = map[string]string{
 	"llmos.v1.Checkpoint.manifest_sha256":          "likewise",
 	"llmos.v1.CheckpointContent.manifest_sha256":   "likewise",
 	"llmos.v1.HoldArtifact.manifest_sha256":        "likewise",
+	"llmos.v1.SavedModel.sha256":                   "likewise",
 	"llmos.v1.StoredPart.manifest_sha256":          "likewise",
 	"llmos.v1.WeightsOffer.source":                 "a hash of a manifest's digest",
 	"llmos.v1.VerifyHash.hash":                     "of the state",

@@ -114,6 +114,7 @@ var otherReasons = []pendingReason{
 	{"server/controller", "Requeued", "A user has just requeued the job. The job can start again after a second.", "No action is needed."},
 	{"server/controller", "Retry backoff", "Several consecutive attempts of the job failed without making progress. llmos delays the next attempt by up to 5 minutes.", "Run `llmos logs JOB` to find the cause of the failures."},
 	{"server/controller", "Checkpoint unreachable", "The only copy of the job's latest checkpoint is on an unreachable node. llmos waits up to 30 minutes before the job restarts without that checkpoint.", "Bring the node back. If the node is permanently lost, run `llmos nodes rm NODE --force` to give up the checkpoint and end the wait."},
+	{"server/controller", "Resume point unreachable", "The job starts from another job's checkpoint, and no reachable node has a copy. The job fails if the last copy is lost.", "Bring back a node that `llmos why` names."},
 	{"server/controller", "Placement rejected", "The scheduler selected nodes for the job, but the servers rejected that placement. llmos tries again within 1 minute.", "If the reason persists, fix the cause that `llmos why` reports."},
 	{"server/controller", "Waiting for an idle replica", "The replica will replace idle replicas of another service after their minimum residence time.", "Wait, or lower `service.scale.min_residence` of the other service."},
 	{"server/controller", "Waiting for its job", "The replica belongs to a job's service, and starts only together with that job.", "Run `llmos why` on the job."},
