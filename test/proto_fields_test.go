@@ -31,6 +31,8 @@ func TestProtoFieldsThatAreReadAreAlsoSet(t *testing.T) {
 var partialCopies = map[string]string{
 	"SpareSpec":             "a spare inherits only the fields that describe how the gang runs",
 	"StoredParts":           "a store keeps only the fields that are needed to resume",
+	"StoredPartVersion":     "a node gets only the fields that locate one part in a store",
+	"adoptLoadedWeights":    "a node's report is trusted only for content from the service's own source",
 	"adoptArtifactVersion":  "a node's report is trusted only for the fields that its proof covers",
 	"storeExtractedWeights": "a node's report is trusted only for the fields that describe the content",
 	"createTokenForUser":    "each optional field is validated before it is stored",
