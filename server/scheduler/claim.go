@@ -30,7 +30,7 @@ func (sp *schedulingPass) activateClaims() {
 		if j := &sp.jobs[i]; j.Claim != nil && j.Claim.UntilMS > sp.snapshot.NowMS {
 			c := sp.activateClaim(j.ID, j.Claim, expectedDurationMS(j))
 			if c.Kind != ClaimRepair && sp.order.tree != nil {
-				c.leaf, c.user, c.demand = sp.order.leaf[i], j.User, j.Demand(c.Counts)
+				c.leaf, c.user, c.demand = sp.order.leaf[i], j.User, sp.claimDemand(c)
 				sp.setClaimCharged(c, true)
 			}
 		}
@@ -56,6 +56,11 @@ func (sp *schedulingPass) activateClaim(jobID string, claim *Claim, durationMS i
 	sp.claimList = append(sp.claimList, c)
 	sp.withholdClaim(c)
 	return c
+}
+
+// claimDemand returns the charge for the claimed devices, CPU and memory.
+func (sp *schedulingPass) claimDemand(c *activeClaim) fairshare.Demand {
+	return slotsDemand(sp.toSlots(c.parts))
 }
 
 // setClaimCharged adds or removes the charge for a claim on the owner's queue.
@@ -129,6 +134,9 @@ func (sp *schedulingPass) startOnClaim(i int, c *activeClaim) bool {
 	if len(c.Counts) == len(job.Roles) && job.isElastic() {
 		requested = job.withCounts(c.Counts)
 	}
+	if sp.awaitsVictims(job, c) {
+		requested = *requested.fixedAtSizeStep(requested.maxSizeStep())
+	}
 	if tasks, counts, ok := sp.placeWithinQuota(fresh, i, &requested); ok {
 		if counts == nil {
 			counts = sp.roleCountsForClaim(job, c)
@@ -138,6 +146,12 @@ func (sp *schedulingPass) startOnClaim(i int, c *activeClaim) bool {
 		return true
 	}
 	return false
+}
+
+// awaitsVictims reports whether attempts are still stopping on the claim of an elastic job. If the
+// job started with fewer tasks in the meantime, those attempts would have stopped for nothing.
+func (sp *schedulingPass) awaitsVictims(job *Job, c *activeClaim) bool {
+	return job.isElastic() && c.Kind != ClaimRepair && sp.countStoppingOnClaim(c) > 0
 }
 
 var claimReasons = map[ClaimKind]string{

@@ -1,5 +1,7 @@
 package scheduler
 
+import "slices"
+
 // An elastic job runs each elastic role with between Min and Count tasks. The job's size is
 // expressed as a number of steps above the minimum. If several roles are elastic, each step grows
 // every role in proportion to the role's range.
@@ -39,6 +41,19 @@ func (j *Job) atSizeStep(size int) Job {
 		}
 	}
 	return j.withCounts(counts)
+}
+
+// fixedAtSizeStep is like atSizeStep, but the result cannot be placed with fewer tasks.
+func (j *Job) fixedAtSizeStep(size int) *Job {
+	if !j.isElastic() {
+		return j
+	}
+	sized := j.atSizeStep(size)
+	sized.Roles = slices.Clone(sized.Roles)
+	for i := range sized.Roles {
+		sized.Roles[i].Min = 0
+	}
+	return &sized
 }
 
 // withCounts returns a copy of the job with the given task count for each role.

@@ -28,7 +28,7 @@ func (p *Plan) ExplainWithJobsAhead(jobID string, more int) (reason PendingReaso
 	}
 	p.explained.mu.Lock() // trial placements modify the cached capacity models
 	defer p.explained.mu.Unlock()
-	return p.addTimingDetails(i, more, p.primaryReason(i)), true
+	return p.addTimingDetails(i, more, p.withProtectedJobs(i, p.primaryReason(i))), true
 }
 
 // primaryReason returns the dominant reason why job i is pending: the recorded blockReason if there

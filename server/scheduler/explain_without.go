@@ -23,6 +23,14 @@ func (p *Plan) ExplainWithout(jobID string, removed []string) (reason PendingRea
 	return reason, reason.Text != ""
 }
 
+// StartsWithout reports whether a pending job would start, at once or after a preemption, if the
+// jobs in removed had ended.
+func StartsWithout(s Snapshot, policy Policy, jobID string, removed []string) bool {
+	plan := Schedule(s.withoutJobs(removed), policy)
+	i := plan.jobIndex(jobID)
+	return plan.placed[i] || plan.blocks[i].kind == blockedByVictims
+}
+
 // withoutJobs returns a copy of the snapshot in which the given jobs have ended and released their
 // resources.
 func (s Snapshot) withoutJobs(ids []string) Snapshot {

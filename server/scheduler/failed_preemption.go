@@ -1,33 +1,43 @@
 package scheduler
 
-import "llmos/server/scheduler/fairshare"
+import (
+	"reflect"
+
+	"llmos/server/scheduler/fairshare"
+)
 
 // failedPreemption records a job that would not fit even if all of its eligible victims were
 // stopped. Another job needs no search if it requests at least as much and has no additional
 // eligible victims.
 type failedPreemption struct {
-	priority    int32
-	index       float64
-	leaf        int
-	user        string
-	noPreempt   bool
-	reservation string
-	demand      fairshare.Demand
-	groups      []taskGroup
+	job       *Job
+	leaf      int
+	reclaimed bool // the job could reclaim quota
+	demand    fairshare.Demand
+	groups    []taskGroup
 }
 
 // maxFailedPreemptions limits the list of failed preemptions, which is scanned for each blocked
 // job.
 const maxFailedPreemptions = 64
 
-// recordFailure records that the search failed. Jobs with placement constraints are not recorded,
-// because the constraints would have to be compared as well.
-func (s *preemptionSearch) recordFailure() {
-	if len(s.failedPreemptions) == maxFailedPreemptions || !s.job.hasNoConstraints() {
+// recordFailure records that the searches for job failed.
+func (p *preemptor) recordFailure(job *Job) {
+	if len(p.failedPreemptions) == maxFailedPreemptions {
 		return
 	}
-	s.failedPreemptions = append(s.failedPreemptions, failedPreemption{priority: s.job.Priority, index: s.job.Index, leaf: s.leaf, user: s.job.User, noPreempt: s.job.NoPreempt,
-		reservation: s.job.Reservation, demand: s.demand, groups: s.groups})
+	small := job.fixedAtSizeStep(0)
+	p.failedPreemptions = append(p.failedPreemptions, failedPreemption{job: job, leaf: p.leaf, reclaimed: p.reclaimed,
+		demand: small.Demand(nil), groups: p.current.free.taskGroups(small)})
+}
+
+// hasConstraintsOf reports whether j has every placement constraint of other.
+func (j *Job) hasConstraintsOf(other *Job) bool {
+	if other.hasNoConstraints() {
+		return true
+	}
+	return len(other.Near)+len(other.Apart) == 0 && other.Spread == "" &&
+		j.Within == other.Within && j.OnePerNode == other.OnePerNode && reflect.DeepEqual(j.Where, other.Where)
 }
 
 func (j *Job) hasNoConstraints() bool {
@@ -74,14 +84,28 @@ func (sp *schedulingPass) hasQuotas() bool { return sp.order.tree != nil && sp.o
 // requested resources. For example, only a job that requests devices can reclaim devices.
 func (sp *schedulingPass) hasNoMoreVictimsThan(job *Job, leaf int, b *failedPreemption) bool {
 	switch {
-	case b.reservation != job.Reservation:
+	case b.job.Reservation != job.Reservation:
 		return false
-	case sp.hasQuotas() && (b.leaf != leaf || b.user != job.User || b.noPreempt != job.NoPreempt || !b.demand.UsesSameResources(job.Demand(nil))):
+	case sp.hasQuotas() && (b.leaf != leaf || b.job.User != job.User || b.job.NoPreempt != job.NoPreempt || !b.demand.UsesSameResources(job.Demand(nil))):
 		return false
-	case b.priority == job.Priority:
-		return sp.policy.Order != OrderIndex || b.index <= job.Index
+	case b.reclaimed && b.demand.Share != job.minShare(): // more GPUs entitle a job to more CPUs
+		return false
+	case !job.hasConstraintsOf(b.job) || sp.mayUseMoreWindows(job, b.job):
+		return false
+	case b.job.Priority == job.Priority:
+		return sp.policy.Order != OrderIndex || b.job.Index <= job.Index
 	}
-	return b.priority > job.Priority
+	return b.job.Priority > job.Priority
+}
+
+// mayUseMoreWindows reports whether some reserved window restricts other but not job.
+func (sp *schedulingPass) mayUseMoreWindows(job, other *Job) bool {
+	for _, w := range sp.windows {
+		if sp.reservationAppliesTo(w.hold, other, expectedDurationMS(other)) && !sp.reservationAppliesTo(w.hold, job, expectedDurationMS(job)) {
+			return true
+		}
+	}
+	return false
 }
 
 func requestsAtLeast(groups, others []taskGroup) bool {
@@ -112,7 +136,7 @@ func (s *preemptionSearch) couldFreeEnoughGPUs() bool {
 		}
 		tasks, perTask := int64(0), int64(g.shape.gpus)*wholeDeviceShare
 		for node := range share {
-			if s.current.free.nodes[node].usable {
+			if s.mayUseNode(int32(node)) {
 				tasks += max(0, share[node]) / perTask
 			}
 		}
@@ -132,27 +156,32 @@ func (s *preemptionSearch) freeSharesAfterPreemption() []int64 {
 	for node := range s.shares {
 		s.shares[node] = s.current.free.nodes[node].freeShare
 	}
-	s.ignoreOvercommittedShares()
-	last := -1 // an attempt may have two adjacent entries: shrink and stop
+	for _, c := range s.claimList {
+		s.ignoreOvercommittedShares(c.parts)
+	}
+	for _, k := range s.reservations {
+		s.ignoreOvercommittedShares(k.withheld)
+	}
+	last := -1 // an attempt may have several adjacent entries
 	for i := range s.victims {
 		if v := &s.victims[i]; v.run != last {
 			last = v.run
 			s.addFreedShares(s.attemptResources(v.run))
 		}
 	}
-	s.addFreedShares(s.resourcesBeingReleased())
+	for _, at := range s.leaving {
+		s.addFreedShares(s.attemptResources(at))
+	}
 	return s.shares
 }
 
-// ignoreOvercommittedShares corrects s.shares for devices that were claimed before being released.
-// The free share of such a device is negative. Counting the share as zero keeps the deficit from
-// canceling shares that victims release on other devices.
-func (s *preemptionSearch) ignoreOvercommittedShares() {
-	for _, c := range s.claimList {
-		for i := range c.parts {
-			for _, g := range c.parts[i].devices {
-				s.shares[c.parts[i].node] += int64(max(0, -s.current.free.devices[g.device].shareFree))
-			}
+// ignoreOvercommittedShares corrects s.shares for the devices in parts that are both in use and
+// withheld. The free share of such a device is negative. Counting the share as zero keeps the
+// deficit from canceling shares that victims release on other devices.
+func (s *preemptionSearch) ignoreOvercommittedShares(parts []nodeResources) {
+	for i := range parts {
+		for _, g := range parts[i].devices {
+			s.shares[parts[i].node] += int64(max(0, -s.current.free.devices[g.device].shareFree))
 		}
 	}
 }

@@ -1,42 +1,124 @@
 package scheduler
 
-import "llmos/server/scheduler/fairshare"
+import (
+	"llmos/server/scheduler/fairshare"
+)
 
-// initGuarantees prepares the data that isProtectedByGuarantee uses. Without quotas, no attempt is
-// protected.
-func (s *preemptionSearch) initGuarantees() {
-	if !s.order.tree.HasLimits() {
-		return
-	}
-	if s.guarantees == nil {
-		s.schedulingPass.guarantees = s.order.tree.ComputeGuarantees(s.fairshareAttempts())
-	}
-	s.claimant = s.guarantees.NewPreemptor(s.leaf, s.demand, s.job.Priority, s.effectiveIndex(s.job.Index))
-	s.uncontended = s.isOnlyContendingQueue()
-}
+// This file applies the guarantees of queues to a victim search.
 
-// isOnlyContendingQueue reports whether no other queue has pending, stopping or borrowing jobs. In
-// that case no queue competes for the capacity that the job would borrow, so only rank decides
-// preemption within the job's queue.
-func (s *preemptionSearch) isOnlyContendingQueue() bool {
-	for _, leaf := range s.order.leaf {
-		if leaf != s.leaf {
-			return false
-		}
+// isEntitled reports whether a job whose placement has the given charge may start and may evict the
+// victims in set. The charges of the victims must already be released.
+func (s *preemptionSearch) isEntitled(charge fairshare.Demand, set []int) bool {
+	guaranteedAt, ownedAt := s.order.tree.GuaranteedAt(s.leaf, charge), s.rank.OwnedAt(charge)
+	if !s.quotaAdmits(charge) || s.reclaimOnly && guaranteedAt == 0 {
+		return false
 	}
-	for at := range s.snapshot.Running {
-		if leaf := s.usage.attemptLeaf(at); leaf != s.leaf && (s.snapshot.Running[at].Ending || !s.guarantees.IsFullyProtected(at, s.leaf)) {
+	for _, i := range set {
+		v := &s.victims[i]
+		outranked := v.outranked && !s.isProtected(v.portion, ownedAt)
+		if !v.yields && !outranked && v.reclaimAt&guaranteedAt == 0 {
 			return false
 		}
 	}
 	return true
 }
 
-// isProtectedByGuarantee reports whether a queue's guarantee protects running attempt at from
-// preemption by the job. If shrink is true, the result applies to the part above an elastic
-// attempt's minimum size.
-func (s *preemptionSearch) isProtectedByGuarantee(at int, shrink bool) bool {
-	return s.guarantees != nil && s.guarantees.ProtectsFrom(at, shrink, s.claimant) && !(s.uncontended && s.usage.attemptLeaf(at) == s.leaf)
+// reclaimLevel returns the queue that may reclaim from leaf in this search, or 0.
+func (s *preemptionSearch) reclaimLevel(leaf int) fairshare.Levels {
+	if s.levels == 0 || s.demand.Share == 0 && s.guarantees.IsWithinHostQuota(s.leaf, leaf, s.demand) {
+		return 0
+	}
+	return s.levels & s.order.tree.ReclaimLevel(s.leaf, leaf)
+}
+
+// freesQuota reports whether a victim in leaf may use quota that the job needs.
+func (s *preemptionSearch) freesQuota(leaf int) bool {
+	exceeded := s.levels &^ s.guaranteedAt
+	if s.lacksQuota || exceeded == 0 {
+		return s.lacksQuota
+	}
+	shared := s.order.tree.ReclaimLevel(s.leaf, leaf) - 1
+	return exceeded&shared != 0
+}
+
+// limitToGPUShare removes from k, which a job without GPUs holds, the CPU or the memory to which
+// the job has no claim. A GPU quota includes the GPUs' share of a node's CPU and memory. A job that
+// requests more needs a quota for that resource at the given level.
+func (s *preemptionSearch) limitToGPUShare(k *nodeResources, at fairshare.Levels) {
+	node := &s.current.free.specs[k.node]
+	exceedsShare := func(requested, capacity int64) bool {
+		nodeShare := float64(len(node.Devices) * wholeDeviceShare)
+		return nodeShare == 0 || float64(requested)*nodeShare > float64(capacity)*float64(s.demand.Share)
+	}
+	tree := s.order.tree
+	if exceedsShare(s.demand.CPU, node.CPU) && !tree.HasQuotaFor(s.leaf, at, fairshare.Demand{CPU: 1}) {
+		k.cpu = 0
+	}
+	if exceedsShare(s.demand.Memory, node.Memory+node.MemReserved) && !tree.HasQuotaFor(s.leaf, at, fairshare.Demand{Memory: 1}) {
+		k.memory = 0
+	}
+}
+
+// isProtected reports whether a guarantee protects a portion from a job that outranks it. ownedAt
+// holds the queues that would own the job.
+func (p *preemptor) isProtected(portion fairshare.Portion, ownedAt fairshare.Levels) bool {
+	if p.guarantees == nil || p.uncontended && p.attemptLeaf(portion.Attempt) == p.leaf {
+		return false
+	}
+	return p.guarantees.Protects(portion, p.leaf, ownedAt)
+}
+
+// isOnlyContendingQueue reports whether no other queue has pending, stopping or borrowing jobs. In
+// that case no queue competes for the capacity that the job would borrow, so only rank decides
+// preemption within the job's queue. Running jobs without GPUs do not compete with a GPU job.
+func (p *preemptor) isOnlyContendingQueue() bool {
+	for _, leaf := range p.order.leaf {
+		if leaf != p.leaf {
+			return false
+		}
+	}
+	needsGPUs := p.request.minShare() > 0
+	for at := range p.snapshot.Running {
+		run := &p.snapshot.Running[at]
+		switch {
+		case p.attemptLeaf(at) == p.leaf:
+		case p.isStopping(run):
+			return false
+		case needsGPUs && p.usage.attempts[at].demand.Share == 0:
+		case !p.guarantees.Protects(fairshare.Portion{Attempt: at, Spare: len(run.spareRanks())}, p.leaf, fairshare.AllLevels):
+			return false
+		}
+	}
+	return true
+}
+
+// guaranteedLevels returns the queues whose unused quota covers the job at its minimum size, on
+// some devices that the job accepts.
+func (sp *schedulingPass) guaranteedLevels(job *Job) fairshare.Levels {
+	if !sp.hasQuotas() {
+		return 0
+	}
+	leaf := sp.order.tree.LeafIndex(job.Queue)
+	return sp.levelsOnAnyModels(leaf, job.fixedAtSizeStep(0), func(d fairshare.Demand) fairshare.Levels {
+		return sp.order.tree.GuaranteedAt(leaf, d)
+	})
+}
+
+// takeExtraSearch reports whether job is within its quota and gets one of the searches that a pass
+// sets aside for such jobs.
+func (sp *schedulingPass) takeExtraSearch(job *Job) bool {
+	if !sp.hasQuotas() || sp.extraSearches >= maxExtraSearches || sp.extraSearchesByQueue[job.Queue] >= maxExtraSearchesPerQueue {
+		return false
+	}
+	if sp.guaranteedLevels(job) == 0 {
+		return false
+	}
+	if sp.extraSearchesByQueue == nil {
+		sp.extraSearchesByQueue = map[string]int{}
+	}
+	sp.extraSearches++
+	sp.extraSearchesByQueue[job.Queue]++
+	return true
 }
 
 func (sp *schedulingPass) effectiveIndex(index float64) float64 {
@@ -46,35 +128,24 @@ func (sp *schedulingPass) effectiveIndex(index float64) float64 {
 	return index
 }
 
-// fairshareAttempts converts the running attempts for package fairshare, keeping the indexes.
-// Attempts that are being stopped get a zero entry.
-func (sp *schedulingPass) fairshareAttempts() []fairshare.Attempt {
+// computeGuarantees sets sp.guarantees from the attempts that are not stopping.
+func (sp *schedulingPass) computeGuarantees() {
 	attempts := make([]fairshare.Attempt, len(sp.snapshot.Running))
 	for at := range sp.snapshot.Running {
 		run := &sp.snapshot.Running[at]
-		if run.Ending {
+		if sp.isStopping(run) {
 			continue
 		}
-		attempts[at] = fairshare.Attempt{Leaf: sp.usage.attemptLeaf(at), Demand: sp.usage.attempts[at].demand, Priority: run.Priority,
-			Index: sp.effectiveIndex(run.Index), PreemptionCost: sp.preemptionCost(run)}
-		if lowest := run.minRoleCounts(); lowest != nil {
-			d := slotsDemand(claimForShrink(run, lowest, run.roleCounts()).Slots)
-			attempts[at].MinDemand = &d
+		a := fairshare.Attempt{Leaf: sp.attemptLeaf(at), Demand: sp.usage.attempts[at].demand, NoPreempt: run.NoPreempt,
+			Priority: run.Priority, Index: sp.effectiveIndex(run.Index), PreemptionCost: sp.preemptionCost(run)}
+		if spare := run.spareRanks(); len(spare) > 0 {
+			a.Demand = slotsDemand(claimWithoutRanks(run, spare).Slots)
+			for _, rank := range spare {
+				a.Spare = append(a.Spare, slotsDemand(run.Slots[rank:rank+1]))
+			}
 		}
+		attempts[at] = a
 	}
-	return attempts
-}
-
-// minRoleCounts returns the smallest task count of each role with which the attempt could continue.
-// It returns nil if the attempt is not elastic or the current counts are unknown.
-func (r *RunningAttempt) minRoleCounts() []int32 {
-	counts := r.roleCounts()
-	if counts == nil || len(r.Elastic) == 0 {
-		return nil
-	}
-	lowest := append([]int32(nil), counts...)
-	for _, e := range r.Elastic {
-		lowest[e.Role] = min(e.Min, counts[e.Role])
-	}
-	return lowest
+	sp.guarantees = sp.order.tree.ComputeGuarantees(attempts)
+	sp.stoppedAtGuarantees = len(sp.stopped)
 }

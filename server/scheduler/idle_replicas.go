@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"llmos/proto/humanize"
+	"llmos/server/scheduler/fairshare"
 )
 
 // This file selects idle service replicas to stop for a service that has waiting requests and no
@@ -44,11 +45,11 @@ const (
 	maxJobsAheadChecked = 64
 )
 
-// idleSearch holds the state of the search for one pending replica. The first leaving elements of
-// victims are attempts that end anyway. The other elements are idle replicas, longest idle first.
+// idleSearch holds the state of the search for one pending replica. The victims before firstIdle
+// are attempts that end anyway. The other elements are idle replicas, longest idle first.
 type idleSearch struct {
 	*preemptionSearch
-	leaving        int
+	firstIdle      int
 	stoppedByGroup map[string]int // attempts that the plan already stops
 }
 
@@ -59,12 +60,14 @@ func (sp *schedulingPass) tryReplaceIdle(i int) int {
 	if turnover == nil || sp.policy.NoPreempt || sp.claims[job.ID] != nil || !slices.Contains(turnover.Waiting, job.ID) {
 		return 0
 	}
-	s := idleSearch{preemptionSearch: sp.newPreemptionSearch(i), stoppedByGroup: map[string]int{}}
-	inside, _, ok := sp.restrictToReservation(s.job)
-	if !ok || !s.collectIdleReplicas() {
+	inside, _, ok := sp.restrictToReservation(job.fixedAtSizeStep(0))
+	if !ok {
 		return 0
 	}
-	s.job = inside
+	s := idleSearch{preemptionSearch: sp.newPreemptor(inside).newSearch(inside, inside), stoppedByGroup: map[string]int{}}
+	if !s.collectIdleReplicas() {
+		return 0
+	}
 	sp.placerForJob(job)
 	s.buildTrial()
 	if s.isSufficient(nil) {
@@ -86,14 +89,13 @@ func (sp *schedulingPass) tryReplaceIdle(i int) int {
 		sp.plan.Replacements = append(sp.plan.Replacements, r)
 		return 0
 	}
-	need, _, ok := s.placeAfterStopping(s.withLeaving(chosen))
-	if !ok {
+	if !s.placeAfterStopping(s.withLeaving(chosen)) {
 		return 0
 	}
 	for _, id := range r.Stop {
 		sp.stopped[id] = true
 	}
-	s.claimForJob(need, "replacing "+DescribeIdleReplicas(r.Stop))
+	s.claimForJob(i, "replacing "+DescribeIdleReplicas(r.Stop))
 	sp.plan.Replacements = append(sp.plan.Replacements, r)
 	return len(r.Stop)
 }
@@ -115,10 +117,7 @@ func (s *idleSearch) collectIdleReplicas() bool {
 		if !listed && !run.Ending {
 			continue
 		}
-		v := preemptionVictim{run: at, leaf: noQueueLeaf, frees: s.attemptResources(at)}
-		if s.order.tree != nil {
-			v.leaf = s.usage.attemptLeaf(at)
-		}
+		v := preemptionVictim{run: at, leaf: s.attemptLeaf(at), frees: s.attemptResources(at), yields: true}
 		switch {
 		case s.stopped[run.JobID]:
 			s.stoppedByGroup[run.Group]++
@@ -126,7 +125,7 @@ func (s *idleSearch) collectIdleReplicas() bool {
 		case run.Ending || replica.Retiring:
 			s.victims = append(s.victims, v)
 		case run.NoPreempt || run.Priority > s.job.Priority:
-		case v.leaf == s.leaf || !s.isProtectedByGuarantee(at, false):
+		case v.leaf == s.leaf || !s.isProtected(fairshare.Portion{Attempt: at}, s.ownedAt):
 			idle = append(idle, v)
 		}
 	}
@@ -134,26 +133,14 @@ func (s *idleSearch) collectIdleReplicas() bool {
 		return s.snapshot.Turnover.Idle[s.snapshot.Running[v.run].JobID].IdleMS
 	}
 	slices.SortStableFunc(idle, func(a, b preemptionVictim) int { return cmp.Compare(idleMS(b), idleMS(a)) })
-	s.leaving = len(s.victims)
+	s.firstIdle = len(s.victims)
 	s.victims = append(s.victims, idle[:min(len(idle), maxVictimCandidates)]...)
 	return len(idle) > 0
 }
 
-// buildTrial creates the trial from the nodes that have capacity for the job or run a victim.
-func (s *idleSearch) buildTrial() {
-	nodes := s.current.free.nodesFittingAnyGroup(s.groups)
-	for i := range s.victims {
-		for _, k := range s.victims[i].frees {
-			nodes = append(nodes, k.node)
-		}
-	}
-	s.trial = s.newTrial(nodes)
-	s.trial.setJob(s.job)
-}
-
 // idleAttempt returns the attempt of candidate k.
 func (s *idleSearch) idleAttempt(k int) *RunningAttempt {
-	return &s.snapshot.Running[s.victims[s.leaving+k].run]
+	return &s.snapshot.Running[s.victims[s.firstIdle+k].run]
 }
 
 // stoppableMS returns the earliest time at which an idle replica may be stopped.
@@ -163,7 +150,7 @@ func (s *idleSearch) stoppableMS(run *RunningAttempt) int64 {
 
 // candidates returns the cost of stopping each idle replica. The cost falls with the idle time.
 func (s *idleSearch) candidates() []VictimCandidate {
-	candidates := make([]VictimCandidate, len(s.victims)-s.leaving)
+	candidates := make([]VictimCandidate, len(s.victims)-s.firstIdle)
 	for k := range candidates {
 		run := s.idleAttempt(k)
 		candidates[k].Cost = 1 / float64(1+s.snapshot.Turnover.Idle[run.JobID].IdleMS)
@@ -179,7 +166,7 @@ func (s *idleSearch) candidates() []VictimCandidate {
 // replicas, and the longest-idle replicas may run on nodes that the job cannot use.
 func (s *idleSearch) searchOrders() [][]int {
 	var byIdleTime, protected []int
-	for k := range len(s.victims) - s.leaving {
+	for k := range len(s.victims) - s.firstIdle {
 		if s.stoppableMS(s.idleAttempt(k)) > s.snapshot.NowMS {
 			protected = append(protected, k)
 		} else {
@@ -190,7 +177,7 @@ func (s *idleSearch) searchOrders() [][]int {
 	var nodes []int32
 	onNode := map[int32][]int{}
 	for _, k := range byIdleTime {
-		for _, part := range s.victims[s.leaving+k].frees {
+		for _, part := range s.victims[s.firstIdle+k].frees {
 			if onNode[part.node] == nil {
 				nodes = append(nodes, part.node)
 			}
@@ -222,12 +209,12 @@ func (s *idleSearch) withinSurplus(order []int) []int {
 
 // withLeaving returns the indexes in s.victims of the leaving attempts and of the candidates in set.
 func (s *idleSearch) withLeaving(set []int) []int {
-	victims := make([]int, 0, s.leaving+len(set))
-	for i := range s.leaving {
+	victims := make([]int, 0, s.firstIdle+len(set))
+	for i := range s.firstIdle {
 		victims = append(victims, i)
 	}
 	for _, k := range set {
-		victims = append(victims, s.leaving+k)
+		victims = append(victims, s.firstIdle+k)
 	}
 	return victims
 }
@@ -240,12 +227,12 @@ func (s *idleSearch) isSufficient(set []int) bool {
 // overtakesOtherQueue reports whether the job would take capacity from another queue although a
 // blocked job of a different queue is ahead in the scheduling order and could use that capacity.
 func (s *idleSearch) overtakesOtherQueue(set []int) bool {
-	if !slices.ContainsFunc(set, func(k int) bool { return s.victims[s.leaving+k].leaf != s.leaf }) {
+	if !slices.ContainsFunc(set, func(k int) bool { return s.victims[s.firstIdle+k].leaf != s.leaf }) {
 		return false
 	}
 	adjust := func(sign int64) {
 		for _, k := range set {
-			s.trial.adjustFreeAll(s.victims[s.leaving+k].frees, sign)
+			s.trial.adjustFreeAll(s.victims[s.firstIdle+k].frees, sign)
 		}
 	}
 	for _, ahead := range s.blockedJobs[:min(len(s.blockedJobs), maxJobsAheadChecked)] {

@@ -273,7 +273,7 @@ func TestOptimizedPreemptionSearchMatchesFullSearch(t *testing.T) {
 			plan := w.scheduleAndCheckInvariants(rt)
 			thorough := scheduler.Schedule(w.snapshot(), scheduler.WithFullVictimSearch(w.policy))
 			if !thorough.PreemptionLimited && !reflect.DeepEqual(plan.Evictions, thorough.Evictions) {
-				rt.Fatalf("Schedule() evicts %+v\nwant the result of the full search: %+v", plan.Evictions, thorough.Evictions)
+				rt.Fatalf("Schedule() evicts %+v\nwant the result of the full search: %+v\n%s", plan.Evictions, thorough.Evictions, describeSnapshot(w.snapshot()))
 			}
 			w.applyPlan(plan)
 			w.advanceClock(t, w.nowMS+rapid.Int64Range(1, 5).Draw(rt, "minutes")*minute)

@@ -53,24 +53,6 @@ func (sp *schedulingPass) quotaDependsOnPlacement() bool {
 	return false
 }
 
-// addWorstCaseBlockedGPUs adds to d the most devices that the job's tasks could block on any node.
-// A preempting job is checked with this worst case, so that other queues cannot reclaim the
-// capacity once the job runs.
-func (sp *schedulingPass) addWorstCaseBlockedGPUs(job *Job, d fairshare.Demand) fairshare.Demand {
-	for i := range job.Roles {
-		role, highest := &job.Roles[i], DeviceGrant{}
-		for node := range sp.current.free.specs {
-			entry := undoEntry{node: int32(node), cpu: role.Task.CPU, memory: role.Task.Memory, endGrant: role.Task.GPUs}
-			if g := sp.current.free.blockedDevices(&entry); g.Share > highest.Share && entry.cpu <= sp.current.free.specs[node].CPU {
-				highest = g
-			}
-		}
-		highest.Share *= role.Count
-		addGrantToDemand(&d, &highest)
-	}
-	return d
-}
-
 // smallestGPUHost returns the minimum CPU and the minimum memory over all nodes that have devices.
 func (fc *freeCapacity) smallestGPUHost() taskconventions.NodeCapacity {
 	lowest := taskconventions.NodeCapacity{CPU: math.MaxInt64, Memory: math.MaxInt64}
@@ -116,92 +98,4 @@ func (fc *freeCapacity) demandSince(undoMark int) fairshare.Demand {
 		}
 	}
 	return d
-}
-
-// placeOnAllowedModel tries to place the job on each model that the job accepts and quotas admit,
-// smallest device memory first.
-func (sp *schedulingPass) placeOnAllowedModel(p *gangPlacer, i int, job *Job) (tasks []TaskPlacement, counts []int32, ok bool) {
-	for _, model := range p.free.selectableModels(job) {
-		narrow := job.restrictedToModel(model)
-		if !sp.order.checkQuota(i, minDemand(&narrow), sp.claims[job.ID] != nil).OK {
-			continue
-		}
-		if tasks, counts, ok = sp.placeWithinQuota(p, i, &narrow); ok {
-			return tasks, counts, true
-		}
-	}
-	return nil, nil, false
-}
-
-// restrictedToModel returns a copy of the job in which every role that can choose the given model
-// requires that model.
-func (j *Job) restrictedToModel(model string) Job {
-	narrow := *j
-	narrow.Roles = slices.Clone(j.Roles)
-	for i := range narrow.Roles {
-		task := &narrow.Roles[i].Task
-		if task.GPUs > 0 && task.AcceptsModel(model) {
-			task.Model, task.Models, task.ExactModel = model, nil, true
-		}
-	}
-	return narrow
-}
-
-// selectableModels returns the models accepted by the roles that do not require one specific model.
-func (fc *freeCapacity) selectableModels(job *Job) []string {
-	var models []string
-	for _, g := range fc.taskGroups(job) {
-		if g.shape.gpus == 0 || g.shape.model >= 0 {
-			continue
-		}
-		for _, m := range fc.acceptedModels(&g.shape) {
-			if name := fc.models[m]; !slices.Contains(models, name) {
-				models = append(models, name)
-			}
-		}
-	}
-	return models
-}
-
-// placeInTrial places the job in the trial on devices that quotas admit. If the first placement
-// exceeds a quota, each acceptable model is tried separately. The caller must already have
-// uncharged the victims.
-func (s *preemptionSearch) placeInTrial() ([]nodeResources, bool) {
-	if !s.recheckQuota {
-		return s.trial.placeGang(s.job)
-	}
-	if need, ok := s.placeIfQuotaAllows(s.job); ok {
-		return need, true
-	}
-	for _, model := range s.current.free.selectableModels(s.job) {
-		narrow := s.job.restrictedToModel(model)
-		if need, ok := s.placeIfQuotaAllows(&narrow); ok {
-			return need, true
-		}
-	}
-	return nil, false
-}
-
-func (s *preemptionSearch) placeIfQuotaAllows(job *Job) ([]nodeResources, bool) {
-	undoMark := len(s.trial.free.undoLog)
-	need, ok := s.trial.placeGang(job)
-	if !ok {
-		return nil, false
-	}
-	if v := s.order.checkQuota(s.jobIndex, s.trial.free.demandSince(undoMark), false); !v.OK || s.withinGuarantee && !v.WithinGuarantee { // the actual placement may be charged more than the request
-		s.trial.free.rollback(undoMark)
-		return nil, false
-	}
-	return need, true
-}
-
-// fitsInTrial reports whether placeInTrial would succeed, and leaves the trial unchanged.
-func (s *preemptionSearch) fitsInTrial() bool {
-	if !s.recheckQuota {
-		return s.trial.gangFits(s.job)
-	}
-	undoMark := len(s.trial.free.undoLog)
-	_, ok := s.placeInTrial()
-	s.trial.free.rollback(undoMark)
-	return ok
 }

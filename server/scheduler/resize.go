@@ -3,154 +3,17 @@ package scheduler
 import (
 	"fmt"
 	"slices"
+	"sort"
 
 	"llmos/server/scheduler/fairshare"
 )
-
-// shrinkVictim returns a variant of v that shrinks the elastic attempt instead of stopping it. The
-// attempt keeps the minimum size plus extraKept tasks, and loses the highest ranks of each elastic
-// role. The boolean result reports whether the shrink frees anything that the job can use.
-func (s *preemptionSearch) shrinkVictim(run *RunningAttempt, v *preemptionVictim, extraKept int) (preemptionVictim, bool) {
-	small := *v
-	small.counts, small.frees, small.keptRanks = run.minRoleCounts(), nil, []int{}
-	if small.counts == nil {
-		return preemptionVictim{}, false
-	}
-	rank := 0
-	for role, count := range run.roleCounts() {
-		lowest := small.counts[role]
-		for n := range count {
-			switch {
-			case n < lowest:
-				small.keptRanks = append(small.keptRanks, rank)
-			case extraKept > 0:
-				extraKept--
-				small.counts[role]++
-				small.keptRanks = append(small.keptRanks, rank)
-			default:
-				if part, ok := s.current.free.resolveSlot(&run.Slots[rank]); ok {
-					small.frees = append(small.frees, part)
-				}
-			}
-			rank++
-		}
-	}
-	small.usableGPUs = s.usableGPUsIn(small.frees)
-	return small, small.usableGPUs > 0
-}
-
-// minimizeShrinking lets each shrinking victim in set keep as many tasks as possible. The victims
-// also release capacity for the later pending jobs of the same group. A service that adds several
-// replicas then costs a training job one restart instead of one per replica.
-func (s *preemptionSearch) minimizeShrinking(set []int) {
-	perTask, next := s.requestedGPUEquivalents(), s.countPendingSiblings()
-	for _, i := range set {
-		v := s.victims[i]
-		if v.keptRanks == nil {
-			continue
-		}
-		low, high := 0, len(v.frees)-1
-		for low < high {
-			middle := (low + high + 1) / 2
-			small, ok := s.shrinkVictim(&s.snapshot.Running[v.run], &v, middle)
-			if s.victims[i] = small; ok && s.fitsAfterEvicting(set) {
-				low = middle
-			} else {
-				high = middle - 1
-			}
-		}
-		small, _ := s.shrinkVictim(&s.snapshot.Running[v.run], &v, low)
-		lowest := small.usableGPUs
-		for ; low > 0 && small.usableGPUs < lowest+perTask*float64(next); low-- {
-			small, _ = s.shrinkVictim(&s.snapshot.Running[v.run], &v, low-1)
-		}
-		s.victims[i] = small
-		if next > 0 {
-			capacity := min(next, int((small.usableGPUs-lowest)/perTask))
-			s.siblingCredits[s.job.Group] += capacity
-			next -= capacity
-		}
-	}
-}
-
-// consumeSiblingCapacity reports whether a preemption for an earlier job of the same group already
-// frees capacity for job. If so, one credit of the group is consumed.
-func (sp *schedulingPass) consumeSiblingCapacity(job *Job) bool {
-	if sp.siblingCredits[job.Group] == 0 {
-		return false
-	}
-	sp.siblingCredits[job.Group]--
-	return true
-}
-
-// countPendingSiblings returns the number of jobs in the same group that the pass has not visited
-// yet, limited by GroupMax and by the queue's quota.
-func (s *preemptionSearch) countPendingSiblings() (n int) {
-	if s.job.Group == "" || s.requestedGPUEquivalents() == 0 {
-		return 0
-	}
-	highest := len(s.jobs)
-	if s.job.GroupMax > 0 {
-		highest = int(s.job.GroupMax - s.schedulingPass.runningByGroup[s.job.Group] - 1)
-	}
-	for k := 0; k < len(s.jobs) && n < highest; k++ {
-		if j := &s.jobs[k]; k != s.jobIndex && s.plan.visitOrder[k] == 0 && j.Group == s.job.Group && s.claims[j.ID] == nil {
-			n++
-		}
-	}
-	if s.order.tree == nil {
-		return n
-	}
-	admitted := 0
-	for ; admitted < n; admitted++ {
-		s.order.tree.AddAttempt(s.leaf, s.job.User, s.demand)
-		if !s.order.checkQuota(s.jobIndex, s.demand, false).OK { // check the job itself on top of the charged siblings
-			s.order.tree.RemoveAttempt(s.leaf, s.job.User, s.demand)
-			break
-		}
-	}
-	for range admitted {
-		s.order.tree.RemoveAttempt(s.leaf, s.job.User, s.demand)
-	}
-	return admitted
-}
-
-// requestedGPUEquivalents returns the size of the job's request in the units of usableGPUsIn.
-func (s *preemptionSearch) requestedGPUEquivalents() (sum float64) {
-	for i := range s.groups {
-		g := &s.groups[i]
-		switch {
-		case g.shape.gpus == 0 && s.largestShape.gpus == 0:
-			sum += float64(g.count) * float64(g.shape.cpu) / millicoresPerGPU
-		case g.shape.share > 0:
-			sum += float64(g.count) * float64(g.shape.gpus) * float64(g.shape.share) / wholeDeviceShare
-		default:
-			sum += float64(g.count) * float64(g.shape.gpus)
-		}
-	}
-	return sum
-}
-
-// roleCounts returns the attempt's task count for each role, or nil if the counts are unknown.
-func (r *RunningAttempt) roleCounts() []int32 {
-	total := 0
-	for _, n := range r.Counts {
-		total += int(n)
-	}
-	if len(r.Counts) > 0 && total == len(r.Slots) {
-		return r.Counts
-	}
-	if len(r.Elastic) == 1 && r.Elastic[0].Role == 0 && int(r.Elastic[0].Count) == len(r.Slots) {
-		return []int32{r.Elastic[0].Count}
-	}
-	return nil
-}
 
 // maxResizesPerPlan limits the attempts that one plan resizes toward their target size.
 const maxResizesPerPlan = 4
 
 // resizeElasticJobs resizes running elastic jobs to the target sizes in Snapshot.Sizes. A job
-// shrinks immediately. A job grows only onto free capacity, and only if hasPendingDemand is false.
+// shrinks immediately. A job grows onto free capacity if hasPendingDemand is false, and otherwise
+// only within its quota.
 func (sp *schedulingPass) resizeElasticJobs() {
 	if len(sp.snapshot.Sizes) == 0 {
 		return
@@ -169,17 +32,57 @@ func (sp *schedulingPass) resizeElasticJobs() {
 		var claim *Claim
 		switch less, more := compareCounts(want, counts, run.Elastic); {
 		case less && !more:
-			claim = claimForShrink(run, want, counts)
-		case more && !less && idle && run.Job != nil:
-			claim, ok = sp.claimForGrowth(run, want)
-		default:
-			ok = false
+			claim = claimWithoutRanks(run, run.ranksAbove(want))
+		case more && !less && run.Job != nil:
+			if idle {
+				claim = sp.claimForGrowth(run, want)
+			}
+			if claim == nil {
+				claim = sp.reclaimForGrowth(at)
+			}
 		}
-		if ok {
-			sp.addResize(run, claim, sumCounts(counts), sumCounts(want))
+		if claim != nil {
+			sp.addResize(run, claim, sumCounts(counts), sumCounts(claim.Counts))
 			done++
 		}
 	}
+}
+
+// reclaimForGrowth returns a claim for a running attempt at the largest size, up to its target,
+// that a quota covers. It adds the evictions of the borrowers to the plan. It returns nil if the
+// attempt cannot grow.
+func (sp *schedulingPass) reclaimForGrowth(at int) *Claim {
+	run := &sp.snapshot.Running[at]
+	job, _, ok := sp.restrictToReservation(run.Job)
+	if !ok || !sp.hasQuotas() || sp.policy.NoPreempt {
+		return nil
+	}
+	target := sp.desiredSizeStep(job)
+	next := sort.Search(target+1, func(step int) bool {
+		less, more := compareCounts(maxRoleCounts(job.fixedAtSizeStep(step)), run.roleCounts(), run.Elastic)
+		return more && !less
+	})
+	sp.adjustCharge(at, run.Demand(), -1)
+	ok = next <= target && sp.takeExtraSearch(job.fixedAtSizeStep(next))
+	sp.adjustCharge(at, run.Demand(), 1)
+	if !ok {
+		return nil
+	}
+	for _, k := range sp.reservations {
+		if k.job != nil && k.job.Queue != job.Queue && sp.guaranteedLevels(k.job) == 0 {
+			k.releaseTo(sp.current.free) // a borrower's hold does not restrict a quota
+		}
+	}
+	p := sp.newPreemptor(job)
+	p.leaving = []int{at}
+	p.beginSearches()
+	s := p.reclaimLargestSize(next, target)
+	p.endSearches()
+	if s == nil {
+		return nil
+	}
+	s.addEvictions()
+	return &Claim{Counts: maxRoleCounts(s.job), Slots: sp.toSlots(s.placement)}
 }
 
 // hasPendingDemand reports whether some blocked job has no target size and could eventually fit.
@@ -266,28 +169,12 @@ func compareCounts(want, counts []int32, elastic []ElasticRole) (less, more bool
 	return less, more
 }
 
-// claimForShrink returns a claim on the slots of the lowest ranks of each role, up to the counts in
-// want.
-func claimForShrink(run *RunningAttempt, want, counts []int32) *Claim {
-	claim := &Claim{Counts: slices.Clone(want)}
-	rank := 0
-	for role, n := range counts {
-		for k := range n {
-			if k < want[role] {
-				claim.Slots = append(claim.Slots, run.Slots[rank])
-			}
-			rank++
-		}
-	}
-	return claim
-}
-
 // claimForGrowth returns a claim on the attempt's current slots plus free capacity for the
-// additional tasks. The boolean result is false if the larger gang does not fit or exceeds a quota.
-func (sp *schedulingPass) claimForGrowth(run *RunningAttempt, want []int32) (*Claim, bool) {
+// additional tasks. It returns nil if the larger gang does not fit or exceeds a quota.
+func (sp *schedulingPass) claimForGrowth(run *RunningAttempt, want []int32) *Claim {
 	job := run.Job.withCounts(want)
 	if !sp.quotaAllowsGrowth(run, job.Demand(nil)) {
-		return nil, false
+		return nil
 	}
 	own := &activeClaim{Claim: &Claim{Slots: run.Slots}}
 	for i := range run.Slots {
@@ -308,10 +195,13 @@ func (sp *schedulingPass) claimForGrowth(run *RunningAttempt, want []int32) (*Cl
 	}
 	sp.withholdClaim(own)
 	if !ok {
-		return nil, false
+		return nil
 	}
 	claim := &Claim{Counts: slices.Clone(want), Slots: sp.toSlots(need)}
-	return claim, !sp.recheckQuota || sp.quotaAllowsGrowth(run, slotsDemand(claim.Slots))
+	if !sp.quotaAllowsGrowth(run, slotsDemand(claim.Slots)) {
+		return nil
+	}
+	return claim
 }
 
 // quotaAllowsGrowth reports whether quotas admit demand d in place of the attempt's current

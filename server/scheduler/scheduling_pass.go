@@ -31,16 +31,20 @@ type schedulingPass struct {
 	desiredSizes             map[string][]int32       // Snapshot.Sizes by job ID; nil until first use
 	blockedJobs              []*Job                   // jobs that are pending for lack of capacity
 	stopped                  map[string]bool          // IDs of the jobs that this plan evicts
-	siblingCredits           map[string]int           // by group: further jobs for which shrinking victims free capacity
 	victimScans              int                      // attempts scanned as possible victims
 	preemptionSearches       int                      // victim searches run
-	failedPreemptions        []failedPreemption       // searches that found no sufficient victims
-	guarantees               *fairshare.Guarantees    // attempts protected by queue guarantees; nil until first use
-	shares                   []int64                  // scratch for freeSharesAfterPreemption, by node
-	scratchGroups            []taskGroup              // scratch for isPreemptionKnownToFail
-	startSearches            int                      // calls of findEarliestStart
-	reservedCount, holdCount int                      // jobs with a reservation, and jobs with a hold
-	strictBlockerID          string                   // under BackfillNone, the job that blocks all later jobs, if any
+	extraSearches            int                      // see takeExtraSearch
+	extraSearchesByQueue     map[string]int
+	failedPreemptions        []failedPreemption    // searches that found no sufficient victims
+	guarantees               *fairshare.Guarantees // attempts protected by queue guarantees; nil until first use
+	stoppedAtGuarantees      int                   // size of stopped when guarantees was computed
+	shares                   []int64               // scratch for freeSharesAfterPreemption, by node
+	scratchGroups            []taskGroup           // scratch for isPreemptionKnownToFail
+	startSearches            int                   // calls of findEarliestStart
+	reservedCount, holdCount int                   // jobs with a reservation, and jobs with a hold
+	strictBlockerID          string                // under BackfillNone, the job that blocks all later jobs, if any
+	lastCharge               fairshare.Demand      // charge of the latest placement
+	turn                     int32                 // jobs visited so far
 	placedTasks              int
 	starved                  *starvedJob     // nil if no job is starved
 	backfilledFor            map[string]bool // IDs of the pending jobs that History.backfills names
@@ -69,7 +73,7 @@ const (
 
 func newSchedulingPass(s *Snapshot, p *passResources) *schedulingPass {
 	s.Running = sortRunningBySubmit(s.Running)
-	r := &schedulingPass{passResources: p, snapshot: s, runningByGroup: map[string]int32{}, stopped: map[string]bool{}, siblingCredits: map[string]int{}, placersByMask: map[reservationMask]*gangPlacer{}}
+	r := &schedulingPass{passResources: p, snapshot: s, runningByGroup: map[string]int32{}, stopped: map[string]bool{}, placersByMask: map[reservationMask]*gangPlacer{}}
 	r.plan = &Plan{policy: p.policy, snapshot: *s, nowMS: s.NowMS, jobs: p.jobs, nodes: p.current.free.specs, running: s.Running, cpuPerGPU: p.cpuPerGPU,
 		placed: map[int]bool{}, blocks: map[int]blockReason{}}
 	r.recheckQuota = r.quotaDependsOnPlacement()
@@ -122,26 +126,22 @@ func (sp *schedulingPass) run() *Plan {
 	sp.selectStarvedJob()
 	plan.visitOrder = make([]int32, len(sp.jobs))
 	plan.Pending = make([]UnplacedJob, 0, len(sp.jobs))
-	turn := sp.startReplacements()
+	sp.startReplacements()
+	sp.visitOverdueGuarantees()
 	for len(plan.Placements) < sp.policy.MaxGangs {
 		i, ok := sp.order.pop()
 		if !ok {
 			break
 		}
 		if sp.starvedGoesBefore(i) {
-			turn++
-			sp.visit(sp.starved.index, turn)
+			sp.visit(sp.starved.index)
 		}
-		if plan.visitOrder[i] == 0 && len(plan.Placements) < sp.policy.MaxGangs {
-			turn++
-			sp.visit(i, turn)
-		}
+		sp.visit(i)
 	}
 	for i := range sp.jobs { // append unvisited jobs in sorted order, which is cheaper than fair-share order
 		if plan.visitOrder[i] == 0 {
 			plan.Truncated = true
-			turn++
-			plan.visitOrder[i] = turn
+			sp.takeTurn(i)
 			plan.Pending = append(plan.Pending, UnplacedJob{JobID: sp.jobs[i].ID})
 		}
 	}
@@ -155,10 +155,10 @@ func (sp *schedulingPass) run() *Plan {
 	return plan
 }
 
-// startReplacements places the replacements that fit on free capacity, and returns their number. The
-// others get their usual turn. Capacity that is held for a pending job must not block a replacement,
-// because that job may need the resources of the work that waits for the replacement.
-func (sp *schedulingPass) startReplacements() (started int32) {
+// startReplacements places the replacements that fit on free capacity. The others get their usual
+// turn. Capacity that is held for a pending job must not block a replacement, because that job may
+// need the resources of the work that waits for the replacement.
+func (sp *schedulingPass) startReplacements() {
 	for i := range sp.jobs {
 		job := &sp.jobs[i]
 		if !job.Replacement || sp.claims[job.ID] != nil {
@@ -168,16 +168,22 @@ func (sp *schedulingPass) startReplacements() (started int32) {
 			break
 		}
 		if _, ok := sp.tryStart(i, nil); ok {
-			started++
-			sp.plan.visitOrder[i] = started
+			sp.takeTurn(i)
 		}
 	}
-	return started
 }
 
-// visit schedules job i as the given turn of the pass, unless the plan has too many tasks.
-func (sp *schedulingPass) visit(i int, turn int32) {
-	sp.plan.visitOrder[i] = turn
+func (sp *schedulingPass) takeTurn(i int) {
+	sp.turn++
+	sp.plan.visitOrder[i] = sp.turn
+}
+
+// visit schedules job i, unless the job has had its turn or the plan is full.
+func (sp *schedulingPass) visit(i int) {
+	if sp.plan.visitOrder[i] > 0 || len(sp.plan.Placements) >= sp.policy.MaxGangs {
+		return
+	}
+	sp.takeTurn(i)
 	if job := &sp.jobs[i]; sp.placedTasks > 0 && sp.placedTasks+job.minTaskCount() > sp.policy.MaxTasks {
 		sp.plan.Truncated = true
 		sp.plan.Pending = append(sp.plan.Pending, UnplacedJob{JobID: job.ID})
@@ -262,6 +268,9 @@ func (sp *schedulingPass) tryStart(i int, claim *activeClaim) (blockReason, bool
 		if sp.startOnClaim(i, claim) {
 			return blockReason{}, true
 		}
+		if sp.awaitsVictims(job, claim) {
+			return blockReason{}, false
+		}
 	}
 	if sp.strictBlockerID != "" {
 		return blockReason{kind: blockedByStrictOrder, behind: sp.strictBlockerID}, false
@@ -303,7 +312,8 @@ func (sp *schedulingPass) commitPlacement(i int, tasks []TaskPlacement, counts [
 	if job.More {
 		sp.policy.MaxGangs, sp.plan.Truncated = len(sp.plan.Placements), true
 	}
-	sp.order.recordPlacement(i, sp.current.free.demandSince(undoMark))
+	sp.lastCharge = sp.current.free.demandSince(undoMark)
+	sp.order.recordPlacement(i, sp.lastCharge)
 	sp.invalidateFailedPreemptions()
 	if job.Group != "" {
 		sp.runningByGroup[job.Group]++

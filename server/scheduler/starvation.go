@@ -164,9 +164,10 @@ func (sp *schedulingPass) endsForcedByStarvedJob() map[int32]int64 {
 			ends[int32(i)] = max(now, until) + expectedStopMS
 		}
 	}
-	if search := sp.newPreemptionSearch(sp.starved.index); !sp.policy.NoPreempt && search.collectCandidates() {
+	small := sp.starved.job.fixedAtSizeStep(0)
+	if search := sp.newPreemptor(small).newSearch(small, small); !sp.policy.NoPreempt && search.collectCandidates() {
 		for i := range search.victims {
-			if v := &search.victims[i]; v.keptRanks == nil {
+			if v := &search.victims[i]; v.lostRanks == nil {
 				ends[int32(v.run)] = now + expectedStopMS
 			}
 		}

@@ -246,6 +246,12 @@ func (t *trialCapacity) placeGang(job *Job) ([]nodeResources, bool) {
 	if !ok {
 		return nil, false
 	}
+	return t.resourcesOf(entries), true
+}
+
+// resourcesOf returns the resources of the given undo log entries, using the indexes of the main
+// model.
+func (t *trialCapacity) resourcesOf(entries []int) []nodeResources {
 	parts := make([]nodeResources, len(entries))
 	for rank, at := range entries {
 		entry := &t.free.undoLog[at]
@@ -257,7 +263,7 @@ func (t *trialCapacity) placeGang(job *Job) ([]nodeResources, bool) {
 			parts[rank].devices[j].device += offset
 		}
 	}
-	return parts, true
+	return parts
 }
 
 func (t *trialCapacity) newPlacer() *gangPlacer {

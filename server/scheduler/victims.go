@@ -112,11 +112,24 @@ func (s *victimSetSearch) dropRedundant(set []int) []int {
 		x, y := &s.candidates[a], &s.candidates[b]
 		return cmp.Or(cmp.Compare(y.Tier, x.Tier), cmp.Compare(y.Cost, x.Cost))
 	})
-	for _, i := range byCost {
-		at := slices.Index(set, i)
-		without := slices.Delete(slices.Clone(set), at, at+1)
-		if s.isSufficient(without) {
-			set = without
+	// After a success, twice as many members are tried at once. A long prefix with few necessary
+	// members then stays within the limit on tests.
+	dropped := make([]bool, len(s.candidates))
+	for batch := 1; len(byCost) > 0 && s.tests < MaxVictimSetTests; {
+		batch = min(batch, len(byCost))
+		clear(dropped)
+		for _, i := range byCost[:batch] {
+			dropped[i] = true
+		}
+		without := slices.DeleteFunc(slices.Clone(set), func(i int) bool { return dropped[i] })
+		switch {
+		case s.isSufficient(without):
+			set, byCost = without, byCost[batch:]
+			batch *= 2
+		case batch == 1:
+			byCost = byCost[1:]
+		default:
+			batch /= 2
 		}
 	}
 	return set

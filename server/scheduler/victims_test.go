@@ -8,9 +8,14 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestPreemptionVictimChoiceMatchesBruteForce compares the chosen victims with all subsets. The set
-// must be sufficient and minimal and, if there are few candidates, the cheapest.
 func TestPreemptionVictimChoiceMatchesBruteForce(t *testing.T) {
+	t.Run("cheapest set", testCheapestVictimsMatchBruteForce)
+	t.Run("queue trees", testReclaimMatchesOracle)
+}
+
+// testCheapestVictimsMatchBruteForce compares the chosen victims with all subsets. The set
+// must be sufficient and minimal and, if there are few candidates, the cheapest.
+func testCheapestVictimsMatchBruteForce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 9).Draw(t, "candidates")
 		candidates := make([]scheduler.VictimCandidate, n)

@@ -57,17 +57,13 @@ func TestCheckQuotaEnforcesBorrowAndLendLimits(t *testing.T) {
 			tree.AddAttempt(step.leaf, "u", gpuDemand(step.gpus))
 		}
 	}
-	if !tree.CanReclaim(b, a, gpuDemand(4)) {
-		t.Error("CanReclaim(b, a) = false although a borrows from b, want true")
+	if got, want := tree.GuaranteedAt(b, gpuDemand(4)), tree.ReclaimLevel(b, a); got != want {
+		t.Errorf("GuaranteedAt(b) = %b, want only %b: b has unused quota, but its organization has none", got, want)
 	}
-	if tree.CanReclaim(a, b, gpuDemand(1)) {
-		t.Error("CanReclaim(a, b) = true although b borrows nothing, want false")
-	}
-	if tree.CanReclaim(b, free, gpuDemand(1)) {
-		t.Error("CanReclaim(b, free) = true although b's organization has its full guarantee, want false")
-	}
-	if tree.CanReclaim(free, a, gpuDemand(1)) {
-		t.Error("CanReclaim() = true for a queue without a guarantee, want false")
+	for _, leaf := range []int{a, free} {
+		if got := tree.GuaranteedAt(leaf, gpuDemand(1)); got != 0 {
+			t.Errorf("GuaranteedAt(%d) = %b for a queue without unused quota, want 0", leaf, got)
+		}
 	}
 }
 
@@ -196,48 +192,6 @@ func TestAdmittedJobsNeverExceedQuotaPlusBorrowing(t *testing.T) {
 			if l.Lend == 0 && q.Parent != "" && used[q.Name]*1000 < l.Nominal {
 				if v := tree.CheckQuota(tree.LeafIndex(q.Name), "u", gpuDemand(1), false); !v.OK {
 					t.Fatalf("queue %s lends nothing and uses %d of %d, but CheckQuota() = %+v, want OK", q.Name, used[q.Name]*1000, l.Nominal, v)
-				}
-			}
-		}
-	})
-}
-
-// TestQueuesCannotPreemptEachOtherForever checks that queues cannot preempt each other forever.
-// After each reclaim the reclaiming queue is within its guarantee, so the total usage above
-// guarantees only falls.
-func TestQueuesCannotPreemptEachOtherForever(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		queues, leaves := drawQueueTree(t)
-		tree := fairshare.NewQueueTree(queues, nil, gpuDemand(1000))
-		type attempt struct {
-			leaf int
-			gpus int64
-		}
-		var live []attempt
-		for range rapid.IntRange(1, 30).Draw(t, "jobs") {
-			leaf, d := tree.LeafIndex(rapid.SampledFrom(leaves).Draw(t, "leaf")), rapid.Int64Range(1, 4).Draw(t, "gpus")
-			if tree.CheckQuota(leaf, "u", gpuDemand(d), false).OK {
-				tree.AddAttempt(leaf, "u", gpuDemand(d))
-				live = append(live, attempt{leaf, d})
-			}
-		}
-		const stepsMax = 2000
-		steps := 0
-		for again := true; again; {
-			again = false
-			for _, name := range leaves {
-				from := tree.LeafIndex(name)
-				i := slices.IndexFunc(live, func(a attempt) bool { return tree.CanReclaim(from, a.leaf, gpuDemand(1)) })
-				if i < 0 {
-					continue
-				}
-				tree.RemoveAttempt(live[i].leaf, "u", gpuDemand(live[i].gpus))
-				live = append(live[:i:i], live[i+1:]...)
-				tree.AddAttempt(from, "u", gpuDemand(1))
-				live = append(live, attempt{from, 1})
-				again = true
-				if steps++; steps > stepsMax {
-					t.Fatalf("the queues reclaimed from each other more than %d times, want the reclaims to end", stepsMax)
 				}
 			}
 		}

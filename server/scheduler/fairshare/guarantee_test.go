@@ -1,6 +1,7 @@
 package fairshare_test
 
 import (
+	"slices"
 	"testing"
 
 	"llmos/server/scheduler/fairshare"
@@ -11,7 +12,6 @@ import (
 func TestGuaranteedCapacityIsProtectedFromBorrowers(t *testing.T) {
 	tree := newTwoTeamTree() // Each of the two teams is guaranteed 8 of the organization's 16 GPUs.
 	a, b, free := tree.LeafIndex("org/a"), tree.LeafIndex("org/b"), tree.LeafIndex("free")
-	four := gpuDemand(4)
 	own := tree.ComputeGuarantees([]fairshare.Attempt{
 		{Leaf: a, Priority: 10, Demand: gpuDemand(6)},
 		{Leaf: a, Priority: 90, Demand: gpuDemand(9)}, // This attempt exceeds a's guarantee, so it borrows despite its priority.
@@ -39,35 +39,47 @@ func TestGuaranteedCapacityIsProtectedFromBorrowers(t *testing.T) {
 		{"nor is the dearest", dearest, free, 99, gpuDemand(2), true},
 		{"a queue without a quota has no own", guest, a, 10, gpuDemand(2), false},
 	} {
-		if got := own.ProtectsFrom(c.attempt, false, own.NewPreemptor(c.leaf, c.demand, c.priority, 0)); got != c.want {
-			t.Errorf("%s: ProtectsFrom() = %v, want %v", c.name, got, c.want)
+		ownedAt := own.NewPreemptor(c.leaf, c.priority, 0).OwnedAt(c.demand)
+		if got := own.Protects(fairshare.Portion{Attempt: c.attempt}, c.leaf, ownedAt); got != c.want {
+			t.Errorf("%s: Protects() = %v, want %v", c.name, got, c.want)
 		}
 	}
-	if !own.IsFullyProtected(small, free) || own.IsFullyProtected(wide, b) || own.IsFullyProtected(guest, a) {
-		t.Error("IsFullyProtected() is wrong, want true only for an attempt within another queue's guarantee")
-	}
 
-	elastic := tree.ComputeGuarantees([]fairshare.Attempt{{Leaf: a, Demand: gpuDemand(12), MinDemand: &four}})
-	other := elastic.NewPreemptor(b, gpuDemand(4), 90, 0)
-	if !elastic.ProtectsFrom(0, false, other) || elastic.ProtectsFrom(0, true, other) || elastic.IsFullyProtected(0, b) {
-		t.Error("the elastic attempt over its guarantee has the wrong protection, want it shrinkable but not stoppable")
+	four := gpuDemand(4)
+	elastic := tree.ComputeGuarantees([]fairshare.Attempt{{Leaf: a, Demand: four, Spare: []fairshare.Demand{four, four}}})
+	for spare, want := range []bool{true, true, false} {
+		if got := elastic.Protects(fairshare.Portion{Spare: spare}, b, fairshare.AllLevels); got != want {
+			t.Errorf("Protects(task %d of an elastic attempt) = %v, want %v", spare, got, want)
+		}
 	}
 }
 
-// TestResourceWithoutQuotaIsNotCountedAsBorrowed checks that a queue with only a GPU quota does not
-// count as borrowing the CPUs that its jobs use.
-func TestResourceWithoutQuotaIsNotCountedAsBorrowed(t *testing.T) {
-	tree := fairshare.NewQueueTree([]fairshare.Queue{
-		{Name: "a", Weight: 1, Limits: gpuQuota(4, -1, -1)},
-		{Name: "b", Weight: 1, Limits: gpuQuota(4, -1, -1)},
-	}, nil, fairshare.Demand{Share: 8000, CPU: 64_000})
-	a, b := tree.LeafIndex("a"), tree.LeafIndex("b")
-	tree.AddAttempt(a, "u", fairshare.Demand{Share: 4000, CPU: 32_000})
-	if tree.CanReclaim(b, a, fairshare.Demand{Share: 1000, CPU: 1000}) {
-		t.Error("CanReclaim(b, a) = true although a is within its GPU quota, want false")
-	}
-	tree.AddAttempt(a, "u", fairshare.Demand{Share: 1000, CPU: 1000})
-	if !tree.CanReclaim(b, a, fairshare.Demand{Share: 1000, CPU: 1000}) {
-		t.Error("CanReclaim(b, a) = false although a borrows a GPU, want true")
+func TestQueueLosesAtMostWhatItBorrows(t *testing.T) {
+	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "a", Limits: gpuQuota(4, -1, -1)}, {Name: "b"}}, nil, gpuDemand(16))
+	for _, c := range []struct {
+		lost, kept []int64 // GPUs of each job, by descending priority
+		want       bool
+	}{
+		{[]int64{1}, []int64{3}, false},
+		{[]int64{1}, []int64{1, 1, 1, 1}, true},
+		{[]int64{1, 1}, []int64{1, 1, 1}, false},
+		{[]int64{4}, []int64{1}, false},
+		{[]int64{3}, []int64{3}, true},
+		{[]int64{6}, nil, true},
+		{[]int64{1, 1, 3}, []int64{3}, false}, // A victim would fit back in the quota.
+	} {
+		var attempts []fairshare.Attempt
+		for i, gpus := range slices.Concat(c.lost, c.kept) {
+			d := fairshare.Demand{Share: 1000 * gpus, CPU: 8000} // CPUs without a quota are not borrowed.
+			attempts = append(attempts, fairshare.Attempt{Leaf: tree.LeafIndex("a"), Demand: d, Priority: int32(-i)})
+		}
+		g := tree.ComputeGuarantees(attempts)
+		var losses []fairshare.Loss
+		for i := range c.lost {
+			losses = append(losses, g.NewLoss(i, attempts[i].Demand))
+		}
+		if got := g.AllowsLosses(tree.LeafIndex("b"), losses); got != c.want {
+			t.Errorf("AllowsLosses(%v, keeping %v) = %v with a quota of 4, want %v", c.lost, c.kept, got, c.want)
+		}
 	}
 }

@@ -35,7 +35,7 @@ func (t *QueueTree) CheckQuota(leaf int, user string, d Demand, noPreempt bool) 
 		verdict = t.checkResourceLimits(leaf, v, noPreempt)
 	}
 	verdict.OK = verdict.Cause == CauseNone
-	verdict.WithinGuarantee = t.isWithinAnyGuarantee(leaf, v)
+	verdict.WithinGuarantee = t.guaranteedAt(leaf, v) != 0
 	return verdict
 }
 
@@ -120,94 +120,33 @@ func (t *QueueTree) isBlockedByLendingLimit(r int, counted, d int64) bool {
 	return counted > used && used-t.promised[r] <= t.nodes[0].cap[r]
 }
 
-// isWithinAnyGuarantee reports whether isWithinNominal holds for leaf or for any ancestor queue.
-func (t *QueueTree) isWithinAnyGuarantee(leaf int, v []int64) bool {
-	for at := leaf; at != 0; at = t.nodes[at].parent {
-		if t.isWithinNominal(at, v) {
-			return true
-		}
-	}
-	return false
-}
-
-// isWithinNominal reports whether queue at guarantees demand v: the queue would stay within the
-// nominal quota of every requested resource that has a limit. At least one requested resource must
-// have a limit. If v includes devices, that resource must be a device resource; CPU and memory then
-// need no limit.
+// isWithinNominal reports whether the quota of queue at covers v in addition to the current usage.
 func (t *QueueTree) isWithinNominal(at int, v []int64) bool {
-	n := &t.nodes[at]
-	guaranteed := false
-	for r, d := range v {
-		if d == 0 {
-			continue
-		}
-		if !n.limited[r] {
-			continue
-		}
-		if n.used[r]+d > n.nominal[r] {
-			return false
-		}
-		guaranteed = guaranteed || r == resourceGPU || r > resourceMemory || v[resourceGPU] == 0
-	}
-	return guaranteed
+	return t.nodes[at].covers(t.nodes[at].used, v)
 }
 
-// isBorrowing reports whether queue at exceeds its nominal quota of a resource that v requests. If
-// the queue limits none of the requested resources, any usage of these resources counts as
-// borrowing. Otherwise, resources without a limit are ignored.
-func (t *QueueTree) isBorrowing(at int, v []int64) bool {
-	n := &t.nodes[at]
-	limited, holds := false, false
-	for r, d := range v {
-		if d == 0 {
-			continue
+// covers reports whether the queue's quota guarantees v in addition to filled.
+func (n *treeNode) covers(filled, v []int64) bool {
+	for r, amount := range v {
+		if n.limited[r] && amount > 0 && filled[r]+amount > n.nominal[r] {
+			return false
 		}
-		if n.limited[r] {
-			limited = true
-			if n.used[r] > n.nominal[r] {
-				return true
-			}
-		}
-		holds = holds || n.used[r] > 0
 	}
-	return holds && !limited
+	return n.hasQuotaFor(v)
 }
 
-// CanReclaim reports whether a job of leaf from, with demand d, may preempt an attempt of leaf
-// victim to reclaim quota. Below the lowest common ancestor, the top queue on the side of from must
-// stay within its nominal quota with d, and every queue on the side of victim must be borrowing.
-//
-// Call RemoveAttempt for each victim before checking the next victim. A queue then drops below its
-// quota by at most one gang.
-//
-// Reclaiming cannot form a cycle: the reclaiming queue stays within its guarantee, and nothing is
-// reclaimed from such a queue.
-func (t *QueueTree) CanReclaim(from, victim int, d Demand) bool {
-	if from == victim {
-		return false
+// hasQuotaFor reports whether the queue has a quota for every device in v. If v has no devices, the
+// queue needs a quota for the CPU or the memory in v.
+func (n *treeNode) hasQuotaFor(v []int64) bool {
+	if v[resourceGPU] == 0 {
+		return n.limited[resourceCPU] && v[resourceCPU] > 0 || n.limited[resourceMemory] && v[resourceMemory] > 0
 	}
-	v := t.resourceVector(d)
-	a, b := from, victim
-	for t.nodes[a].parent != t.nodes[b].parent {
-		if t.nodes[a].depth >= t.nodes[b].depth {
-			a = t.nodes[a].parent
-			continue
-		}
-		if !t.isBorrowing(b, v) {
-			return false
-		}
-		b = t.nodes[b].parent
+	if n.limited[resourceGPU] {
+		return true
 	}
-	if a == b || a == 0 || b == 0 {
-		return false
+	var share int64
+	for _, r := range n.modelQuotas {
+		share += v[r]
 	}
-	for at := from; ; at = t.nodes[at].parent {
-		if t.isWithinNominal(at, v) {
-			break
-		}
-		if at == a {
-			return false
-		}
-	}
-	return t.isWithinNominal(a, v) && t.isBorrowing(b, v)
+	return share >= v[resourceGPU]
 }

@@ -110,6 +110,8 @@ type treeNode struct {
 	reserved []int64 // the part of nominal that is never lent
 	queue    Queue
 	isUser   bool
+
+	modelQuotas []int // limited GPU models, except those that another limited model includes
 }
 
 // NewQueueTree builds a tree without usage. capacity is the cluster's total, and a resource with
@@ -190,6 +192,9 @@ func (t *QueueTree) addQueue(q Queue) {
 	for _, l := range q.Limits {
 		r := slices.Index(t.resources, l.Resource)
 		n.limited[r], n.nominal[r], n.cap[r] = true, l.Nominal, unlimited
+		if r > resourceMemory && !q.hasWiderModelQuota(l.Resource) {
+			n.modelQuotas = append(n.modelQuotas, r)
+		}
 		if l.Borrow >= 0 {
 			n.cap[r] = l.Nominal + l.Borrow
 		}
@@ -206,6 +211,16 @@ func (t *QueueTree) addQueue(q Queue) {
 	for r, reserved := range n.reserved {
 		t.propagateUsage(parent, r, reserved)
 	}
+}
+
+// hasWiderModelQuota reports whether another quota of the queue includes the given model resource,
+// as "gpu:H100" includes "gpu:H100-80GB".
+func (q *Queue) hasWiderModelQuota(resource string) bool {
+	model := strings.TrimPrefix(resource, "gpu:")
+	return slices.ContainsFunc(q.Limits, func(l QuotaLimit) bool {
+		wider, isModel := strings.CutPrefix(l.Resource, "gpu:")
+		return isModel && len(wider) < len(model) && taskconventions.GPUModelMatches(wider, model)
+	})
 }
 
 // propagateUsage adds delta to counted[r] of node at, and propagates the resulting change to the

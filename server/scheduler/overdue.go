@@ -1,0 +1,81 @@
+package scheduler
+
+import "llmos/server/scheduler/fairshare"
+
+// A job is overdue if a quota covers it and it has been pending for Policy.HoldAfterMS. Borrowers
+// that are ahead in the usual order could keep such a job from its quota indefinitely: a blocked
+// borrower holds the free capacity, and short borrowers end before they can be preempted.
+
+// visitOverdueGuarantees lets the jobs within a quota go first, if one of them is overdue. The
+// quotas of child queues go before the quotas of their parents.
+func (sp *schedulingPass) visitOverdueGuarantees() {
+	for levels := sp.overdueLevels(); levels != 0; levels &^= levels.Deepest() {
+		sp.visitGuaranteedJobs(levels.Deepest())
+		sp.order = newJobIterator(sp.jobs, sp.policy, sp.order.tree, minDemand)
+	}
+}
+
+// overdueLevels returns the levels of the quotas that cover an overdue job which a borrower may
+// overtake. Only the first job of each queue is examined.
+func (sp *schedulingPass) overdueLevels() (levels fairshare.Levels) {
+	if !sp.hasQuotas() {
+		return 0
+	}
+	seen := map[int]bool{}
+	for i, leaf := range sp.order.leaf {
+		if seen[leaf] {
+			continue
+		}
+		seen[leaf] = true
+		job := &sp.jobs[i]
+		goesFirst := sp.policy.Order == OrderFair && job.Priority == sp.jobs[0].Priority && !sp.order.tree.HasModelQuota(leaf)
+		if goesFirst || job.WaitedMS < sp.policy.HoldAfterMS {
+			continue
+		}
+		if at := sp.clusterWideLevels(i); at != 0 {
+			levels |= at.Deepest()
+		}
+	}
+	if len(seen) < 2 {
+		return 0
+	}
+	return levels
+}
+
+// visitGuaranteedJobs visits, in the usual order, the jobs that a quota at the given level covers.
+// No job overtakes another job of its own queue.
+func (sp *schedulingPass) visitGuaranteedJobs(level fairshare.Levels) {
+	finished := map[int]bool{}
+	for len(sp.plan.Placements) < sp.policy.MaxGangs {
+		i, ok := sp.order.pop()
+		if !ok {
+			return
+		}
+		leaf := sp.order.leaf[i]
+		switch {
+		case finished[leaf] || sp.plan.visitOrder[i] > 0:
+		case sp.claims[sp.jobs[i].ID] != nil: // the claim already keeps the job's capacity
+		case sp.clusterWideLevels(i)&level == 0:
+			finished[leaf] = true
+		default:
+			if sp.starved != nil && sp.starved.withinGuarantee && sp.starvedGoesBefore(i) {
+				sp.visit(sp.starved.index)
+			}
+			sp.visit(i)
+			// A job that got another model has not used the quota, which would then never run out.
+			finished[leaf] = sp.plan.placed[i] && !sp.order.tree.HasQuotaFor(leaf, level, sp.lastCharge)
+		}
+	}
+}
+
+// clusterWideLevels is like guaranteedLevels for job i, but ignores quotas below a top-level queue
+// that has no such quota.
+func (sp *schedulingPass) clusterWideLevels(i int) fairshare.Levels {
+	tree, leaf := sp.order.tree, sp.order.leaf[i]
+	return sp.levelsOnAnyModels(leaf, sp.jobs[i].fixedAtSizeStep(0), func(d fairshare.Demand) fairshare.Levels {
+		if !tree.HasQuotaFor(leaf, fairshare.TopLevel, d) {
+			return 0
+		}
+		return tree.GuaranteedAt(leaf, d)
+	})
+}
