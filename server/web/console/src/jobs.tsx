@@ -47,14 +47,14 @@ const countedMost = 1000;
  * Counts the rows that the list shows for a state, with the other filters unchanged. The cluster status cannot provide
  * these counts, because it includes every array job, every replica and the jobs that the user may not see.
  */
-function StateCounts(): JSX.Element | null {
-  const q = filters({ limit: String(countedMost) });
+function StateCount({ state }: { state: string }): JSX.Element | null {
+  const q = filters({ state, limit: String(countedMost) });
   const partial = useRef(false);
   const { data } = useLive<Jobs>(only(`/jobs?${q}`, 'more', 'jobs.job.state', 'jobs.job.parent', 'jobs.job.spec.service'), (c) => (partial.current ? slowly(c) : anyJob(c)));
   partial.current = !!data?.more;
   if (!data) return null;
-  return <>{['running', 'pending'].map((state) => <a key={state} href={choose({ state, before: '' })}>
-    <b>{whole(data.jobs.filter((v) => stateOf(v.job) === state && !isReplica(v.job)).length)}{data.more && '+'}</b> {state}</a>)}</>;
+  return <a href={choose({ state, before: '' })}>
+    <b>{whole(data.jobs.filter((v) => stateOf(v.job) === state && !isReplica(v.job)).length)}{data.more && '+'}</b> {state}</a>;
 }
 
 /** Devices free and held, in one line. */
@@ -67,7 +67,7 @@ function Room(): JSX.Element | null {
       <span><b>{data.devices_free}</b> of {count(data.devices_total, 'GPU')} free</span>
       <Bar part={held / data.devices_total} label={`${held} of ${data.devices_total} GPUs allocated or unavailable`} />
     </>}
-    <StateCounts />
+    <StateCount state="running" /><StateCount state="pending" />
     <a href="/nodes" class={data.nodes_ready < data.nodes_total ? 'bad-text' : ''}><b>{data.nodes_ready}</b> of {count(data.nodes_total, 'node')} ready</a>
   </div>;
 }

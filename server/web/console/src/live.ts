@@ -122,7 +122,7 @@ export const anyNode: Concerns = (c) => c.nodes || slowly(c);
 export const anything: Concerns = (c) => c.beat === undefined || slowly(c);
 
 /** Asks for a path of the API, and again whenever it may have changed. An answer stays until there is a newer one. */
-export function useLive<T>(path: string | null, concerns: Concerns): Live<T> {
+export function useLive<T>(path: string | null, concerns: Concerns, read = newer<T>): Live<T> {
   const [state, setState] = useState<Live<T> & { path: string | null }>({ path, data: null, error: null });
   const about = useRef(concerns);
   about.current = concerns;
@@ -142,7 +142,7 @@ export function useLive<T>(path: string | null, concerns: Concerns): Live<T> {
       again = false;
       clearTimeout(timer);
       try {
-        const answer = await newer<T>(path, last, gone.signal);
+        const answer = await read(path, last, gone.signal);
         wait = retryLeast;
         if (answer) {
           last = answer.tag;

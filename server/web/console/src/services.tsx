@@ -4,6 +4,7 @@ import { useState } from 'preact/hooks';
 
 import { change, only, path } from './api';
 import { count, value, whole, word } from './format';
+import { allJobPages } from './job_pages';
 import { anyJob, status, useLive } from './live';
 import { ended, gpusText, isService, rolloutText, ownerOf, rowFields, stateOf, weightsText } from './model';
 import { Command, Filter, Missing, State, Text, propose, quoted } from './parts';
@@ -88,7 +89,7 @@ export function ServicePanel({ view, names }: { view: JobView; names: Map<string
 }
 
 export function ServicesPage(): JSX.Element {
-  const { data, error } = useLive<Jobs>(only(`/jobs?newest=true&brief=true&gathered=true&state=running&state=stopping&limit=${listed}`, ...rowFields), anyJob);
+  const { data, error } = useLive<Jobs>(only(`/jobs?newest=true&brief=true&gathered=true&state=running&state=stopping&limit=${listed}`, ...rowFields), anyJob, allJobPages);
   const name = chosen('name');
   const all = (data?.jobs ?? []).filter((v) => isService(v.job.spec) && !v.job.parent).reverse();
   const shown = all.filter((v) => v.job.id.includes(name) || v.job.spec.service?.models.some((m) => m.includes(name)));
