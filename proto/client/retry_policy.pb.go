@@ -18,6 +18,7 @@ var retryPolicies = map[string]retryPolicy{
 	"/llmos.v1.ClusterService/GetJob":             {idempotent: true},
 	"/llmos.v1.ClusterService/ListJobs":           {idempotent: true},
 	"/llmos.v1.ClusterService/StopJob":            {write: true, idempotent: true},
+	"/llmos.v1.ClusterService/StopJobs":           {write: true, idempotent: true},
 	"/llmos.v1.ClusterService/SignalJob":          {write: true},
 	"/llmos.v1.ClusterService/UpdateJobs":         {write: true, idempotent: true},
 	"/llmos.v1.ClusterService/ExplainJob":         {idempotent: true},

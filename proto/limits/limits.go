@@ -125,3 +125,6 @@ const GPUMeterReadings = 512
 
 // StoreReserveBytes is the disk space that a node's content store leaves free.
 const StoreReserveBytes = 256 << 20
+
+// JobsPerStop is the maximum number of jobs in one StopJobs request.
+const JobsPerStop = 256

@@ -229,39 +229,3 @@ func (s *clusterService) ListJobs(ctx context.Context, req *pb.ListJobsRequest) 
 func (s *clusterService) UpdateJobs(ctx context.Context, req *pb.UpdateJobsRequest) (*pb.UpdateJobsResponse, error) {
 	return applyJobUpdates(ctx, s.b, req)
 }
-
-// StopJob requests that a job stop. Stopping a finished job has no effect.
-func (s *clusterService) StopJob(ctx context.Context, req *pb.StopJobRequest) (*pb.StopJobResponse, error) {
-	if err := checkFieldLength("reason", req.GetReason(), limits.TextBytes); err != nil {
-		return nil, err
-	}
-	st, err := s.b.ConsistentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	_, job, err := s.findLiveOrArchivedJob(ctx, st, req.GetJobId(), access.ManageJobs)
-	if err != nil {
-		return nil, err
-	}
-	if st.Job(job.Id) == nil {
-		return &pb.StopJobResponse{JobId: job.Id, Index: st.Index()}, nil
-	}
-	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{
-		JobId: job.Id, User: callerUserID(ctx), Reason: req.GetReason(),
-	}}})
-	if err != nil {
-		return nil, err
-	}
-	resp := &pb.StopJobResponse{JobId: job.Id, Index: res.Index}
-	if job.Spec.GetCron() != nil {
-		// Read the state again, because a run may have started just before the stop.
-		if st, err = s.b.ConsistentState(ctx); err != nil {
-			return nil, err
-		}
-		resp.ContinuingRuns = st.OpenChildIDs(job.Id, maxContinuingRuns)
-	}
-	return resp, nil
-}
-
-// maxContinuingRuns limits StopJobResponse.continuing_runs.
-const maxContinuingRuns = 1000

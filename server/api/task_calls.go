@@ -27,6 +27,7 @@ var taskCallableMethods = map[string]bool{
 	pb.ClusterService_GetJob_FullMethodName:          true,
 	pb.ClusterService_ListJobs_FullMethodName:        true,
 	pb.ClusterService_StopJob_FullMethodName:         true,
+	pb.ClusterService_StopJobs_FullMethodName:        true,
 	pb.ClusterService_ExplainJob_FullMethodName:      true,
 	pb.ClusterService_ListRuns_FullMethodName:        true,
 	pb.ClusterService_WatchJob_FullMethodName:        true,

@@ -10,6 +10,7 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/proto/fault"
+	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/archive"
 )
@@ -27,12 +28,16 @@ func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visi
 	if req.GetLimit() < 0 {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid limit %d: must not be negative", req.GetLimit()).At("limit", 0)
 	}
+	if err := joblabels.Validate(req.GetLabel(), "label"); err != nil {
+		return nil, err
+	}
 	limit := maxJobsPerPage
 	if req.GetStoredOnly() {
 		limit = maxStoredJobsPerPage
 	}
 	limit = min(limit, cmp.Or(int(req.GetLimit()), limit))
-	if (len(req.GetState()) > 0 || req.GetFinishedSinceMs() > 0) && !req.GetAll() { // the requested states may include finished ones
+	wantsFinished := slices.ContainsFunc(req.GetState(), state.IsJobFinished) || req.GetFinishedSinceMs() > 0
+	if wantsFinished && !req.GetAll() {
 		req = proto.CloneOf(req)
 		req.All = true
 	}
@@ -185,12 +190,13 @@ func compareSubmitOrder(a, b *pb.Job) int {
 
 // liveJobsFrom iterates over the jobs in the state after from, or before from if req.Newest is set.
 func liveJobsFrom(st *state.State, from *pb.Job, req *pb.ListJobsRequest) iter.Seq[*pb.Job] {
-	if req.GetAll() && req.GetNewest() && req.GetGathered() {
-		return jobsSkippingArrayTasks(st, from)
-	}
 	if req.GetAll() || req.GetNewest() {
+		jobs := st.JobsFrom(from, req.GetNewest())
+		if req.GetNewest() && req.GetGathered() {
+			jobs = jobsSkippingArrayTasks(st, from)
+		}
 		return func(yield func(*pb.Job) bool) {
-			for job := range st.JobsFrom(from, req.GetNewest()) {
+			for job := range jobs {
 				if (req.GetAll() || !state.IsJobFinished(job.State)) && !yield(job) {
 					return
 				}
@@ -266,7 +272,8 @@ func buildArchivedJobView(st *state.State, e *state.ArchivedJob) *pb.JobView {
 
 // newJobFilter combines visible with the request's filters.
 func newJobFilter(st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job) bool) func(*pb.Job) bool {
-	if len(req.GetState()) == 0 && req.GetUser() == "" && req.GetQueue() == "" && req.GetName() == "" && req.GetFinishedSinceMs() <= 0 {
+	if len(req.GetState()) == 0 && len(req.GetLabel()) == 0 && req.GetUser() == "" &&
+		req.GetQueue() == "" && req.GetName() == "" && req.GetFinishedSinceMs() <= 0 {
 		return visible
 	}
 	user := req.GetUser()
@@ -282,6 +289,7 @@ func newJobFilter(st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job
 			state.IsQueueWithin(state.JobQueue(job.Spec), req.GetQueue()) &&
 			strings.Contains(state.JobName(job.Spec), req.GetName()) &&
 			(job.FinishedMs == 0 || job.FinishedMs >= req.GetFinishedSinceMs()) &&
+			joblabels.Match(job, req.GetLabel()) &&
 			visible(job)
 	}
 }

@@ -1019,7 +1019,9 @@ type ListJobsRequest struct {
 	// Also return the jobs that finished at or after this time, in Unix milliseconds.
 	FinishedSinceMs int64 `protobuf:"varint,1801,opt,name=finished_since_ms,json=finishedSinceMs,proto3" json:"finished_since_ms,omitempty"`
 	// Omit pending reasons, progress and metrics. A page can then hold 20,000 jobs.
-	StoredOnly    bool `protobuf:"varint,1802,opt,name=stored_only,json=storedOnly,proto3" json:"stored_only,omitempty"`
+	StoredOnly bool `protobuf:"varint,1802,opt,name=stored_only,json=storedOnly,proto3" json:"stored_only,omitempty"`
+	// Return only jobs that have all of these labels, each given as NAME=VALUE. At most 64.
+	Label         []string `protobuf:"bytes,2200,rep,name=label,proto3" json:"label,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1157,6 +1159,13 @@ func (x *ListJobsRequest) GetStoredOnly() bool {
 		return x.StoredOnly
 	}
 	return false
+}
+
+func (x *ListJobsRequest) GetLabel() []string {
+	if x != nil {
+		return x.Label
+	}
+	return nil
 }
 
 type ListJobsResponse struct {
@@ -1332,6 +1341,113 @@ func (x *StopJobResponse) GetContinuingRuns() []string {
 	return nil
 }
 
+type StopJobsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Job IDs or names, at most 256. A name selects the newest job with that name, so only a request
+	// with IDs is safe to repeat.
+	JobIds []string `protobuf:"bytes,1,rep,name=job_ids,json=jobIds,proto3" json:"job_ids,omitempty"`
+	Reason string   `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Check the request and return the IDs of the jobs, without stopping any job.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StopJobsRequest) Reset() {
+	*x = StopJobsRequest{}
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StopJobsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StopJobsRequest) ProtoMessage() {}
+
+func (x *StopJobsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StopJobsRequest.ProtoReflect.Descriptor instead.
+func (*StopJobsRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *StopJobsRequest) GetJobIds() []string {
+	if x != nil {
+		return x.JobIds
+	}
+	return nil
+}
+
+func (x *StopJobsRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *StopJobsRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type StopJobsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Jobs          []*StopJobResponse     `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"` // Results in request order.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StopJobsResponse) Reset() {
+	*x = StopJobsResponse{}
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StopJobsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StopJobsResponse) ProtoMessage() {}
+
+func (x *StopJobsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StopJobsResponse.ProtoReflect.Descriptor instead.
+func (*StopJobsResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *StopJobsResponse) GetJobs() []*StopJobResponse {
+	if x != nil {
+		return x.Jobs
+	}
+	return nil
+}
+
 type ExplainJobRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
@@ -1344,7 +1460,7 @@ type ExplainJobRequest struct {
 
 func (x *ExplainJobRequest) Reset() {
 	*x = ExplainJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1472,7 @@ func (x *ExplainJobRequest) String() string {
 func (*ExplainJobRequest) ProtoMessage() {}
 
 func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1485,7 @@ func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainJobRequest.ProtoReflect.Descriptor instead.
 func (*ExplainJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ExplainJobRequest) GetJobId() string {
@@ -1423,7 +1539,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1435,7 +1551,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1448,7 +1564,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Explanation) GetJobId() string {
@@ -1572,7 +1688,7 @@ type FailureGroup struct {
 
 func (x *FailureGroup) Reset() {
 	*x = FailureGroup{}
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1584,7 +1700,7 @@ func (x *FailureGroup) String() string {
 func (*FailureGroup) ProtoMessage() {}
 
 func (x *FailureGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1597,7 +1713,7 @@ func (x *FailureGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureGroup.ProtoReflect.Descriptor instead.
 func (*FailureGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *FailureGroup) GetJobId() string {
@@ -1658,7 +1774,7 @@ type PlanJobRequest struct {
 
 func (x *PlanJobRequest) Reset() {
 	*x = PlanJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1786,7 @@ func (x *PlanJobRequest) String() string {
 func (*PlanJobRequest) ProtoMessage() {}
 
 func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1799,7 @@ func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobRequest.ProtoReflect.Descriptor instead.
 func (*PlanJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PlanJobRequest) GetSpec() *JobSpec {
@@ -1714,7 +1830,7 @@ type PlanJobResponse struct {
 
 func (x *PlanJobResponse) Reset() {
 	*x = PlanJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1842,7 @@ func (x *PlanJobResponse) String() string {
 func (*PlanJobResponse) ProtoMessage() {}
 
 func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1855,7 @@ func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobResponse.ProtoReflect.Descriptor instead.
 func (*PlanJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlanJobResponse) GetStartsNow() bool {
@@ -1798,7 +1914,7 @@ type PlannedTask struct {
 
 func (x *PlannedTask) Reset() {
 	*x = PlannedTask{}
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1926,7 @@ func (x *PlannedTask) String() string {
 func (*PlannedTask) ProtoMessage() {}
 
 func (x *PlannedTask) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +1939,7 @@ func (x *PlannedTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedTask.ProtoReflect.Descriptor instead.
 func (*PlannedTask) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlannedTask) GetNodeId() string {
@@ -1871,7 +1987,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +1999,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +2012,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListQueuesRequest) GetStale() bool {
@@ -1915,7 +2031,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1927,7 +2043,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1940,7 +2056,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListQueuesResponse) GetQueues() []*QueueView {
@@ -1978,7 +2094,7 @@ type QueueView struct {
 
 func (x *QueueView) Reset() {
 	*x = QueueView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1990,7 +2106,7 @@ func (x *QueueView) String() string {
 func (*QueueView) ProtoMessage() {}
 
 func (x *QueueView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2003,7 +2119,7 @@ func (x *QueueView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueView.ProtoReflect.Descriptor instead.
 func (*QueueView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *QueueView) GetQueue() *Queue {
@@ -2086,7 +2202,7 @@ type SetQueuesRequest struct {
 
 func (x *SetQueuesRequest) Reset() {
 	*x = SetQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2098,7 +2214,7 @@ func (x *SetQueuesRequest) String() string {
 func (*SetQueuesRequest) ProtoMessage() {}
 
 func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2111,7 +2227,7 @@ func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesRequest.ProtoReflect.Descriptor instead.
 func (*SetQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SetQueuesRequest) GetQueues() []*Queue {
@@ -2139,7 +2255,7 @@ type SetQueuesResponse struct {
 
 func (x *SetQueuesResponse) Reset() {
 	*x = SetQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2151,7 +2267,7 @@ func (x *SetQueuesResponse) String() string {
 func (*SetQueuesResponse) ProtoMessage() {}
 
 func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2164,7 +2280,7 @@ func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesResponse.ProtoReflect.Descriptor instead.
 func (*SetQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SetQueuesResponse) GetIndex() uint64 {
@@ -2191,7 +2307,7 @@ type ListUsageRequest struct {
 
 func (x *ListUsageRequest) Reset() {
 	*x = ListUsageRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2203,7 +2319,7 @@ func (x *ListUsageRequest) String() string {
 func (*ListUsageRequest) ProtoMessage() {}
 
 func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2216,7 +2332,7 @@ func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
 func (*ListUsageRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListUsageRequest) GetFromDay() int64 {
@@ -2242,7 +2358,7 @@ type ListUsageResponse struct {
 
 func (x *ListUsageResponse) Reset() {
 	*x = ListUsageResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2254,7 +2370,7 @@ func (x *ListUsageResponse) String() string {
 func (*ListUsageResponse) ProtoMessage() {}
 
 func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2267,7 +2383,7 @@ func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
 func (*ListUsageResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListUsageResponse) GetDays() []*UsageDay {
@@ -2286,7 +2402,7 @@ type CreateReservationRequest struct {
 
 func (x *CreateReservationRequest) Reset() {
 	*x = CreateReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2298,7 +2414,7 @@ func (x *CreateReservationRequest) String() string {
 func (*CreateReservationRequest) ProtoMessage() {}
 
 func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2311,7 +2427,7 @@ func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationRequest.ProtoReflect.Descriptor instead.
 func (*CreateReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CreateReservationRequest) GetReservation() *Reservation {
@@ -2330,7 +2446,7 @@ type CreateReservationResponse struct {
 
 func (x *CreateReservationResponse) Reset() {
 	*x = CreateReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2458,7 @@ func (x *CreateReservationResponse) String() string {
 func (*CreateReservationResponse) ProtoMessage() {}
 
 func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2471,7 @@ func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationResponse.ProtoReflect.Descriptor instead.
 func (*CreateReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CreateReservationResponse) GetIndex() uint64 {
@@ -2374,7 +2490,7 @@ type RemoveReservationRequest struct {
 
 func (x *RemoveReservationRequest) Reset() {
 	*x = RemoveReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2386,7 +2502,7 @@ func (x *RemoveReservationRequest) String() string {
 func (*RemoveReservationRequest) ProtoMessage() {}
 
 func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2399,7 +2515,7 @@ func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationRequest.ProtoReflect.Descriptor instead.
 func (*RemoveReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RemoveReservationRequest) GetName() string {
@@ -2418,7 +2534,7 @@ type RemoveReservationResponse struct {
 
 func (x *RemoveReservationResponse) Reset() {
 	*x = RemoveReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2430,7 +2546,7 @@ func (x *RemoveReservationResponse) String() string {
 func (*RemoveReservationResponse) ProtoMessage() {}
 
 func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2443,7 +2559,7 @@ func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationResponse.ProtoReflect.Descriptor instead.
 func (*RemoveReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RemoveReservationResponse) GetIndex() uint64 {
@@ -2461,7 +2577,7 @@ type ListReservationsRequest struct {
 
 func (x *ListReservationsRequest) Reset() {
 	*x = ListReservationsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2473,7 +2589,7 @@ func (x *ListReservationsRequest) String() string {
 func (*ListReservationsRequest) ProtoMessage() {}
 
 func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2486,7 +2602,7 @@ func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsRequest.ProtoReflect.Descriptor instead.
 func (*ListReservationsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
 }
 
 type ListReservationsResponse struct {
@@ -2498,7 +2614,7 @@ type ListReservationsResponse struct {
 
 func (x *ListReservationsResponse) Reset() {
 	*x = ListReservationsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2510,7 +2626,7 @@ func (x *ListReservationsResponse) String() string {
 func (*ListReservationsResponse) ProtoMessage() {}
 
 func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2523,7 +2639,7 @@ func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsResponse.ProtoReflect.Descriptor instead.
 func (*ListReservationsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListReservationsResponse) GetReservations() []*Reservation {
@@ -2550,7 +2666,7 @@ type EffectiveQueueRules struct {
 
 func (x *EffectiveQueueRules) Reset() {
 	*x = EffectiveQueueRules{}
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2562,7 +2678,7 @@ func (x *EffectiveQueueRules) String() string {
 func (*EffectiveQueueRules) ProtoMessage() {}
 
 func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2575,7 +2691,7 @@ func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectiveQueueRules.ProtoReflect.Descriptor instead.
 func (*EffectiveQueueRules) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *EffectiveQueueRules) GetPriorityMax() int32 {
@@ -2631,7 +2747,7 @@ type ServerSecurity struct {
 
 func (x *ServerSecurity) Reset() {
 	*x = ServerSecurity{}
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2643,7 +2759,7 @@ func (x *ServerSecurity) String() string {
 func (*ServerSecurity) ProtoMessage() {}
 
 func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2656,7 +2772,7 @@ func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerSecurity.ProtoReflect.Descriptor instead.
 func (*ServerSecurity) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ServerSecurity) GetHost() string {
@@ -2730,7 +2846,7 @@ type CheckSecurityRequest struct {
 
 func (x *CheckSecurityRequest) Reset() {
 	*x = CheckSecurityRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2742,7 +2858,7 @@ func (x *CheckSecurityRequest) String() string {
 func (*CheckSecurityRequest) ProtoMessage() {}
 
 func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2755,7 +2871,7 @@ func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSecurityRequest.ProtoReflect.Descriptor instead.
 func (*CheckSecurityRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
 }
 
 // SecurityReport is the result of CheckSecurity.
@@ -2770,7 +2886,7 @@ type SecurityReport struct {
 
 func (x *SecurityReport) Reset() {
 	*x = SecurityReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2782,7 +2898,7 @@ func (x *SecurityReport) String() string {
 func (*SecurityReport) ProtoMessage() {}
 
 func (x *SecurityReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2795,7 +2911,7 @@ func (x *SecurityReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityReport.ProtoReflect.Descriptor instead.
 func (*SecurityReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SecurityReport) GetFindings() []*SecurityFinding {
@@ -2838,7 +2954,7 @@ type SecurityFinding struct {
 
 func (x *SecurityFinding) Reset() {
 	*x = SecurityFinding{}
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2850,7 +2966,7 @@ func (x *SecurityFinding) String() string {
 func (*SecurityFinding) ProtoMessage() {}
 
 func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2863,7 +2979,7 @@ func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityFinding.ProtoReflect.Descriptor instead.
 func (*SecurityFinding) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SecurityFinding) GetId() string {
@@ -2930,7 +3046,7 @@ type GetSchedulerConfigRequest struct {
 
 func (x *GetSchedulerConfigRequest) Reset() {
 	*x = GetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2942,7 +3058,7 @@ func (x *GetSchedulerConfigRequest) String() string {
 func (*GetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2955,7 +3071,7 @@ func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
 }
 
 type SetSchedulerConfigRequest struct {
@@ -2967,7 +3083,7 @@ type SetSchedulerConfigRequest struct {
 
 func (x *SetSchedulerConfigRequest) Reset() {
 	*x = SetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3095,7 @@ func (x *SetSchedulerConfigRequest) String() string {
 func (*SetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +3108,7 @@ func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SetSchedulerConfigRequest) GetConfig() *SchedulerConfig {
@@ -3012,7 +3128,7 @@ type SetSchedulerConfigResponse struct {
 
 func (x *SetSchedulerConfigResponse) Reset() {
 	*x = SetSchedulerConfigResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3024,7 +3140,7 @@ func (x *SetSchedulerConfigResponse) String() string {
 func (*SetSchedulerConfigResponse) ProtoMessage() {}
 
 func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3037,7 +3153,7 @@ func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigResponse.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetSchedulerConfigResponse) GetIndex() uint64 {
@@ -3073,7 +3189,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3201,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3214,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DrainNodeRequest) GetNodeId() string {
@@ -3148,7 +3264,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3160,7 +3276,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3173,7 +3289,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DrainNodeResponse) GetIndex() uint64 {
@@ -3209,7 +3325,7 @@ type ListCheckpointsRequest struct {
 
 func (x *ListCheckpointsRequest) Reset() {
 	*x = ListCheckpointsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3221,7 +3337,7 @@ func (x *ListCheckpointsRequest) String() string {
 func (*ListCheckpointsRequest) ProtoMessage() {}
 
 func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3234,7 +3350,7 @@ func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListCheckpointsRequest) GetJobId() string {
@@ -3275,7 +3391,7 @@ type ListCheckpointsResponse struct {
 
 func (x *ListCheckpointsResponse) Reset() {
 	*x = ListCheckpointsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3403,7 @@ func (x *ListCheckpointsResponse) String() string {
 func (*ListCheckpointsResponse) ProtoMessage() {}
 
 func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3416,7 @@ func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListCheckpointsResponse) GetJobId() string {
@@ -3376,7 +3492,7 @@ type CheckpointProtection struct {
 
 func (x *CheckpointProtection) Reset() {
 	*x = CheckpointProtection{}
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3388,7 +3504,7 @@ func (x *CheckpointProtection) String() string {
 func (*CheckpointProtection) ProtoMessage() {}
 
 func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3401,7 +3517,7 @@ func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointProtection.ProtoReflect.Descriptor instead.
 func (*CheckpointProtection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CheckpointProtection) GetNodeLoss() *ProtectedCheckpoint {
@@ -3441,7 +3557,7 @@ type ProtectedCheckpoint struct {
 
 func (x *ProtectedCheckpoint) Reset() {
 	*x = ProtectedCheckpoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3569,7 @@ func (x *ProtectedCheckpoint) String() string {
 func (*ProtectedCheckpoint) ProtoMessage() {}
 
 func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3582,7 @@ func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProtectedCheckpoint.ProtoReflect.Descriptor instead.
 func (*ProtectedCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ProtectedCheckpoint) GetStep() int64 {
@@ -3529,7 +3645,7 @@ type CheckpointView struct {
 
 func (x *CheckpointView) Reset() {
 	*x = CheckpointView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3541,7 +3657,7 @@ func (x *CheckpointView) String() string {
 func (*CheckpointView) ProtoMessage() {}
 
 func (x *CheckpointView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3554,7 +3670,7 @@ func (x *CheckpointView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointView.ProtoReflect.Descriptor instead.
 func (*CheckpointView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CheckpointView) GetEpoch() uint64 {
@@ -3651,7 +3767,7 @@ type GetForecastRequest struct {
 
 func (x *GetForecastRequest) Reset() {
 	*x = GetForecastRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3663,7 +3779,7 @@ func (x *GetForecastRequest) String() string {
 func (*GetForecastRequest) ProtoMessage() {}
 
 func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3676,7 +3792,7 @@ func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForecastRequest.ProtoReflect.Descriptor instead.
 func (*GetForecastRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetForecastRequest) GetJobId() string {
@@ -3704,7 +3820,7 @@ type Forecast struct {
 
 func (x *Forecast) Reset() {
 	*x = Forecast{}
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3716,7 +3832,7 @@ func (x *Forecast) String() string {
 func (*Forecast) ProtoMessage() {}
 
 func (x *Forecast) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3729,7 +3845,7 @@ func (x *Forecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forecast.ProtoReflect.Descriptor instead.
 func (*Forecast) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Forecast) GetJobId() string {
@@ -3774,7 +3890,7 @@ type ForecastSeries struct {
 
 func (x *ForecastSeries) Reset() {
 	*x = ForecastSeries{}
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3786,7 +3902,7 @@ func (x *ForecastSeries) String() string {
 func (*ForecastSeries) ProtoMessage() {}
 
 func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3799,7 +3915,7 @@ func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastSeries.ProtoReflect.Descriptor instead.
 func (*ForecastSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ForecastSeries) GetResource() string {
@@ -3879,7 +3995,7 @@ type ForecastPoint struct {
 
 func (x *ForecastPoint) Reset() {
 	*x = ForecastPoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3891,7 +4007,7 @@ func (x *ForecastPoint) String() string {
 func (*ForecastPoint) ProtoMessage() {}
 
 func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3904,7 +4020,7 @@ func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastPoint.ProtoReflect.Descriptor instead.
 func (*ForecastPoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ForecastPoint) GetTimeMs() int64 {
@@ -3946,7 +4062,7 @@ type WatchChangesRequest struct {
 
 func (x *WatchChangesRequest) Reset() {
 	*x = WatchChangesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +4074,7 @@ func (x *WatchChangesRequest) String() string {
 func (*WatchChangesRequest) ProtoMessage() {}
 
 func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +4087,7 @@ func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
 func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WatchChangesRequest) GetAfterIndex() uint64 {
@@ -4001,7 +4117,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4013,7 +4129,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4026,7 +4142,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Changes) GetIndex() uint64 {
@@ -4078,7 +4194,7 @@ type UpdateJobsRequest struct {
 
 func (x *UpdateJobsRequest) Reset() {
 	*x = UpdateJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4090,7 +4206,7 @@ func (x *UpdateJobsRequest) String() string {
 func (*UpdateJobsRequest) ProtoMessage() {}
 
 func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4103,7 +4219,7 @@ func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UpdateJobsRequest) GetJobIds() []string {
@@ -4138,7 +4254,7 @@ type UpdateJobsResponse struct {
 
 func (x *UpdateJobsResponse) Reset() {
 	*x = UpdateJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4150,7 +4266,7 @@ func (x *UpdateJobsResponse) String() string {
 func (*UpdateJobsResponse) ProtoMessage() {}
 
 func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4163,7 +4279,7 @@ func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *UpdateJobsResponse) GetJobs() []*JobView {
@@ -4199,7 +4315,7 @@ type GetSeriesRequest struct {
 
 func (x *GetSeriesRequest) Reset() {
 	*x = GetSeriesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4211,7 +4327,7 @@ func (x *GetSeriesRequest) String() string {
 func (*GetSeriesRequest) ProtoMessage() {}
 
 func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4224,7 +4340,7 @@ func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetSeriesRequest) GetJobId() string {
@@ -4278,7 +4394,7 @@ type GetSeriesResponse struct {
 
 func (x *GetSeriesResponse) Reset() {
 	*x = GetSeriesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4290,7 +4406,7 @@ func (x *GetSeriesResponse) String() string {
 func (*GetSeriesResponse) ProtoMessage() {}
 
 func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4303,7 +4419,7 @@ func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetSeriesResponse) GetFromMs() int64 {
@@ -4346,7 +4462,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4358,7 +4474,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4371,7 +4487,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Series) GetName() string {
@@ -4453,7 +4569,7 @@ type ListRunsRequest struct {
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4465,7 +4581,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4478,7 +4594,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListRunsRequest) GetJobIds() []string {
@@ -4520,7 +4636,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4532,7 +4648,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4545,7 +4661,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListRunsResponse) GetRuns() []*Run {
@@ -4607,7 +4723,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4619,7 +4735,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4632,7 +4748,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Run) GetJobId() string {
@@ -4700,7 +4816,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4712,7 +4828,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4725,7 +4841,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetReportRequest) GetJobId() string {
@@ -4764,7 +4880,7 @@ type JobReport struct {
 
 func (x *JobReport) Reset() {
 	*x = JobReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4776,7 +4892,7 @@ func (x *JobReport) String() string {
 func (*JobReport) ProtoMessage() {}
 
 func (x *JobReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4789,7 +4905,7 @@ func (x *JobReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobReport.ProtoReflect.Descriptor instead.
 func (*JobReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *JobReport) GetJobId() string {
@@ -4886,7 +5002,7 @@ type TimePart struct {
 
 func (x *TimePart) Reset() {
 	*x = TimePart{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4898,7 +5014,7 @@ func (x *TimePart) String() string {
 func (*TimePart) ProtoMessage() {}
 
 func (x *TimePart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4911,7 +5027,7 @@ func (x *TimePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimePart.ProtoReflect.Descriptor instead.
 func (*TimePart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *TimePart) GetName() string {
@@ -4953,7 +5069,7 @@ type TimeLoss struct {
 
 func (x *TimeLoss) Reset() {
 	*x = TimeLoss{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4965,7 +5081,7 @@ func (x *TimeLoss) String() string {
 func (*TimeLoss) ProtoMessage() {}
 
 func (x *TimeLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4978,7 +5094,7 @@ func (x *TimeLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeLoss.ProtoReflect.Descriptor instead.
 func (*TimeLoss) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *TimeLoss) GetEpoch() uint64 {
@@ -5026,7 +5142,7 @@ type WatchJobRequest struct {
 
 func (x *WatchJobRequest) Reset() {
 	*x = WatchJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5038,7 +5154,7 @@ func (x *WatchJobRequest) String() string {
 func (*WatchJobRequest) ProtoMessage() {}
 
 func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5051,7 +5167,7 @@ func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WatchJobRequest) GetJobId() string {
@@ -5086,7 +5202,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5098,7 +5214,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5111,7 +5227,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListNodesRequest) GetStale() bool {
@@ -5182,7 +5298,7 @@ type NodeView struct {
 
 func (x *NodeView) Reset() {
 	*x = NodeView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5194,7 +5310,7 @@ func (x *NodeView) String() string {
 func (*NodeView) ProtoMessage() {}
 
 func (x *NodeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5207,7 +5323,7 @@ func (x *NodeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeView.ProtoReflect.Descriptor instead.
 func (*NodeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *NodeView) GetNode() *Node {
@@ -5307,7 +5423,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5319,7 +5435,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5332,7 +5448,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListNodesResponse) GetNodes() []*NodeView {
@@ -5378,7 +5494,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5390,7 +5506,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5403,7 +5519,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() string {
@@ -5438,7 +5554,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5450,7 +5566,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5463,7 +5579,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
@@ -5488,7 +5604,7 @@ type ContentSummary struct {
 
 func (x *ContentSummary) Reset() {
 	*x = ContentSummary{}
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5500,7 +5616,7 @@ func (x *ContentSummary) String() string {
 func (*ContentSummary) ProtoMessage() {}
 
 func (x *ContentSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5513,7 +5629,7 @@ func (x *ContentSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentSummary.ProtoReflect.Descriptor instead.
 func (*ContentSummary) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ContentSummary) GetArtifactVersions() int32 {
@@ -5561,7 +5677,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5573,7 +5689,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5586,7 +5702,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -5627,7 +5743,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5639,7 +5755,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5652,7 +5768,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -5699,7 +5815,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5711,7 +5827,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5724,7 +5840,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -5899,7 +6015,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5911,7 +6027,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5924,7 +6040,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -6258,7 +6374,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6270,7 +6386,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6283,7 +6399,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -6329,7 +6445,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6341,7 +6457,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6354,7 +6470,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -6376,7 +6492,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6388,7 +6504,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6401,7 +6517,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -6447,7 +6563,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6459,7 +6575,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6472,7 +6588,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -6506,7 +6622,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6518,7 +6634,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6531,7 +6647,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -6576,7 +6692,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6588,7 +6704,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6601,7 +6717,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -6681,7 +6797,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6693,7 +6809,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6706,7 +6822,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -6814,7 +6930,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04step\x18\x03 \x01(\x03R\x04step\x12\x1d\n" +
 	"\n" +
 	"front_step\x18\x04 \x01(\x03R\tfrontStep\x12\x15\n" +
-	"\x05cause\x18\xb4\x06 \x01(\tR\x05cause\"\x9b\x03\n" +
+	"\x05cause\x18\xb4\x06 \x01(\tR\x05cause\"\xb2\x03\n" +
 	"\x0fListJobsRequest\x12\x10\n" +
 	"\x03all\x18\x01 \x01(\bR\x03all\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x14\n" +
@@ -6831,7 +6947,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04jobs\x18\x88\x0e \x03(\tR\x04jobs\x12+\n" +
 	"\x11finished_since_ms\x18\x89\x0e \x01(\x03R\x0ffinishedSinceMs\x12 \n" +
 	"\vstored_only\x18\x8a\x0e \x01(\bR\n" +
-	"storedOnly\"c\n" +
+	"storedOnly\x12\x15\n" +
+	"\x05label\x18\x98\x11 \x03(\tR\x05label\"c\n" +
 	"\x10ListJobsResponse\x12%\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x11.llmos.v1.JobViewR\x04jobs\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x12\n" +
@@ -6842,7 +6959,13 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0fStopJobResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12(\n" +
-	"\x0fcontinuing_runs\x18\xac\a \x03(\tR\x0econtinuingRuns\"?\n" +
+	"\x0fcontinuing_runs\x18\xac\a \x03(\tR\x0econtinuingRuns\"[\n" +
+	"\x0fStopJobsRequest\x12\x17\n" +
+	"\ajob_ids\x18\x01 \x03(\tR\x06jobIds\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"A\n" +
+	"\x10StopJobsResponse\x12-\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x19.llmos.v1.StopJobResponseR\x04jobs\"?\n" +
 	"\x11ExplainJobRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x13\n" +
 	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xf2\x04\n" +
@@ -7307,7 +7430,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xd58\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xc29\n" +
 	"\x0eClusterService\x12i\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"#\xe2\x92\x19\x04\b\x01\x10\f\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12s\n" +
 	"\n" +
@@ -7315,7 +7438,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06GetJob\x12\x17.llmos.v1.GetJobRequest\x1a\x11.llmos.v1.JobView\")\xe2\x92\x19\x04\b\x01\x10\x10\xea\x92\x19\x04\b\x03\x10\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/jobs/{job_id}\x12c\n" +
 	"\bListJobs\x12\x19.llmos.v1.ListJobsRequest\x1a\x1a.llmos.v1.ListJobsResponse\" \xe2\x92\x19\x04\b\x01\x10\x10\xea\x92\x19\x04\b\x03\x10\x01\x82\xd3\xe4\x93\x02\n" +
 	"\x12\b/v1/jobs\x12q\n" +
-	"\aStopJob\x12\x18.llmos.v1.StopJobRequest\x1a\x19.llmos.v1.StopJobResponse\"1\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x1b:\x01*\"\x16/v1/jobs/{job_id}:stop\x12{\n" +
+	"\aStopJob\x12\x18.llmos.v1.StopJobRequest\x1a\x19.llmos.v1.StopJobResponse\"1\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x1b:\x01*\"\x16/v1/jobs/{job_id}:stop\x12k\n" +
+	"\bStopJobs\x12\x19.llmos.v1.StopJobsRequest\x1a\x1a.llmos.v1.StopJobsResponse\"(\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/jobs:stop\x12{\n" +
 	"\tSignalJob\x12\x1a.llmos.v1.SignalJobRequest\x1a\x1b.llmos.v1.SignalJobResponse\"5\xe2\x92\x19\x06\b\x01\x10\x05\x18\x01\xea\x92\x19\x04\b\x01\x10\x03\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/v1/jobs/{job_id}:signal\x12s\n" +
 	"\n" +
 	"UpdateJobs\x12\x1b.llmos.v1.UpdateJobsRequest\x1a\x1c.llmos.v1.UpdateJobsResponse\"*\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/jobs:update\x12s\n" +
@@ -7402,7 +7526,7 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_llmos_v1_api_proto_goTypes = []any{
 	(ProblemKind)(0),                   // 0: llmos.v1.ProblemKind
 	(SecuritySeverity)(0),              // 1: llmos.v1.SecuritySeverity
@@ -7421,389 +7545,394 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*ListJobsResponse)(nil),           // 14: llmos.v1.ListJobsResponse
 	(*StopJobRequest)(nil),             // 15: llmos.v1.StopJobRequest
 	(*StopJobResponse)(nil),            // 16: llmos.v1.StopJobResponse
-	(*ExplainJobRequest)(nil),          // 17: llmos.v1.ExplainJobRequest
-	(*Explanation)(nil),                // 18: llmos.v1.Explanation
-	(*FailureGroup)(nil),               // 19: llmos.v1.FailureGroup
-	(*PlanJobRequest)(nil),             // 20: llmos.v1.PlanJobRequest
-	(*PlanJobResponse)(nil),            // 21: llmos.v1.PlanJobResponse
-	(*PlannedTask)(nil),                // 22: llmos.v1.PlannedTask
-	(*ListQueuesRequest)(nil),          // 23: llmos.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),         // 24: llmos.v1.ListQueuesResponse
-	(*QueueView)(nil),                  // 25: llmos.v1.QueueView
-	(*SetQueuesRequest)(nil),           // 26: llmos.v1.SetQueuesRequest
-	(*SetQueuesResponse)(nil),          // 27: llmos.v1.SetQueuesResponse
-	(*ListUsageRequest)(nil),           // 28: llmos.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),          // 29: llmos.v1.ListUsageResponse
-	(*CreateReservationRequest)(nil),   // 30: llmos.v1.CreateReservationRequest
-	(*CreateReservationResponse)(nil),  // 31: llmos.v1.CreateReservationResponse
-	(*RemoveReservationRequest)(nil),   // 32: llmos.v1.RemoveReservationRequest
-	(*RemoveReservationResponse)(nil),  // 33: llmos.v1.RemoveReservationResponse
-	(*ListReservationsRequest)(nil),    // 34: llmos.v1.ListReservationsRequest
-	(*ListReservationsResponse)(nil),   // 35: llmos.v1.ListReservationsResponse
-	(*EffectiveQueueRules)(nil),        // 36: llmos.v1.EffectiveQueueRules
-	(*ServerSecurity)(nil),             // 37: llmos.v1.ServerSecurity
-	(*CheckSecurityRequest)(nil),       // 38: llmos.v1.CheckSecurityRequest
-	(*SecurityReport)(nil),             // 39: llmos.v1.SecurityReport
-	(*SecurityFinding)(nil),            // 40: llmos.v1.SecurityFinding
-	(*GetSchedulerConfigRequest)(nil),  // 41: llmos.v1.GetSchedulerConfigRequest
-	(*SetSchedulerConfigRequest)(nil),  // 42: llmos.v1.SetSchedulerConfigRequest
-	(*SetSchedulerConfigResponse)(nil), // 43: llmos.v1.SetSchedulerConfigResponse
-	(*DrainNodeRequest)(nil),           // 44: llmos.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 45: llmos.v1.DrainNodeResponse
-	(*ListCheckpointsRequest)(nil),     // 46: llmos.v1.ListCheckpointsRequest
-	(*ListCheckpointsResponse)(nil),    // 47: llmos.v1.ListCheckpointsResponse
-	(*CheckpointProtection)(nil),       // 48: llmos.v1.CheckpointProtection
-	(*ProtectedCheckpoint)(nil),        // 49: llmos.v1.ProtectedCheckpoint
-	(*CheckpointView)(nil),             // 50: llmos.v1.CheckpointView
-	(*GetForecastRequest)(nil),         // 51: llmos.v1.GetForecastRequest
-	(*Forecast)(nil),                   // 52: llmos.v1.Forecast
-	(*ForecastSeries)(nil),             // 53: llmos.v1.ForecastSeries
-	(*ForecastPoint)(nil),              // 54: llmos.v1.ForecastPoint
-	(*WatchChangesRequest)(nil),        // 55: llmos.v1.WatchChangesRequest
-	(*Changes)(nil),                    // 56: llmos.v1.Changes
-	(*UpdateJobsRequest)(nil),          // 57: llmos.v1.UpdateJobsRequest
-	(*UpdateJobsResponse)(nil),         // 58: llmos.v1.UpdateJobsResponse
-	(*GetSeriesRequest)(nil),           // 59: llmos.v1.GetSeriesRequest
-	(*GetSeriesResponse)(nil),          // 60: llmos.v1.GetSeriesResponse
-	(*Series)(nil),                     // 61: llmos.v1.Series
-	(*ListRunsRequest)(nil),            // 62: llmos.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 63: llmos.v1.ListRunsResponse
-	(*Run)(nil),                        // 64: llmos.v1.Run
-	(*GetReportRequest)(nil),           // 65: llmos.v1.GetReportRequest
-	(*JobReport)(nil),                  // 66: llmos.v1.JobReport
-	(*TimePart)(nil),                   // 67: llmos.v1.TimePart
-	(*TimeLoss)(nil),                   // 68: llmos.v1.TimeLoss
-	(*WatchJobRequest)(nil),            // 69: llmos.v1.WatchJobRequest
-	(*ListNodesRequest)(nil),           // 70: llmos.v1.ListNodesRequest
-	(*NodeView)(nil),                   // 71: llmos.v1.NodeView
-	(*ListNodesResponse)(nil),          // 72: llmos.v1.ListNodesResponse
-	(*RemoveNodeRequest)(nil),          // 73: llmos.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 74: llmos.v1.RemoveNodeResponse
-	(*ContentSummary)(nil),             // 75: llmos.v1.ContentSummary
-	(*ContentHealth)(nil),              // 76: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),           // 77: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 78: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 79: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 80: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 81: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 82: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 83: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 84: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 85: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 86: llmos.v1.CreateJoinTokenResponse
-	nil,                                // 87: llmos.v1.Run.ParametersEntry
-	nil,                                // 88: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                    // 89: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 90: llmos.v1.Fault
-	(*Job)(nil),                        // 91: llmos.v1.Job
-	(*Attempt)(nil),                    // 92: llmos.v1.Attempt
-	(*Task)(nil),                       // 93: llmos.v1.Task
-	(*Allocation)(nil),                 // 94: llmos.v1.Allocation
-	(*Progress)(nil),                   // 95: llmos.v1.Progress
-	(*Event)(nil),                      // 96: llmos.v1.Event
-	(*ServiceView)(nil),                // 97: llmos.v1.ServiceView
-	(*MetricSummary)(nil),              // 98: llmos.v1.MetricSummary
-	(JobState)(0),                      // 99: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 100: llmos.v1.ReplicaStatus
-	(*Queue)(nil),                      // 101: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 102: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 103: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 104: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 105: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 106: llmos.v1.SchedulerConfig
-	(*HookFailure)(nil),                // 107: llmos.v1.HookFailure
-	(*JobStoreStatus)(nil),             // 108: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 109: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 110: llmos.v1.JobChange
-	(MetricGoal)(0),                    // 111: llmos.v1.MetricGoal
-	(*Node)(nil),                       // 112: llmos.v1.Node
-	(*NodeAccount)(nil),                // 113: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 114: llmos.v1.NodeSample
-	(*PoolView)(nil),                   // 115: llmos.v1.PoolView
-	(*HookStatus)(nil),                 // 116: llmos.v1.HookStatus
-	(MemberRole)(0),                    // 117: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 118: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 119: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 120: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 121: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 122: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 123: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),             // 124: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),          // 125: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),           // 126: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),       // 127: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 128: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 129: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 130: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 131: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 132: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 133: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 134: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 135: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 136: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 137: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 138: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 139: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 140: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 141: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 142: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 143: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 144: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 145: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 146: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 147: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 148: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 149: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 150: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 151: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 152: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 153: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 154: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 155: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 156: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 157: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 158: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 159: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 160: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 161: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 162: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 163: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 164: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 165: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 166: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 167: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 168: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 169: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 170: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 171: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 172: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 173: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 174: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 175: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 176: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 177: llmos.v1.ReportTrafficResponse
+	(*StopJobsRequest)(nil),            // 17: llmos.v1.StopJobsRequest
+	(*StopJobsResponse)(nil),           // 18: llmos.v1.StopJobsResponse
+	(*ExplainJobRequest)(nil),          // 19: llmos.v1.ExplainJobRequest
+	(*Explanation)(nil),                // 20: llmos.v1.Explanation
+	(*FailureGroup)(nil),               // 21: llmos.v1.FailureGroup
+	(*PlanJobRequest)(nil),             // 22: llmos.v1.PlanJobRequest
+	(*PlanJobResponse)(nil),            // 23: llmos.v1.PlanJobResponse
+	(*PlannedTask)(nil),                // 24: llmos.v1.PlannedTask
+	(*ListQueuesRequest)(nil),          // 25: llmos.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),         // 26: llmos.v1.ListQueuesResponse
+	(*QueueView)(nil),                  // 27: llmos.v1.QueueView
+	(*SetQueuesRequest)(nil),           // 28: llmos.v1.SetQueuesRequest
+	(*SetQueuesResponse)(nil),          // 29: llmos.v1.SetQueuesResponse
+	(*ListUsageRequest)(nil),           // 30: llmos.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),          // 31: llmos.v1.ListUsageResponse
+	(*CreateReservationRequest)(nil),   // 32: llmos.v1.CreateReservationRequest
+	(*CreateReservationResponse)(nil),  // 33: llmos.v1.CreateReservationResponse
+	(*RemoveReservationRequest)(nil),   // 34: llmos.v1.RemoveReservationRequest
+	(*RemoveReservationResponse)(nil),  // 35: llmos.v1.RemoveReservationResponse
+	(*ListReservationsRequest)(nil),    // 36: llmos.v1.ListReservationsRequest
+	(*ListReservationsResponse)(nil),   // 37: llmos.v1.ListReservationsResponse
+	(*EffectiveQueueRules)(nil),        // 38: llmos.v1.EffectiveQueueRules
+	(*ServerSecurity)(nil),             // 39: llmos.v1.ServerSecurity
+	(*CheckSecurityRequest)(nil),       // 40: llmos.v1.CheckSecurityRequest
+	(*SecurityReport)(nil),             // 41: llmos.v1.SecurityReport
+	(*SecurityFinding)(nil),            // 42: llmos.v1.SecurityFinding
+	(*GetSchedulerConfigRequest)(nil),  // 43: llmos.v1.GetSchedulerConfigRequest
+	(*SetSchedulerConfigRequest)(nil),  // 44: llmos.v1.SetSchedulerConfigRequest
+	(*SetSchedulerConfigResponse)(nil), // 45: llmos.v1.SetSchedulerConfigResponse
+	(*DrainNodeRequest)(nil),           // 46: llmos.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 47: llmos.v1.DrainNodeResponse
+	(*ListCheckpointsRequest)(nil),     // 48: llmos.v1.ListCheckpointsRequest
+	(*ListCheckpointsResponse)(nil),    // 49: llmos.v1.ListCheckpointsResponse
+	(*CheckpointProtection)(nil),       // 50: llmos.v1.CheckpointProtection
+	(*ProtectedCheckpoint)(nil),        // 51: llmos.v1.ProtectedCheckpoint
+	(*CheckpointView)(nil),             // 52: llmos.v1.CheckpointView
+	(*GetForecastRequest)(nil),         // 53: llmos.v1.GetForecastRequest
+	(*Forecast)(nil),                   // 54: llmos.v1.Forecast
+	(*ForecastSeries)(nil),             // 55: llmos.v1.ForecastSeries
+	(*ForecastPoint)(nil),              // 56: llmos.v1.ForecastPoint
+	(*WatchChangesRequest)(nil),        // 57: llmos.v1.WatchChangesRequest
+	(*Changes)(nil),                    // 58: llmos.v1.Changes
+	(*UpdateJobsRequest)(nil),          // 59: llmos.v1.UpdateJobsRequest
+	(*UpdateJobsResponse)(nil),         // 60: llmos.v1.UpdateJobsResponse
+	(*GetSeriesRequest)(nil),           // 61: llmos.v1.GetSeriesRequest
+	(*GetSeriesResponse)(nil),          // 62: llmos.v1.GetSeriesResponse
+	(*Series)(nil),                     // 63: llmos.v1.Series
+	(*ListRunsRequest)(nil),            // 64: llmos.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),           // 65: llmos.v1.ListRunsResponse
+	(*Run)(nil),                        // 66: llmos.v1.Run
+	(*GetReportRequest)(nil),           // 67: llmos.v1.GetReportRequest
+	(*JobReport)(nil),                  // 68: llmos.v1.JobReport
+	(*TimePart)(nil),                   // 69: llmos.v1.TimePart
+	(*TimeLoss)(nil),                   // 70: llmos.v1.TimeLoss
+	(*WatchJobRequest)(nil),            // 71: llmos.v1.WatchJobRequest
+	(*ListNodesRequest)(nil),           // 72: llmos.v1.ListNodesRequest
+	(*NodeView)(nil),                   // 73: llmos.v1.NodeView
+	(*ListNodesResponse)(nil),          // 74: llmos.v1.ListNodesResponse
+	(*RemoveNodeRequest)(nil),          // 75: llmos.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 76: llmos.v1.RemoveNodeResponse
+	(*ContentSummary)(nil),             // 77: llmos.v1.ContentSummary
+	(*ContentHealth)(nil),              // 78: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),           // 79: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),               // 80: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),              // 81: llmos.v1.ClusterStatus
+	(*Upgrade)(nil),                    // 82: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 83: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 84: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 85: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 86: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 87: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 88: llmos.v1.CreateJoinTokenResponse
+	nil,                                // 89: llmos.v1.Run.ParametersEntry
+	nil,                                // 90: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                    // 91: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 92: llmos.v1.Fault
+	(*Job)(nil),                        // 93: llmos.v1.Job
+	(*Attempt)(nil),                    // 94: llmos.v1.Attempt
+	(*Task)(nil),                       // 95: llmos.v1.Task
+	(*Allocation)(nil),                 // 96: llmos.v1.Allocation
+	(*Progress)(nil),                   // 97: llmos.v1.Progress
+	(*Event)(nil),                      // 98: llmos.v1.Event
+	(*ServiceView)(nil),                // 99: llmos.v1.ServiceView
+	(*MetricSummary)(nil),              // 100: llmos.v1.MetricSummary
+	(JobState)(0),                      // 101: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 102: llmos.v1.ReplicaStatus
+	(*Queue)(nil),                      // 103: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 104: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 105: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 106: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 107: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 108: llmos.v1.SchedulerConfig
+	(*HookFailure)(nil),                // 109: llmos.v1.HookFailure
+	(*JobStoreStatus)(nil),             // 110: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 111: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 112: llmos.v1.JobChange
+	(MetricGoal)(0),                    // 113: llmos.v1.MetricGoal
+	(*Node)(nil),                       // 114: llmos.v1.Node
+	(*NodeAccount)(nil),                // 115: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 116: llmos.v1.NodeSample
+	(*PoolView)(nil),                   // 117: llmos.v1.PoolView
+	(*HookStatus)(nil),                 // 118: llmos.v1.HookStatus
+	(MemberRole)(0),                    // 119: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 120: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 121: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 122: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 123: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 124: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 125: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),             // 126: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),          // 127: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),           // 128: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),       // 129: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 130: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 131: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 132: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 133: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 134: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 135: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 136: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 137: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 138: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 139: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 140: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 141: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 142: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 143: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 144: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 145: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 146: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 147: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 148: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 149: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 150: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 151: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 152: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 153: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 154: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 155: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 156: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 157: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 158: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 159: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 160: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 161: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 162: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 163: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 164: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 165: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 166: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 167: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 168: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 169: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 170: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 171: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 172: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 173: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 174: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 175: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 176: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 177: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 178: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 179: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	89,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	91,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
 	3,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
 	7,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
 	4,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	90,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	91,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	92,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	93,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	94,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	95,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	96,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	97,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	92,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	93,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	94,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	95,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	96,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	97,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	98,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	99,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
 	11,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
 	12,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
 	10,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
-	98,  // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	100, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
 	0,   // 16: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	99,  // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	100, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	99,  // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	101, // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	102, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	101, // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
 	9,   // 20: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	99,  // 21: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	96,  // 22: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	48,  // 23: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
-	10,  // 24: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
-	19,  // 25: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
-	18,  // 26: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	89,  // 27: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	22,  // 28: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	18,  // 29: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	18,  // 30: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	25,  // 31: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	101, // 32: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	102, // 33: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	36,  // 34: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	101, // 35: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	103, // 36: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	104, // 37: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	104, // 38: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	105, // 39: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	40,  // 40: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	1,   // 41: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	106, // 42: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	75,  // 43: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	107, // 44: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	50,  // 45: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	96,  // 46: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	108, // 47: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	48,  // 48: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	49,  // 49: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	49,  // 50: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	2,   // 51: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	109, // 52: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	53,  // 53: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	54,  // 54: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	54,  // 55: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	110, // 56: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	9,   // 57: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	61,  // 58: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	111, // 59: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	64,  // 60: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	111, // 61: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	99,  // 62: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	87,  // 63: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	98,  // 64: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	10,  // 65: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	67,  // 66: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	68,  // 67: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	67,  // 68: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	112, // 69: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	113, // 70: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	114, // 71: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	94,  // 72: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	96,  // 73: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	75,  // 74: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	71,  // 75: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	75,  // 76: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	75,  // 77: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	75,  // 78: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	75,  // 79: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	37,  // 80: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	78,  // 81: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	80,  // 82: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	96,  // 83: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	76,  // 84: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	88,  // 85: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	115, // 86: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	116, // 87: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	117, // 88: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	118, // 89: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	119, // 90: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 91: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	5,   // 92: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	8,   // 93: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	13,  // 94: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	15,  // 95: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	120, // 96: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	57,  // 97: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	17,  // 98: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	69,  // 99: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	55,  // 100: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	121, // 101: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	59,  // 102: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	62,  // 103: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	65,  // 104: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	122, // 105: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	123, // 106: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	70,  // 107: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	73,  // 108: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	77,  // 109: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	85,  // 110: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	20,  // 111: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	23,  // 112: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	26,  // 113: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	28,  // 114: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	30,  // 115: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	32,  // 116: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	34,  // 117: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	124, // 118: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	125, // 119: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	126, // 120: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	41,  // 121: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	42,  // 122: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	38,  // 123: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	44,  // 124: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	127, // 125: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	46,  // 126: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	128, // 127: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	129, // 128: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	130, // 129: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	131, // 130: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	132, // 131: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	133, // 132: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	134, // 133: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	135, // 134: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	136, // 135: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	137, // 136: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	138, // 137: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	51,  // 138: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	139, // 139: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	140, // 140: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	141, // 141: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	142, // 142: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	143, // 143: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	144, // 144: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	145, // 145: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	146, // 146: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	81,  // 147: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	84,  // 148: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	82,  // 149: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	147, // 150: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	123, // 151: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	148, // 152: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	4,   // 153: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	6,   // 154: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	9,   // 155: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	14,  // 156: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	16,  // 157: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	149, // 158: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	58,  // 159: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	18,  // 160: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	9,   // 161: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	56,  // 162: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	150, // 163: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	60,  // 164: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	63,  // 165: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	66,  // 166: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	151, // 167: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	152, // 168: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	72,  // 169: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	74,  // 170: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	79,  // 171: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	86,  // 172: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	21,  // 173: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	24,  // 174: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	27,  // 175: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	29,  // 176: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	31,  // 177: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	33,  // 178: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	35,  // 179: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	153, // 180: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	154, // 181: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	155, // 182: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	106, // 183: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	43,  // 184: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	39,  // 185: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	45,  // 186: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	156, // 187: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	47,  // 188: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	157, // 189: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	158, // 190: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	159, // 191: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	160, // 192: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	161, // 193: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	162, // 194: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	163, // 195: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	164, // 196: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	165, // 197: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	166, // 198: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	167, // 199: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	52,  // 200: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	168, // 201: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	169, // 202: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	170, // 203: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	171, // 204: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	172, // 205: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	173, // 206: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	174, // 207: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	175, // 208: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	80,  // 209: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	80,  // 210: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	83,  // 211: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	176, // 212: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	152, // 213: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	177, // 214: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	153, // [153:215] is the sub-list for method output_type
-	91,  // [91:153] is the sub-list for method input_type
-	91,  // [91:91] is the sub-list for extension type_name
-	91,  // [91:91] is the sub-list for extension extendee
-	0,   // [0:91] is the sub-list for field type_name
+	16,  // 21: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
+	101, // 22: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	98,  // 23: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	50,  // 24: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
+	10,  // 25: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
+	21,  // 26: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
+	20,  // 27: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
+	91,  // 28: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	24,  // 29: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	20,  // 30: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	20,  // 31: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	27,  // 32: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	103, // 33: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	104, // 34: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	38,  // 35: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	103, // 36: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	105, // 37: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	106, // 38: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	106, // 39: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	107, // 40: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	42,  // 41: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	1,   // 42: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	108, // 43: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	77,  // 44: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	109, // 45: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	52,  // 46: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	98,  // 47: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	110, // 48: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	50,  // 49: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	51,  // 50: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	51,  // 51: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	2,   // 52: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	111, // 53: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	55,  // 54: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	56,  // 55: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	56,  // 56: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	112, // 57: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	9,   // 58: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	63,  // 59: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	113, // 60: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	66,  // 61: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	113, // 62: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	101, // 63: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	89,  // 64: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	100, // 65: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	10,  // 66: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	69,  // 67: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	70,  // 68: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	69,  // 69: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	114, // 70: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	115, // 71: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	116, // 72: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	96,  // 73: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	98,  // 74: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	77,  // 75: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	73,  // 76: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	77,  // 77: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	77,  // 78: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	77,  // 79: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	77,  // 80: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	39,  // 81: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	80,  // 82: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	82,  // 83: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	98,  // 84: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	78,  // 85: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	90,  // 86: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	117, // 87: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	118, // 88: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	119, // 89: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	120, // 90: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	121, // 91: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 92: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	5,   // 93: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	8,   // 94: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	13,  // 95: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	15,  // 96: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	17,  // 97: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	122, // 98: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	59,  // 99: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	19,  // 100: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	71,  // 101: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	57,  // 102: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	123, // 103: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	61,  // 104: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	64,  // 105: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	67,  // 106: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	124, // 107: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	125, // 108: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	72,  // 109: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	75,  // 110: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	79,  // 111: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	87,  // 112: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	22,  // 113: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	25,  // 114: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	28,  // 115: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	30,  // 116: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	32,  // 117: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	34,  // 118: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	36,  // 119: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	126, // 120: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	127, // 121: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	128, // 122: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	43,  // 123: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	44,  // 124: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	40,  // 125: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	46,  // 126: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	129, // 127: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	48,  // 128: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	130, // 129: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	131, // 130: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	132, // 131: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	133, // 132: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	134, // 133: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	135, // 134: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	136, // 135: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	137, // 136: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	138, // 137: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	139, // 138: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	140, // 139: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	53,  // 140: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	141, // 141: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	142, // 142: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	143, // 143: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	144, // 144: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	145, // 145: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	146, // 146: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	147, // 147: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	148, // 148: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	83,  // 149: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	86,  // 150: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	84,  // 151: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	149, // 152: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	125, // 153: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	150, // 154: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	4,   // 155: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	6,   // 156: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	9,   // 157: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	14,  // 158: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	16,  // 159: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	18,  // 160: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	151, // 161: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	60,  // 162: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	20,  // 163: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	9,   // 164: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	58,  // 165: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	152, // 166: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	62,  // 167: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	65,  // 168: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	68,  // 169: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	153, // 170: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	154, // 171: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	74,  // 172: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	76,  // 173: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	81,  // 174: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	88,  // 175: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	23,  // 176: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	26,  // 177: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	29,  // 178: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	31,  // 179: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	33,  // 180: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	35,  // 181: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	37,  // 182: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	155, // 183: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	156, // 184: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	157, // 185: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	108, // 186: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	45,  // 187: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	41,  // 188: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	47,  // 189: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	158, // 190: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	49,  // 191: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	159, // 192: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	160, // 193: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	161, // 194: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	162, // 195: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	163, // 196: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	164, // 197: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	165, // 198: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	166, // 199: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	167, // 200: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	168, // 201: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	169, // 202: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	54,  // 203: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	170, // 204: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	171, // 205: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	172, // 206: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	173, // 207: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	174, // 208: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	175, // 209: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	176, // 210: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	177, // 211: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	82,  // 212: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	82,  // 213: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	85,  // 214: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	178, // 215: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	154, // 216: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	179, // 217: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	155, // [155:218] is the sub-list for method output_type
+	92,  // [92:155] is the sub-list for method input_type
+	92,  // [92:92] is the sub-list for extension type_name
+	92,  // [92:92] is the sub-list for extension extendee
+	0,   // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -7826,14 +7955,14 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_workdir_proto_init()
-	file_llmos_v1_api_proto_msgTypes[56].OneofWrappers = []any{}
+	file_llmos_v1_api_proto_msgTypes[58].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   86,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

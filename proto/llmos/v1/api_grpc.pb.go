@@ -27,6 +27,7 @@ const (
 	ClusterService_GetJob_FullMethodName             = "/llmos.v1.ClusterService/GetJob"
 	ClusterService_ListJobs_FullMethodName           = "/llmos.v1.ClusterService/ListJobs"
 	ClusterService_StopJob_FullMethodName            = "/llmos.v1.ClusterService/StopJob"
+	ClusterService_StopJobs_FullMethodName           = "/llmos.v1.ClusterService/StopJobs"
 	ClusterService_SignalJob_FullMethodName          = "/llmos.v1.ClusterService/SignalJob"
 	ClusterService_UpdateJobs_FullMethodName         = "/llmos.v1.ClusterService/UpdateJobs"
 	ClusterService_ExplainJob_FullMethodName         = "/llmos.v1.ClusterService/ExplainJob"
@@ -104,6 +105,9 @@ type ClusterServiceClient interface {
 	ListJobs(ctx context.Context, in *ListJobsRequest, opts ...grpc.CallOption) (*ListJobsResponse, error)
 	// StopJob stops a job.
 	StopJob(ctx context.Context, in *StopJobRequest, opts ...grpc.CallOption) (*StopJobResponse, error)
+	// StopJobs stops several jobs in order, in a single write. If any job is unknown or may not be
+	// stopped, no job is stopped.
+	StopJobs(ctx context.Context, in *StopJobsRequest, opts ...grpc.CallOption) (*StopJobsResponse, error)
 	// SignalJob sends a signal to the processes of a running job that have a handler for the signal.
 	// SignalJob does not change the job's state.
 	SignalJob(ctx context.Context, in *SignalJobRequest, opts ...grpc.CallOption) (*SignalJobResponse, error)
@@ -276,6 +280,16 @@ func (c *clusterServiceClient) StopJob(ctx context.Context, in *StopJobRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StopJobResponse)
 	err := c.cc.Invoke(ctx, ClusterService_StopJob_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) StopJobs(ctx context.Context, in *StopJobsRequest, opts ...grpc.CallOption) (*StopJobsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StopJobsResponse)
+	err := c.cc.Invoke(ctx, ClusterService_StopJobs_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -936,6 +950,9 @@ type ClusterServiceServer interface {
 	ListJobs(context.Context, *ListJobsRequest) (*ListJobsResponse, error)
 	// StopJob stops a job.
 	StopJob(context.Context, *StopJobRequest) (*StopJobResponse, error)
+	// StopJobs stops several jobs in order, in a single write. If any job is unknown or may not be
+	// stopped, no job is stopped.
+	StopJobs(context.Context, *StopJobsRequest) (*StopJobsResponse, error)
 	// SignalJob sends a signal to the processes of a running job that have a handler for the signal.
 	// SignalJob does not change the job's state.
 	SignalJob(context.Context, *SignalJobRequest) (*SignalJobResponse, error)
@@ -1078,6 +1095,9 @@ func (UnimplementedClusterServiceServer) ListJobs(context.Context, *ListJobsRequ
 }
 func (UnimplementedClusterServiceServer) StopJob(context.Context, *StopJobRequest) (*StopJobResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method StopJob not implemented")
+}
+func (UnimplementedClusterServiceServer) StopJobs(context.Context, *StopJobsRequest) (*StopJobsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StopJobs not implemented")
 }
 func (UnimplementedClusterServiceServer) SignalJob(context.Context, *SignalJobRequest) (*SignalJobResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SignalJob not implemented")
@@ -1357,6 +1377,24 @@ func _ClusterService_StopJob_Handler(srv interface{}, ctx context.Context, dec f
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).StopJob(ctx, req.(*StopJobRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_StopJobs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StopJobsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).StopJobs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_StopJobs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).StopJobs(ctx, req.(*StopJobsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2327,6 +2365,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "StopJob",
 			Handler:    _ClusterService_StopJob_Handler,
+		},
+		{
+			MethodName: "StopJobs",
+			Handler:    _ClusterService_StopJobs_Handler,
 		},
 		{
 			MethodName: "SignalJob",
