@@ -2,17 +2,27 @@ package cli
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
+	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 )
 
 // completeActiveJobs returns the unfinished jobs, with running jobs first.
 func completeActiveJobs(ctx context.Context, c pb.ClusterServiceClient, prefix string) []string {
-	resp, err := c.ListJobs(ctx, &pb.ListJobsRequest{Limit: maxActiveJobCompletions, Gathered: true, Brief: true, Name: jobNameFromIDPrefix(prefix)})
+	req := &pb.ListJobsRequest{Limit: maxActiveJobCompletions, Gathered: true, Brief: true, StoredOnly: true, Name: jobNameFromIDPrefix(prefix)}
+	resp, err := c.ListJobs(ctx, req)
 	if err != nil {
 		return nil
+	}
+	if resp.More && len(resp.Jobs) > 0 { // add the running jobs behind a backlog
+		req.After = resp.Jobs[len(resp.Jobs)-1].GetJob().GetId()
+		req.State = startedJobStates
+		started, _ := c.ListJobs(ctx, req) // the first page is still useful after an error
+		resp.Jobs = slices.Concat(resp.Jobs, started.GetJobs())
 	}
 	var running, others []string
 	for i := len(resp.Jobs) - 1; i >= 0; i-- { // newest first
@@ -61,11 +71,12 @@ func formatJobCompletion(v *pb.JobView) (string, pb.JobState) {
 }
 
 func completeServices(ctx context.Context, c pb.ClusterServiceClient, prefix string) (all []string) {
-	resp, err := c.ListJobs(ctx, &pb.ListJobsRequest{Limit: maxActiveJobCompletions, Gathered: true, Brief: true, Name: jobNameFromIDPrefix(prefix)})
+	req := &pb.ListJobsRequest{State: startedJobStates, Gathered: true, Brief: true, StoredOnly: true, Name: jobNameFromIDPrefix(prefix)}
+	jobs, err := client.AllJobs(ctx, c.ListJobs, req)
 	if err != nil {
 		return nil
 	}
-	for _, v := range resp.Jobs {
+	for _, v := range jobs {
 		if job := v.GetJob(); job.GetSpec().GetKind() == pb.JobKind_JOB_KIND_SERVICE && job.GetParent() == "" {
 			all = append(all, job.GetSpec().GetName())
 		}
@@ -95,8 +106,11 @@ func completeQueues(ctx context.Context, c pb.ClusterServiceClient, _ string) (a
 	return all
 }
 
-func completeArtifacts(ctx context.Context, c pb.ClusterServiceClient, _ string) (all []string) {
-	resp, err := c.ListArtifacts(ctx, &pb.ListArtifactsRequest{Stale: true, Limit: maxArtifactCompletions})
+func completeArtifacts(ctx context.Context, c pb.ClusterServiceClient, prefix string) (all []string) {
+	// The list is sorted by name, so start the page shortly before the prefix.
+	_, lastSize := utf8.DecodeLastRuneInString(prefix)
+	after := prefix[:len(prefix)-lastSize]
+	resp, err := c.ListArtifacts(ctx, &pb.ListArtifactsRequest{Stale: true, Limit: maxArtifactCompletions, After: after})
 	if err != nil {
 		return nil
 	}

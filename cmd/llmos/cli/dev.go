@@ -37,6 +37,7 @@ const (
 	devAgentAddr           = "127.0.0.1:7301"
 	devGatewayAddr         = "127.0.0.1:" + defaultGatewayPort
 	devStartTimeout        = 30 * time.Second
+	devStopRounds          = 5                // limits how often Ctrl-C looks for jobs that were submitted meanwhile
 	devStopTimeout         = 20 * time.Second // for tasks to exit after Ctrl-C, in addition to the grace period
 	devGatewayDrainTimeout = time.Second      // short, because service replicas are already stopped
 	devPollInterval        = 50 * time.Millisecond
@@ -380,30 +381,51 @@ func (d *devCluster) stopJobs() {
 		d.a.eprintf("\nstopping the cluster; tasks keep running\n")
 		return
 	}
-	callCtx, cancelCall := context.WithTimeout(context.Background(), devStopTimeout)
-	defer cancelCall()
-	jobs, err := d.client.ListJobs(callCtx, &pb.ListJobsRequest{})
-	if err != nil {
-		d.a.eprintf("\nllmos: cannot stop the jobs: %s\n", fault.From(err).Fault.Message)
-		return
+	for round := 0; ; round++ {
+		ctx, cancel := context.WithTimeout(context.Background(), devStopTimeout)
+		jobs, err := client.AllJobs(ctx, d.client.ListJobs, &pb.ListJobsRequest{StoredOnly: true, Brief: true})
+		cancel()
+		count := humanize.Plural(len(jobs), "job")
+		switch {
+		case err != nil:
+			d.a.eprintf("\nllmos: cannot stop the jobs: %s\n", fault.From(err).Fault.Message)
+			return
+		case len(jobs) == 0:
+			return
+		case round == devStopRounds:
+			d.a.eprintf("llmos: cannot stop %s, because new jobs keep arriving\n", count)
+			return
+		case round == 0:
+			d.a.eprintf("\nstopping %s; press Ctrl-C again to exit immediately\n", count)
+		}
+		if !d.stopAndWait(jobs) {
+			return
+		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), devStopTimeout+maxGracePeriod(jobs.Jobs))
+}
+
+// stopAndWait stops jobs and waits for those that had started. It reports whether it succeeded.
+func (d *devCluster) stopAndWait(jobs []*pb.JobView) bool {
+	ok := true
+	ids := jobIDsInStopOrder(jobs)
+	for i, result := range d.client.StopEach(context.Background(), ids, "llmos dev was stopped", devStopTimeout) {
+		if result.Err != nil {
+			d.a.eprintf("llmos: cannot stop job %s: %s\n", ids[i], fault.From(result.Err).Fault.Message)
+			ok = false
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), devStopTimeout+maxGracePeriod(jobs))
 	defer cancel()
-	if len(jobs.Jobs) > 0 {
-		d.a.eprintf("\nstopping %s; press Ctrl-C again to exit immediately\n", humanize.Plural(len(jobs.Jobs), "job"))
-	}
-	for _, v := range jobs.Jobs {
-		id := v.GetJob().GetId()
-		if _, err := d.client.StopJob(ctx, &pb.StopJobRequest{JobId: id, Reason: "llmos dev was stopped"}); err != nil {
-			d.a.eprintf("llmos: cannot stop job %s: %s\n", id, fault.From(err).Fault.Message)
+	for _, v := range jobs {
+		if v.Job.State == pb.JobState_JOB_STATE_PENDING {
+			continue // if the job has started since, the next round waits for it
+		}
+		if err := d.client.WatchJob(ctx, v.Job.Id, func(*pb.JobView) error { return nil }); err != nil {
+			d.a.eprintf("llmos: job %s has not finished stopping: %s\n", v.Job.Id, fault.From(err).Fault.Message)
+			ok = false
 		}
 	}
-	for _, v := range jobs.Jobs {
-		id := v.GetJob().GetId()
-		if err := d.client.WatchJob(ctx, id, func(*pb.JobView) error { return nil }); err != nil {
-			d.a.eprintf("llmos: job %s has not finished stopping: %s\n", id, fault.From(err).Fault.Message)
-		}
-	}
+	return ok
 }
 
 // maxGracePeriod returns the longest grace period among the jobs.

@@ -25,7 +25,7 @@ import (
 var flagModes = []string{
 	"run -- true", "run job.yaml", "run --again done", "run --continue done", "plan -- true",
 	"shell", "notebook", "notebook done", "serve --no-wait -- true", "serve --no-wait service.yaml", "rollback web --no-wait", "scale web 2",
-	"stop done", "stop --stray", "update done --priority low", "signal done USR1", "give done bob",
+	"stop done", "stop --stray", "stop --label study=lr", "update done --priority low", "signal done USR1", "give done bob",
 	"key create", "key rm web", "secret set /token", "secret rm /token",
 	"notify add team https://example.com/hook", "notify add team --url-file run.log", "notify rm team", "notify test team",
 	"notify allow https://example.com", "notify smtp localhost:25", "notify smtp --remove",
@@ -134,7 +134,8 @@ type commandRunner struct {
 // newCommandRunner starts a stubServer with the responses that the named command needs.
 func newCommandRunner(t *testing.T, command string) *commandRunner {
 	s := &stubServer{responses: map[string]string{
-		"GetJob": stubFinishedJob, "WatchJob": stubFinishedJob, "SubmitJob": `job_id: "new-1"`, "Resume": stubQuarantine,
+		"ListJobs": `jobs {job {id: "study-1" spec {labels {key: "study" value: "lr"}}}}`,
+		"GetJob":   stubFinishedJob, "WatchJob": stubFinishedJob, "SubmitJob": `job_id: "new-1"`, "Resume": stubQuarantine,
 		"RevokeCredential": `credential {id: "t-1"}`, "FetchContent": `whole {}`, "SendContent": `whole {}`,
 		"InspectWorkdir": `sharing: DIRECTORY_SHARING_SHARED platform: "amd64"`, "CreateJoinToken": `reusable: true`,
 		"ListQueues": `queues {queue {name: "old"}}`, "RotateKey": `rotation {kind: KEY_KIND_GOSSIP}`,

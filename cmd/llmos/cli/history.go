@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/client"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/simulate"
@@ -62,10 +63,8 @@ You can replay the exported file with "llmos simulate --trace".`,
 // forEachFinishedJobPage pages through all jobs and calls write with the finished jobs of each
 // page. The timeout applies per page, because the history can span a year.
 func forEachFinishedJobPage(ctx context.Context, s *session, timeout time.Duration, write func([]simulate.HistoryRecord) error) error {
-	for after := ""; ; {
-		callCtx, cancel := context.WithTimeout(ctx, timeout)
-		page, err := s.ListJobs(callCtx, &pb.ListJobsRequest{All: true, After: after})
-		cancel()
+	req := &pb.ListJobsRequest{All: true}
+	for page, err := range client.JobPages(ctx, s.listJobsWithin(timeout), req) {
 		if err != nil {
 			return err
 		}
@@ -75,11 +74,11 @@ func forEachFinishedJobPage(ctx context.Context, s *session, timeout time.Durati
 				records = append(records, jobToHistoryRecords(v.Job)...)
 			}
 		}
-		if err := write(records); err != nil || !page.More || len(page.Jobs) == 0 {
+		if err := write(records); err != nil {
 			return err
 		}
-		after = page.Jobs[len(page.Jobs)-1].GetJob().GetId()
 	}
+	return nil
 }
 
 // jobToHistoryRecords returns one record per role, because each role requests separate resources.

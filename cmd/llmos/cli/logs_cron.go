@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
+	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -45,12 +45,10 @@ func (a *app) resolveLatestCronRun(ctx context.Context, s *session, view *pb.Job
 	}
 	newest, err := s.FindJob(ctx, fmt.Sprintf("%s_%d", job.GetId(), job.GetCopies()-1))
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND { // run numbers skip ahead after a restore
-		list, _ := s.ListJobs(ctx, &pb.ListJobsRequest{All: true, Newest: true, Brief: true, Name: job.GetSpec().GetName(), User: job.GetUser()})
-		for _, run := range slices.Backward(list.GetJobs()) {
-			if run.GetJob().GetParent() == job.GetId() {
-				newest, err = s.FindJob(ctx, run.Job.Id)
-				break
-			}
+		req := &pb.ListJobsRequest{All: true, Newest: true, Brief: true, Name: job.GetSpec().GetName(), User: job.GetUser()}
+		run, _ := client.FirstJob(ctx, s.ListJobs, req, func(j *pb.Job) bool { return j.GetParent() == job.GetId() })
+		if run != nil {
+			newest, err = s.FindJob(ctx, run.Id)
 		}
 	}
 	return newest, s.diagnoseError(err)

@@ -13,13 +13,13 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/humanize"
 	"llmos/proto/indices"
+	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
 )
 
 const (
 	defaultPSLimit   = 1000        // rows shown without --limit
 	minShownTimeLeft = time.Minute // shorter estimates are not useful
-	maxPSPages       = 64          // limits paging, because one row can cover many array jobs
 )
 
 // psFlags holds the flags of `llmos ps`.
@@ -33,6 +33,11 @@ type psFlags struct {
 
 	user, queue string
 	states      []string
+	labels      []string
+}
+
+func (f *psFlags) hasFilters() bool {
+	return f.user != "" || f.queue != "" || len(f.states) > 0 || len(f.labels) > 0
 }
 
 func (a *app) psCommand() *cobra.Command {
@@ -46,6 +51,9 @@ A service's row shows the number of ready and desired replicas, and the request 
 row shows the time of the next run. A job array or a service appears as one row unless you set
 --copies. The services of a job are indented below the job.
 
+A list of more than 1000 rows is shortened, but keeps all running jobs. With --limit, running jobs
+take precedence over other jobs. With both -a and --limit, the command lists the newest jobs.
+
 With JOB arguments, the command lists only those jobs, even if the jobs have finished. Use -o wide to
 add each job's owner and priority, and to prevent truncation.`,
 		Example: "  llmos ps\n  llmos ps -a\n  llmos ps -o wide train\n  llmos ps --user ann --state pending,running\n  llmos ps --copies\n  llmos ps -o json",
@@ -54,8 +62,15 @@ add each job's owner and priority, and to prevent truncation.`,
 			if err != nil {
 				return err
 			}
-			if len(args) > 0 && (o.user != "" || o.queue != "" || len(states) > 0 || o.limit != 0) {
-				return invalidInputf("job arguments cannot be combined with --user, --queue, --state or --limit").Hint("omit either the jobs or the flags")
+			if err := joblabels.Validate(o.labels, "--label"); err != nil {
+				return err
+			}
+			if o.limit < 0 {
+				return invalidInputf("invalid limit %d: must not be negative", o.limit).At("--limit", 0)
+			}
+			if len(args) > 0 && (o.hasFilters() || o.limit != 0) {
+				return invalidInputf("job arguments cannot be combined with --user, --queue, --state, --label or --limit").
+					Hint("omit either the jobs or the flags")
 			}
 			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
 				jobs, err := o.selectJobs(ctx, s, args, states)
@@ -63,7 +78,7 @@ add each job's owner and priority, and to prevent truncation.`,
 					return err
 				}
 				return a.printResult(&o.output, jobs, func() {
-					if len(jobs.Jobs) == 0 && (o.user != "" || o.queue != "" || len(states) > 0) {
+					if len(jobs.Jobs) == 0 && o.hasFilters() {
 						a.eprintf("no jobs match the filters\n")
 						return
 					}
@@ -86,6 +101,8 @@ add each job's owner and priority, and to prevent truncation.`,
 	cmd.Flags().StringVar(&o.user, "user", "", "list only the jobs of `USER`")
 	cmd.Flags().StringVar(&o.queue, "queue", "", "list only the jobs in `QUEUE` and its child queues")
 	cmd.Flags().StringSliceVar(&o.states, "state", nil, "list only the jobs in these comma-separated `STATES`: "+jobStateNames)
+	cmd.Flags().StringArrayVar(&o.labels, "label", nil,
+		"list only the jobs that have the label `NAME=VALUE` (repeatable; a job must have every label)")
 	return cmd
 }
 
@@ -106,7 +123,7 @@ func parseJobStates(names []string) (states []pb.JobState, err error) {
 // selectJobs returns the named jobs, or the jobs that match the filters if there are no names.
 func (f *psFlags) selectJobs(ctx context.Context, s *session, names []string, states []pb.JobState) (*pb.ListJobsResponse, error) {
 	if len(names) == 0 {
-		return f.listJobs(ctx, s, &pb.ListJobsRequest{User: f.user, Queue: f.queue, State: states})
+		return f.listJobs(ctx, s, &pb.ListJobsRequest{User: f.user, Queue: f.queue, State: states, Label: f.labels}, nil)
 	}
 	out, seen := &pb.ListJobsResponse{}, map[string]bool{}
 	add := func(v *pb.JobView) {
@@ -126,55 +143,18 @@ func (f *psFlags) selectJobs(ctx context.Context, s *session, names []string, st
 		if job.GetCopies() == 0 || !f.copies && !isService(job) { // a service's row counts its replicas
 			continue
 		}
-		related, err := f.listJobs(ctx, s, &pb.ListJobsRequest{Name: job.GetSpec().GetName(), Queue: job.GetSpec().GetQueue(), All: client.Finished(job.State)})
+		req := &pb.ListJobsRequest{Name: job.GetSpec().GetName(), Queue: job.GetSpec().GetQueue(), All: client.Finished(job.State)}
+		req.After = job.Id // children are newer than their parent
+		related, err := f.listJobs(ctx, s, req, job)
 		if err != nil {
 			return nil, err
 		}
 		out.More = out.More || related.More
 		for _, v := range related.Jobs {
-			if v.GetJob().GetParent() == job.Id {
-				add(v)
-			}
+			add(v)
 		}
 	}
 	return out, nil
-}
-
-// listJobs fetches pages of the jobs that match the filters in req, until the row limit is reached.
-// In a table without --copies, the jobs of an array count as one row.
-func (f *psFlags) listJobs(ctx context.Context, s *session, req *pb.ListJobsRequest) (*pb.ListJobsResponse, error) {
-	each := f.output.json || f.copies
-	req.All = req.All || f.all
-	req.Newest, req.Stale, req.Limit, req.Gathered = req.All, f.stale, f.limit, !each
-	all, err := s.ListJobs(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	limit := int(f.limit)
-	if limit == 0 {
-		limit = defaultPSLimit
-	}
-	for page := 1; all.More && page < maxPSPages; page++ {
-		left := limit - len(groupJobsIntoRows(all.Jobs, each))
-		if left <= 0 {
-			break
-		}
-		req.Limit = int32(left)
-		req.After, req.Before = all.Jobs[len(all.Jobs)-1].GetJob().GetId(), all.Jobs[0].GetJob().GetId()
-		next, err := s.ListJobs(ctx, req)
-		if err != nil {
-			return nil, err
-		}
-		all.More, all.Index = next.More, next.Index
-		if len(next.Jobs) == 0 {
-			break
-		} else if next.Jobs[0].GetJob().GetSubmitIndex() < all.Jobs[0].GetJob().GetSubmitIndex() {
-			all.Jobs = append(next.Jobs, all.Jobs...)
-		} else {
-			all.Jobs = append(all.Jobs, next.Jobs...)
-		}
-	}
-	return all, nil
 }
 
 // fetchNodeNamesIfRunning returns node names by ID. It skips the request if no listed job is
@@ -226,13 +206,16 @@ type psRow struct {
 	children []*pb.JobView // array jobs or replicas, if the response included them
 }
 
+// groupsChildren reports whether the row of job also stands for its children.
+func groupsChildren(job *pb.Job) bool { return job.GetSpec().GetArray() != nil || isService(job) }
+
 // groupJobsIntoRows attaches array jobs and replicas to the row of the parent. If each is true, the
 // children also get separate rows.
 func groupJobsIntoRows(views []*pb.JobView, each bool) []psRow {
 	copies := map[string][]*pb.JobView{}
 	gathers := map[string]bool{}
 	for _, v := range views {
-		gathers[v.GetJob().GetId()] = v.GetJob().GetSpec().GetArray() != nil || isService(v.GetJob())
+		gathers[v.GetJob().GetId()] = groupsChildren(v.GetJob())
 		if parent := v.GetJob().GetParent(); parent != "" {
 			copies[parent] = append(copies[parent], v)
 		}

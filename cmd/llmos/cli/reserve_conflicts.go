@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -26,7 +27,7 @@ type reservationConflicts struct {
 // describeReservationConflicts describes the jobs that would overlap r, or returns "" if no overlap
 // is expected. clock formats a Unix millisecond timestamp.
 func describeReservationConflicts(ctx context.Context, s *session, r *pb.Reservation, nowMS int64, clock func(int64) string) (string, error) {
-	running, err := s.ListJobs(ctx, &pb.ListJobsRequest{State: []pb.JobState{pb.JobState_JOB_STATE_RUNNING}})
+	running, err := client.AllJobs(ctx, s.ListJobs, &pb.ListJobsRequest{State: []pb.JobState{pb.JobState_JOB_STATE_RUNNING}})
 	if err != nil {
 		return "", err
 	}
@@ -38,7 +39,7 @@ func describeReservationConflicts(ctx context.Context, s *session, r *pb.Reserva
 	for i, n := range nodes.Nodes {
 		all[i] = n.Node
 	}
-	found, known := findReservationConflicts(r, running.Jobs, all)
+	found, known := findReservationConflicts(r, running, all)
 	var lines []string
 	if !known {
 		lines = append(lines, "the nodes are selected when the reservation starts, so the jobs that would be stopped are not known yet")

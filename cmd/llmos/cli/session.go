@@ -181,6 +181,15 @@ func (a *app) withSession(cmd *cobra.Command, c *connectionFlags, do func(ctx co
 	return s.diagnoseError(do(ctx, s))
 }
 
+// listJobsWithin returns a ListJobs function that applies timeout to each page.
+func (s *session) listJobsWithin(timeout time.Duration) client.ListJobsFunc {
+	return func(ctx context.Context, req *pb.ListJobsRequest, opts ...grpc.CallOption) (*pb.ListJobsResponse, error) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return s.ListJobs(ctx, req, opts...)
+	}
+}
+
 // checkReachable returns an error if no server responds within timeout. It applies --timeout to a
 // command whose other calls have no time limit.
 func (s *session) checkReachable(ctx context.Context, timeout time.Duration) error {

@@ -7,11 +7,11 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -79,12 +79,15 @@ func (c *slurmCluster) submitNewJobFiles(ctx context.Context) error {
 func (c *slurmCluster) submitJobFile(ctx context.Context, i int, path string) (id string, _ error) {
 	spec, requestID := c.jobs.specs[i], fmt.Sprintf("slurm-%.12x", sha256.Sum256([]byte(path)))
 	// An allocation may have been killed after the submission and before it recorded the job.
-	recent, err := c.session.ListJobs(ctx, &pb.ListJobsRequest{All: true, Newest: true, Gathered: true, Brief: true})
+	req := &pb.ListJobsRequest{All: true, Newest: true, Gathered: true, Brief: true, StoredOnly: true}
+	earlier, err := client.FirstJob(ctx, c.session.ListJobs, req, func(job *pb.Job) bool {
+		return strings.HasSuffix(job.RequestId, requestID)
+	})
 	if err != nil {
 		return "", err
 	}
-	if k := slices.IndexFunc(recent.Jobs, func(v *pb.JobView) bool { return strings.HasSuffix(v.Job.RequestId, requestID) }); k >= 0 {
-		return recent.Jobs[k].Job.Id, nil
+	if earlier != nil {
+		return earlier.Id, nil
 	}
 	for k, need := range c.jobs.dependencies[i] {
 		if need >= 0 {

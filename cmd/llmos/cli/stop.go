@@ -3,22 +3,35 @@ package cli
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/client"
+	"llmos/proto/fault"
+	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
 )
 
+// stopFlags holds the flags of `llmos stop`.
+type stopFlags struct {
+	conn          connectionFlags
+	output        outputFormat
+	reason, user  string
+	labels        []string
+	orphans, runs bool
+}
+
 func (a *app) stopCommand() *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
-	var reason string
-	var orphans, runs bool
+	o := &stopFlags{}
 	cmd := &cobra.Command{
 		Use: "stop JOB...", Short: "Stop jobs or services", Args: func(cmd *cobra.Command, args []string) error {
-			if orphans {
+			if o.orphans {
 				return requireArgCount(0, 0, "no job arguments when --stray is set")(cmd, args)
+			}
+			if len(o.labels) > 0 {
+				return requireArgCount(0, 0, "no job arguments when --label is set")(cmd, args)
 			}
 			return requireArgCount(1, -1, "the IDs or names of one or more jobs")(cmd, args)
 		},
@@ -29,57 +42,174 @@ receive SIGKILL.
 Stopping a cron job ends its schedule. The runs that have already been created continue, and the
 command lists them. Add --runs to stop them too.
 
+With --label, the command stops all of your unfinished jobs, services and cron runs that have the
+label. To select another user's jobs instead, add --user.
+
 Stopping a finished job has no effect.`,
-		Example: "  llmos stop train-1\n  llmos stop first second --reason 'wrong data'",
+		Example: "  llmos stop train-1\n  llmos stop first second --reason 'wrong data'\n  llmos stop --label study=lr",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if orphans {
-				if err := rejectFlags(cmd.Flags(), "with --stray", "remove the flag", "reason", "output", "runs"); err != nil {
-					return err
-				}
+			if err := o.validate(cmd, args); err != nil {
+				return err
 			}
-			if f.json && len(args) > 1 {
-				return invalidInputf("-o json works with only one job, but %d jobs were specified", len(args)).Hint("stop the jobs one at a time")
-			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-				if orphans {
+			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+				if o.orphans {
 					return a.stopOrphanTasks(ctx, s)
 				}
-				for _, job := range args {
-					resp, err := stopJob(ctx, s, &pb.StopJobRequest{JobId: job, Reason: reason}, runs)
-					if err != nil {
-						return err
-					}
-					if err := a.printResult(&f, resp, func() { a.printStopResult(cmp.Or(resp.JobId, job), resp.ContinuingRuns) }); err != nil {
-						return err
-					}
+				// The number of jobs is unlimited, so --timeout applies to each request.
+				if len(o.labels) > 0 {
+					return a.stopLabeledJobs(cmd.Context(), s, o)
 				}
-				return nil
+				return a.stopNamedJobs(cmd.Context(), s, o, args)
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
-	cmd.Flags().StringVar(&reason, "reason", "", "record `TEXT` as the reason for stopping the job")
-	cmd.Flags().BoolVar(&orphans, "stray", false, "after a restore from backup, stop the running tasks that are not in the backup")
-	cmd.Flags().BoolVar(&runs, "runs", false, "also stop the unfinished runs of a cron job")
+	o.conn.addFlags(cmd)
+	o.output.addFlag(cmd)
+	f := cmd.Flags()
+	f.StringVar(&o.reason, "reason", "", "record `TEXT` as the reason for stopping the job")
+	f.BoolVar(&o.orphans, "stray", false, "after a restore from backup, stop the running tasks that are not in the backup")
+	f.BoolVar(&o.runs, "runs", false, "also stop the unfinished runs of a cron job")
+	f.StringArrayVar(&o.labels, "label", nil, "stop your jobs that have the label `NAME=VALUE` (repeatable; a job must have every label)")
+	f.StringVar(&o.user, "user", "", "with --label, stop the jobs of `USER` instead of your own")
 	return cmd
 }
 
-// stopJob stops a job. If runs is true, it also stops the unfinished runs of a cron job.
-func stopJob(ctx context.Context, s *session, req *pb.StopJobRequest, runs bool) (*pb.StopJobResponse, error) {
-	for {
-		resp, err := s.StopJob(ctx, req)
-		if err != nil || !runs || len(resp.ContinuingRuns) == 0 {
-			return resp, err
-		}
-		// The list is bounded, so ask again afterwards. A stopped cron job creates no more runs.
-		for _, id := range resp.ContinuingRuns {
-			if _, err := s.StopJob(ctx, &pb.StopJobRequest{JobId: id, Reason: req.Reason}); err != nil {
-				return nil, err
-			}
-		}
-		req.JobId = resp.JobId
+func (f *stopFlags) validate(cmd *cobra.Command, args []string) error {
+	switch {
+	case f.orphans:
+		return rejectFlags(cmd.Flags(), "with --stray", "remove the flag", "reason", "output", "runs", "label", "user")
+	case f.user == "" && cmd.Flags().Changed("user"):
+		return invalidInputf("--user is empty").Hint("specify a user, or omit --user to stop your own jobs")
+	case len(f.labels) > 0:
+		return joblabels.Validate(f.labels, "--label")
+	case f.output.json && len(args) > 1:
+		return invalidInputf("-o json works with only one job, but %d jobs were specified", len(args)).Hint("stop the jobs one at a time")
 	}
+	return rejectFlags(cmd.Flags(), "without --label", "remove the flag", "user")
+}
+
+// stopNamedJobs stops jobs in order, up to the first job that cannot be stopped.
+func (a *app) stopNamedJobs(ctx context.Context, s *session, f *stopFlags, jobs []string) error {
+	for i, result := range s.StopEach(ctx, jobs, f.reason, f.conn.timeout) {
+		resp, err := f.finishStop(ctx, s, result)
+		if err != nil {
+			return err
+		}
+		show := func() { a.printStopResult(cmp.Or(resp.JobId, jobs[i]), resp.ContinuingRuns) }
+		if err := a.printResult(&f.output, resp, show); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stopLabeledJobs stops the jobs that --label selects. It continues after a job that cannot be
+// stopped, because the user cannot exclude that job from the selection.
+func (a *app) stopLabeledJobs(ctx context.Context, s *session, f *stopFlags) error {
+	ids, err := a.selectLabeledJobs(ctx, s, f)
+	if err != nil {
+		return err
+	}
+	if len(ids) == 0 && f.user == "" {
+		a.eprintf("none of your unfinished jobs match the labels; to select another user's jobs, add --user\n")
+	} else if len(ids) == 0 {
+		a.eprintf("no unfinished jobs of %s match the labels\n", f.user)
+	}
+	stopped := &pb.StopJobsResponse{}
+	var lastErr error
+	for i, result := range s.StopEach(ctx, ids, f.reason, f.conn.timeout) {
+		resp, err := f.finishStop(ctx, s, result)
+		if err != nil {
+			if ctx.Err() != nil {
+				return err
+			}
+			a.eprintf("llmos: cannot stop job %s: %s\n", ids[i], fault.From(err).Fault.Message)
+			lastErr = err
+			continue
+		}
+		stopped.Jobs = append(stopped.Jobs, resp)
+		if !f.output.json {
+			a.printStopResult(resp.JobId, resp.ContinuingRuns)
+		}
+	}
+	if f.output.json {
+		if err := a.printJSON(stopped); err != nil {
+			return err
+		}
+	}
+	if lastErr != nil {
+		last := fault.From(lastErr).Fault
+		return fault.New(last.Kind, "cannot stop %d of the %d selected jobs", len(ids)-len(stopped.Jobs), len(ids)).Hint("%s", last.Hint)
+	}
+	return nil
+}
+
+// selectLabeledJobs returns the IDs of the jobs that --label and --user select.
+func (a *app) selectLabeledJobs(ctx context.Context, s *session, f *stopFlags) ([]string, error) {
+	req := &pb.ListJobsRequest{Label: f.labels, User: f.user, StoredOnly: true, Brief: true}
+	jobs, err := client.AllJobs(ctx, s.listJobsWithin(f.conn.timeout), req)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+	defer cancel()
+	// The CLI checks the owner too, because an older server may ignore the user filter.
+	owner := f.user
+	isOwned := func(v *pb.JobView) bool { return v.GetJob().GetUser() == owner }
+	if owner == "" {
+		if owner, err = a.callerID(ctx, s); err != nil {
+			return nil, err
+		}
+	} else if !slices.ContainsFunc(jobs, isOwned) { // --user is a name
+		replaceUserIDs(ctx, s, jobs, func(v *pb.JobView) *string { return &v.Job.User })
+	}
+	jobs = slices.DeleteFunc(jobs, func(v *pb.JobView) bool { return !isOwned(v) })
+	return jobIDsInStopOrder(jobs), nil
+}
+
+// callerID returns the ID of the user as whom the session acts. A task acts as its job's owner.
+func (a *app) callerID(ctx context.Context, s *session) (string, error) {
+	if s.taskSocket != "" {
+		view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: a.getenv("LLMOS_JOB_ID")})
+		return view.GetJob().GetUser(), err
+	}
+	// A name lookup also returns the caller, and is cheaper than the list of all users.
+	resp, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{NameIds: []string{""}})
+	return resp.GetCaller(), err
+}
+
+// jobIDsInStopOrder returns the IDs to stop for jobs, which are in submission order. It omits the
+// jobs that stop with their array, service or owner. Pending jobs come first, so that none starts
+// in the place of a stopped job. Dependents come before their dependencies.
+func jobIDsInStopOrder(jobs []*pb.JobView) []string {
+	var pending, others []string
+	for _, row := range slices.Backward(groupJobsIntoRows(jobs, false)) {
+		switch job := row.view.GetJob(); {
+		case isReplica(job) || job.GetServing().GetOwner() != nil:
+		case job.GetState() == pb.JobState_JOB_STATE_PENDING:
+			pending = append(pending, job.GetId())
+		default:
+			others = append(others, job.GetId())
+		}
+	}
+	return slices.Concat(pending, others)
+}
+
+// finishStop returns the outcome of a stop. With --runs, it first stops the runs of a cron job.
+func (f *stopFlags) finishStop(ctx context.Context, s *session, result client.StopResult) (*pb.StopJobResponse, error) {
+	resp := result.Response
+	for f.runs && len(resp.GetContinuingRuns()) > 0 {
+		// The list of runs is bounded, so stop the cron job again to get the remaining runs. A
+		// stopped cron job creates no more runs.
+		ids := append(slices.Clone(resp.ContinuingRuns), resp.JobId)
+		for _, next := range s.StopEach(ctx, ids, f.reason, f.conn.timeout) {
+			if next.Err != nil {
+				return nil, next.Err
+			}
+			resp = next.Response
+		}
+	}
+	return resp, result.Err
 }
 
 func (a *app) printStopResult(job string, continuingRuns []string) {

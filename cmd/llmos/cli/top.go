@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -85,6 +86,28 @@ func fetchTopSnapshot(ctx context.Context, s *session, timeout time.Duration) to
 	if err != nil {
 		return topSnapshot{err: err}
 	}
-	jobs, err := s.ListJobs(ctx, &pb.ListJobsRequest{})
-	return topSnapshot{nodes: nodes.GetNodes(), jobs: jobs.GetJobs(), err: err}
+	jobs, err := fetchTopJobs(ctx, s)
+	return topSnapshot{nodes: nodes.GetNodes(), jobs: jobs, err: err}
+}
+
+// fetchTopJobs returns all unfinished jobs. Pending reasons are expensive for the server, so only
+// the jobs of the first page have them.
+func fetchTopJobs(ctx context.Context, s *session) ([]*pb.JobView, error) {
+	first, err := s.ListJobs(ctx, &pb.ListJobsRequest{})
+	if err != nil || !first.More {
+		return first.GetJobs(), err
+	}
+	all, err := client.AllJobs(ctx, s.ListJobs, &pb.ListJobsRequest{StoredOnly: true, Brief: true})
+	if err != nil {
+		return nil, err
+	}
+	started, err := listStartedJobs(ctx, s.ListJobs, &pb.ListJobsRequest{})
+	if err != nil {
+		return nil, err
+	}
+	l := &psList{jobs: map[string]*pb.JobView{}}
+	l.add(all)
+	l.add(first.Jobs)
+	l.add(started)
+	return l.sorted(), nil
 }

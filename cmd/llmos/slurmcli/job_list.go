@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/grpc"
+
 	"llmos/proto/client"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
@@ -20,20 +22,18 @@ import (
 func (c *command) listJobs(ctx context.Context, req *pb.ListJobsRequest) (jobs []*job, _ error) {
 	req.StoredOnly = true
 	arrays := map[string]*pb.Job{}
-	for {
-		resp, err := call(ctx, c, (*client.Client).ListJobs, req)
-		if err != nil {
-			return nil, err
-		}
-		for _, v := range resp.Jobs {
-			if req.After = v.Job.Id; v.Job.Spec.Array != nil {
-				arrays[v.Job.Id] = v.Job
-			} else if spec := v.Job.GetSpec(); spec.GetArray() == nil && spec.GetCron() == nil && v.Job.GetServing() == nil {
-				jobs = append(jobs, &job{Job: v.Job, view: v, array: arrays[v.Job.Parent], user: v.Job.Spec.Slurm.GetUser(), now: c.now})
-			}
-		}
-		if !resp.More {
-			break
+	list := func(ctx context.Context, req *pb.ListJobsRequest, _ ...grpc.CallOption) (*pb.ListJobsResponse, error) {
+		return call(ctx, c, (*client.Client).ListJobs, req)
+	}
+	views, err := client.AllJobs(ctx, list, req)
+	if err != nil {
+		return nil, err
+	}
+	for _, v := range views {
+		if spec := v.Job.Spec; spec.Array != nil {
+			arrays[v.Job.Id] = v.Job
+		} else if spec.Cron == nil && v.Job.Serving == nil {
+			jobs = append(jobs, &job{Job: v.Job, view: v, array: arrays[v.Job.Parent], user: spec.Slurm.GetUser(), now: c.now})
 		}
 	}
 	setPendingReasons(jobs)

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/term"
 
+	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -54,16 +55,15 @@ func terminalSize(tty *os.File) *pb.TerminalSize {
 // FindLatestShellJob returns the ID of the user's newest running shell job. A shell job is
 // recognized by an idle timeout.
 func FindLatestShellJob(ctx context.Context, c pb.ClusterServiceClient, user string) (job string, err error) {
-	resp, err := c.ListJobs(ctx, &pb.ListJobsRequest{State: []pb.JobState{pb.JobState_JOB_STATE_RUNNING}, User: user, Newest: true, Brief: true})
+	req := &pb.ListJobsRequest{State: []pb.JobState{pb.JobState_JOB_STATE_RUNNING}, User: user, Newest: true, Brief: true}
+	shell, err := client.FirstJob(ctx, c.ListJobs, req, func(j *pb.Job) bool {
+		return slices.ContainsFunc(j.GetSpec().GetRoles(), func(r *pb.RoleSpec) bool { return r.IdleAfterMs > 0 })
+	})
 	if err != nil {
 		return "", err
 	}
-	for _, v := range slices.Backward(resp.Jobs) {
-		for _, r := range v.GetJob().GetSpec().GetRoles() {
-			if r.IdleAfterMs > 0 {
-				return v.Job.Id, nil
-			}
-		}
+	if shell != nil {
+		return shell.Id, nil
 	}
 	return "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "you have no running shell jobs").Hint("start a shell with llmos shell, or reconnect to a terminal in another job with: llmos attach JOB")
 }
