@@ -237,6 +237,9 @@ func (c *Controller) runningAttemptAt(e *jobEntry, nowMS int64) scheduler.Runnin
 		e.running = &r
 	}
 	r := *e.running
+	if e.job.Replica != nil {
+		c.protectOldReplica(e.job, &r)
+	}
 	r.CheckpointMS = e.job.SavedMs
 	// Until a checkpoint is registered, assume that the job saves at its declared interval.
 	if every := e.job.GetSpec().GetCheckpointEveryMs(); r.CheckpointMS == 0 && every > 0 && e.attempt.GetRunningMs() > 0 {

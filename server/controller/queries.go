@@ -10,6 +10,7 @@ import (
 	"llmos/server/scheduler"
 	"llmos/server/scheduler/fairshare"
 	"llmos/server/schedulerinput"
+	"llmos/server/serving"
 )
 
 // dryRunJobID is the placeholder ID of the job in a dry run. The value is not a valid job ID.
@@ -22,11 +23,21 @@ const dryRunJobID = "(this job)"
 func (c *Controller) PrepareDryRun(spec *pb.JobSpec, user, serviceID string) func() *pb.PlanJobResponse {
 	job, snapshot, policy := c.dryRunInput(spec, user)
 	st := c.st
+	var replicas []serving.Replica
+	if service := st.Job(serviceID); service != nil {
+		// The new replica takes the place of the service's pending replicas.
+		snapshot.Pending = slices.DeleteFunc(snapshot.Pending, func(j scheduler.Job) bool { return j.Group == serviceID })
+		replicas = c.serviceSnapshot(service).Replicas
+	}
 	return func() *pb.PlanJobResponse {
 		plan := scheduler.Schedule(snapshot, policy)
 		resp := dryRunResponse(&job, plan, st)
-		if serviceID != "" && !resp.StartsNow {
+		if serviceID == "" || resp.StartsNow || len(resp.Evicts) > 0 {
+			return resp
+		}
+		if !serving.CanUpdateWithoutDowntime(replicas, fitCheck(snapshot, policy, serviceID, dryRunJobID)) {
 			resp.BlockedAfterStop = explainBlockedAfterStop(plan, st, serviceID, dryRunJobID)
+			resp.RequiresDowntime = resp.BlockedAfterStop == nil && serving.IsServing(replicas)
 		}
 		return resp
 	}

@@ -30,6 +30,7 @@ type serviceEntry struct {
 	dirty        bool          // the service changed since its last evaluation
 	nextEvalAt   time.Duration // time of the next evaluation; 0 means only after a change
 	lastEvalAt   time.Duration
+	handover     handover
 	rejectReason string // error from the last decision; empty if the decision was accepted
 
 	// adapterBudgetFullAt is when the service may again change its adapter names in a full burst.
@@ -125,6 +126,7 @@ func (l *serviceLoop) nextWakeup(c *Controller) time.Duration {
 func (c *Controller) evaluateService(k *serviceEntry, job *pb.Job) (commands []*pb.Command) {
 	snapshot := c.serviceSnapshot(job)
 	change, again := k.Decide(snapshot)
+	c.updateHandover(k, job.Id, change)
 	weights, weightsAgain := k.DecideWeights(snapshot)
 	if change != nil {
 		commands = append(commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: change}})
@@ -167,6 +169,7 @@ func (l *serviceLoop) proposalDone(c *Controller, ev ProposalDone, applied bool)
 // serviceSnapshot collects the inputs for a decision about a service.
 func (c *Controller) serviceSnapshot(job *pb.Job) *serving.ServiceSnapshot {
 	s := &serving.ServiceSnapshot{Job: job, Traffic: c.services.traffic, Now: c.now, NowMS: c.wallClockMS(), NodesFreed: func(id string) int { return countNodesFreedBy(c.st, id) }}
+	s.NewFitCheck = func() serving.FitCheck { return c.newFitCheck(job) }
 	if weights := job.Serving.GetWeights(); weights.GetCurrent() != nil {
 		s.WeightsUnreachable = !c.st.IsWeightVersionReachable(weights.Current)
 	}

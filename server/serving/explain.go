@@ -43,12 +43,12 @@ func (p *reconcilePass) addLastProbes(x *pb.Explanation, described *Replica) {
 // explain sets the main reason and remedy. It returns the replica whose readiness the reason
 // describes, or nil.
 func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explanation, startsAlone func(string) bool) *Replica {
-	ready := countAvailable(p.current) + countAvailable(p.old)
+	ready := p.countServing()
 	summary := fmt.Sprintf("%d of %s ready", ready, formatReplicaCount(p.desired))
-	rollingOut := p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY || p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_ROLLING
+	rollingOut := p.isRollingOut()
 	short := ready < p.desired || rollingOut
 	all := append(append([]*Replica(nil), p.current...), p.old...)
-	if c := p.crashHistoryFor(p.status.GetRevision()); c.consecutive > 0 && short && countAvailable(p.current) < p.desired {
+	if c := p.crashHistoryFor(p.status.GetRevision()); c.consecutive > 0 && short && countAvailable(p.current) < p.targetCount() {
 		x.Reason, x.Remedy = summary+": "+c.describe(), "to see the replica's output, run: llmos logs "+c.newest.GetId()
 		if c.backoffUntilMS > 0 {
 			x.Details = append(x.Details, fmt.Sprintf("the next replica starts in %s", (time.Duration(c.backoffUntilMS-p.NowMS)*time.Millisecond).Round(time.Second)))
@@ -58,7 +58,7 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 	for _, r := range all {
 		if r.Job.GetState() == pb.JobState_JOB_STATE_PENDING && short {
 			reason := waits(r.Job.GetId())
-			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is pending: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.singleReplicaRemedy(r, startsAlone), reason.GetRemedy())
+			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is pending: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.stopFirstRemedy(r, startsAlone), reason.GetRemedy())
 			x.Details, x.ExpectedStartMs = reason.GetDetails(), reason.GetExpectedStartMs()
 			return nil
 		}
@@ -90,7 +90,7 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 	case p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY:
 		x.Reason = fmt.Sprintf("revision %d is running as a canary on %s, alongside the previous revision", p.status.GetRevision(), formatReplicaCount(len(p.current)))
 	case rollingOut:
-		x.Reason = fmt.Sprintf("rolling out revision %d: %d of %s updated", p.status.GetRevision(), countAvailable(p.current), formatReplicaCount(p.desired))
+		x.Reason = fmt.Sprintf("rolling out revision %d: %d of %s updated", p.status.GetRevision(), countAvailable(p.current), formatReplicaCount(p.targetCount()))
 	case p.desired == 0:
 		x.Reason, x.Remedy = "scaled to zero, because the service received no requests", "the next request starts a replica"
 		if other := p.status.GetYieldedTo(); other != "" {

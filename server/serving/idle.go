@@ -48,11 +48,11 @@ func (s *ServiceSnapshot) IdleReplicas() (idle []IdleReplica, surplus int) {
 
 // Yield returns the change that retires the given idle replicas for the service forService. The
 // change also lowers the desired count, so that the service does not replace the replicas.
-func (s *ServiceSnapshot) Yield(replicaIDs []string, forService string) *pb.ChangeReplicas {
+func (s *ServiceSnapshot) Yield(ids []string, forService string) *pb.ChangeReplicas {
 	p := newReconcilePass(nil, s)
 	placed := countMatching(slices.Concat(p.current, p.old), func(r *Replica) bool { return r.PlacedMS > 0 && !r.Unreachable })
-	p.change.Replicas = max(int32(min(placed-len(replicaIDs), p.desired)), p.spec.GetReplicasMin())
-	p.change.Retire = replicaIDs
+	p.change.Replicas = max(int32(min(placed-len(ids), p.desired)), p.spec.GetReplicasMin())
+	p.change.Retire = ids
 	p.change.YieldTo = forService
 	p.change.Reason = "stopped idle replicas to free capacity for " + forService
 	return p.change

@@ -99,7 +99,7 @@ func (w *serviceSim) checkServiceConverges(t *rapid.T) {
 	switch {
 	case w.cut > 0:
 		wrong = fmt.Sprintf("%d requests were interrupted, want 0", w.cut)
-	case v.Rollout != pb.RolloutState_ROLLOUT_STATE_DONE && v.Replicas > 0:
+	case v.Rollout != pb.RolloutState_ROLLOUT_STATE_DONE:
 		wrong = "the rollout is still in progress, want it done"
 	case w.readyCount() != int(v.Replicas) || len(w.replicas) != int(v.Replicas):
 		wrong = fmt.Sprintf("%d of %d desired replicas are ready and %d exist, want all three counts equal", w.readyCount(), v.Replicas, len(w.replicas))

@@ -25,8 +25,8 @@ func (p *reconcilePass) reconcileReplicas() {
 		p.moveReplicas()
 	case len(p.old) == 0 || p.desired == 0:
 		p.retireReplicas(p.old, len(p.old))
-		p.startReplicas(p.desired - countReachable(p.current))
-		p.retireSurplus(p.current, p.desired)
+		p.startReplicas(p.targetCount() - countReachable(p.current))
+		p.retireSurplus(p.current, p.targetCount())
 	case p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY && p.change.Rollout == pb.RolloutState_ROLLOUT_STATE_UNSPECIFIED:
 		p.runTrialReplicas(int(p.spec.GetRollout().GetCanary()))
 	case countMatching(p.current, wasEverReady) == 0 && p.status.GetPrevious() != nil:
@@ -101,12 +101,12 @@ func (p *reconcilePass) runTrialReplicas(few int) {
 	p.retireSurplus(p.current, few)
 	if p.status.GetPrevious() != nil {
 		c := p.crashHistoryFor(p.status.GetPreviousRevision())
-		if n := p.allowedStarts(p.desired-countReachable(p.old)-p.countRetiredForCapacity(), p.old, c); n > 0 {
+		if n := p.allowedStarts(p.countMissingOld(), p.old, c); n > 0 {
 			p.change.StartPrevious = int32(n)
 			p.setReasonIfEmpty(p.startReason(c, p.old))
 		}
 	}
-	p.retireSurplus(p.old, p.desired)
+	p.retireOldSurplus()
 }
 
 // startReplicas starts up to missing replicas of the newest revision, subject to crash backoff.
@@ -141,6 +141,9 @@ func (p *reconcilePass) startReason(c crashHistory, replicas []*Replica) string 
 	}
 	if len(p.old) > 0 {
 		return p.replacementReason()
+	}
+	if p.desired == 0 {
+		return fmt.Sprintf("starting one replica to test revision %d", p.status.GetRevision())
 	}
 	return fmt.Sprintf("the service needs %s", formatReplicaCount(p.desired))
 }

@@ -3,6 +3,7 @@ package serving
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
@@ -12,20 +13,48 @@ import (
 func (p *reconcilePass) advanceRollout() {
 	revision := p.status.GetRevision()
 	switch state := p.status.GetRollout(); {
-	case state == pb.RolloutState_ROLLOUT_STATE_DONE || state == pb.RolloutState_ROLLOUT_STATE_UNSPECIFIED:
-	case p.desired == 0: // scaled to zero: the revision cannot be evaluated until requests arrive
-	case len(p.old) == 0 && countAvailable(p.current) >= p.desired && p.isRollback():
+	case !p.isRollingOut():
+	case p.isReplaced() && p.isRollback():
 		p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_DONE, p.status.GetReason())
-	case len(p.old) == 0 && countAvailable(p.current) >= p.desired && !p.isNewRevisionStable():
-	case len(p.old) == 0 && countAvailable(p.current) >= p.desired:
+	case p.isReplaced() && !p.isNewRevisionStable():
+	case p.isReplaced():
 		p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_DONE, fmt.Sprintf("the rollout of revision %d is complete", revision))
-	case state == pb.RolloutState_ROLLOUT_STATE_CANARY && len(p.old) == 0:
+	case state == pb.RolloutState_ROLLOUT_STATE_CANARY && !p.hasCanaryBaseline():
 		p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_ROLLING, fmt.Sprintf("skipping the canary trial of revision %d, because no old replicas remain for comparison", revision))
 	case state == pb.RolloutState_ROLLOUT_STATE_CANARY:
 		if good := p.canaryPromotionReason(); good != "" {
 			p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_ROLLING, good)
 		}
 	}
+}
+
+// isRollingOut reports whether a rollout is in progress and this pass has not completed it.
+func (p *reconcilePass) isRollingOut() bool {
+	state := p.status.GetRollout()
+	inProgress := state == pb.RolloutState_ROLLOUT_STATE_CANARY || state == pb.RolloutState_ROLLOUT_STATE_ROLLING
+	return inProgress && p.change.Rollout != pb.RolloutState_ROLLOUT_STATE_DONE
+}
+
+// targetCount returns the number of replicas that the newest revision needs. A service that has
+// scaled to zero tests a new revision with one replica.
+func (p *reconcilePass) targetCount() int {
+	if p.isRollingOut() && !p.isRollback() {
+		return max(p.desired, 1)
+	}
+	return p.desired
+}
+
+// isReplaced reports whether only the newest revision remains, and all of its replicas are
+// available. Once one replica is available, the replicas that lack capacity are not awaited.
+func (p *reconcilePass) isReplaced() bool {
+	if len(p.old) > 0 {
+		return false
+	}
+	settled := countAvailable(p.current)
+	if settled > 0 && len(p.leavingReplicas()) == 0 && p.service.capacity.successor == "" {
+		settled += countMatching(p.current, p.lacksCapacity)
+	}
+	return settled >= p.targetCount()
 }
 
 func (p *reconcilePass) setRolloutState(to pb.RolloutState, reason string) {
@@ -97,6 +126,15 @@ const (
 	canaryLatencySlack            = 100 * time.Millisecond // added to that limit, so that small differences are ignored
 	canaryConfidenceSigmas        = 2                      // standard errors above the error limit that fail a canary early
 )
+
+// hasCanaryBaseline reports whether old replicas exist with which the canaries can be compared. An
+// old replica that serves no requests counts only until a canary is available.
+func (p *reconcilePass) hasCanaryBaseline() bool {
+	hasCanary := countAvailable(p.current) > 0
+	return slices.ContainsFunc(p.old, func(r *Replica) bool {
+		return !hasCanary || r.Unreachable || !p.isPersistentlyUnavailable(r)
+	})
+}
 
 // canaryBaseline holds the request counters from the start of a canary comparison.
 type canaryBaseline struct {

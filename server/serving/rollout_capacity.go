@@ -2,116 +2,242 @@ package serving
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
 )
 
 const (
-	// freeCapacityDelay is how long a replica of a new revision may be pending before an old
-	// replica is retired to free capacity.
+	// freeCapacityDelay is how long a replica of a new revision may be pending before replicas that
+	// serve requests are retired to free capacity.
 	freeCapacityDelay = 10 * time.Second
-	// unschedulableTimeout is how long the new replica may remain pending after capacity was freed
-	// before the rollout fails.
+	// roomSearchInterval is the time between two searches for capacity while no replica changes.
+	roomSearchInterval = 5 * time.Second
+	// unschedulableTimeout is how long a rollout may be blocked before it fails.
 	unschedulableTimeout = 2 * time.Minute
 )
 
-// rolloutCapacity tracks whether a rollout is blocked by a lack of capacity. A service that fills
-// the cluster leaves no capacity for extra replicas.
+// rolloutCapacity tracks how the rollout of one revision gets capacity. A service that fills the
+// cluster or its queue's limit leaves no capacity for extra replicas.
 type rolloutCapacity struct {
 	pendingSince map[string]time.Duration // when each pending replica was first seen pending
-	freedAt      time.Duration            // when the replica retired for capacity finished draining; 0 if none
+	blockedSince time.Duration            // since when no capacity can be freed; 0 if not blocked
+
+	successor     string // ID of the pending replica for which old replicas release their capacity
+	awaitsMore    bool   // the successor also needs replicas that may not be retired yet
+	retired       int    // old replicas that were retired for capacity and must not be replaced
+	servingBefore int    // available replicas before one was last retired for capacity; 0 if never
+
+	searched     replicaCounts // at the last search
+	nextSearchAt time.Duration
 }
 
-// trackPendingReplicas updates pendingSince, and advances freedAt while replicas are still
-// draining.
-func (r *rolloutCapacity) trackPendingReplicas(d *reconcilePass) {
+// replicaCounts detects the changes that require a new search for capacity.
+type replicaCounts struct{ all, old, pending, available int }
+
+// Successor returns the ID of the replica that must get the capacity that old replicas release, or
+// "". awaitsMore is true if more old replicas will be retired for that replica.
+func (rc *Reconciler) Successor() (id string, awaitsMore bool) {
+	return rc.capacity.successor, rc.capacity.awaitsMore
+}
+
+// trackPendingReplicas updates pendingSince, and forgets a successor that is no longer pending.
+func (c *rolloutCapacity) trackPendingReplicas(p *reconcilePass) {
 	waits := map[string]time.Duration{}
-	for i := range d.Replicas {
-		if job := d.Replicas[i].Job; job.GetState() == pb.JobState_JOB_STATE_PENDING {
-			since, known := r.pendingSince[job.GetId()]
+	for _, r := range p.current {
+		if r.isPending() {
+			since, known := c.pendingSince[r.Job.GetId()]
 			if !known {
-				since = d.Now
+				since = p.Now
 			}
-			waits[job.GetId()] = since
+			waits[r.Job.GetId()] = since
 		}
 	}
-	r.pendingSince = waits
-	if r.freedAt > 0 && len(d.retiring) > 0 {
-		r.freedAt = d.Now
+	c.pendingSince = waits
+	if _, pending := waits[c.successor]; !pending {
+		c.successor = ""
+	}
+	if len(waits) == 0 || slices.ContainsFunc(p.current, (*Replica).isStarting) {
+		c.blockedSince = 0
 	}
 }
 
-// firstPendingLongerThan returns the first of replicas that has been pending for at least duration,
-// or nil.
-func (p *reconcilePass) firstPendingLongerThan(replicas []*Replica, duration time.Duration) *Replica {
-	for _, r := range replicas {
-		since, waits := p.service.capacity.pendingSince[r.Job.GetId()]
-		if waits && p.Now-since >= duration {
-			return r
-		}
-		if waits {
-			p.requeueAfter(since + duration - p.Now)
-		}
+// lacksCapacity reports whether r has been pending for freeCapacityDelay, and is not waiting for a
+// preemption.
+func (p *reconcilePass) lacksCapacity(r *Replica) bool {
+	since, pending := p.service.capacity.pendingSince[r.Job.GetId()]
+	if !pending {
+		return false
 	}
-	return nil
+	if p.isPreempting(r) {
+		p.requeueAt(r.Job.Claim.UntilMs)
+		return false
+	}
+	left := since + freeCapacityDelay - p.Now
+	p.requeueAfter(left)
+	return left <= 0
 }
 
-// retireOldToFreeCapacity retires one old replica if a new replica cannot be placed and another
-// replica remains available. The service is never more than one replica short. A job's new weights also
-// replace the only replica of its service, because the job waits for them.
+func (p *reconcilePass) isPreempting(r *Replica) bool {
+	claim := r.Job.GetClaim()
+	return claim.GetKind() == pb.ClaimKind_CLAIM_KIND_PREEMPT && claim.UntilMs > p.NowMS
+}
+
+// retireOldToFreeCapacity retires the old replicas whose capacity the first pending replica of the
+// new revision needs. It retires none unless the pending replica then fits.
 func (p *reconcilePass) retireOldToFreeCapacity() {
-	if len(p.old) == 0 || len(p.retiring)+len(p.change.Retire)+len(p.change.Stop) > 0 {
+	at := slices.IndexFunc(p.current, (*Replica).isPending)
+	if at < 0 || !p.isRollingOut() || len(p.change.Retire)+len(p.change.Stop) > 0 || !p.startRoomSearch() {
 		return
 	}
-	ready := countAvailable(p.old) + countAvailable(p.current)
-	if ready < 2 && !p.restartsForOwner() || ready < p.desired || countAvailable(p.old) == 0 {
+	c := &p.service.capacity
+	pending := p.current[at]
+	isReleasing := len(p.leavingReplicas()) > 0
+	if p.isPreempting(pending) {
 		return
 	}
-	if r := p.firstPendingLongerThan(p.current, freeCapacityDelay); r != nil {
-		p.retireReplicas(p.old, 1)
-		p.service.capacity.freedAt = p.Now
-		p.change.Reason = fmt.Sprintf("stopping a replica of the old revision to free capacity for the pending replica %s", r.Job.GetId())
+	c.awaitsMore = false
+	victims, ok := p.findRoomAmongOld()
+	if ok && len(victims) == 0 && !isReleasing {
+		if c.successor != "" || !p.lacksCapacity(pending) { // the next scheduling pass places it
+			return
+		}
+		// The free capacity is held for another job, so the service must give a replica in return.
+		victims = p.inRetirementOrder(filterReplicas(p.old, func(r *Replica) bool { return !r.Unreachable }))
+		victims = victims[:min(len(victims), 1)]
+		ok = len(victims) > 0
+	}
+	serving := countMatching(victims, func(r *Replica) bool { return !p.isPersistentlyUnavailable(r) })
+	if !ok || serving > 0 && !p.canSpare(serving) {
+		p.markBlocked()
+		return
+	}
+	c.blockedSince = 0
+	if isReleasing {
+		c.successor = pending.Job.GetId()
+	}
+	isDue := c.successor != "" || p.lacksCapacity(pending)
+	c.awaitsMore = serving > 0 && (!isDue || !p.isNewRevisionStable())
+	if c.awaitsMore {
+		return
+	}
+	// Pending old replicas would compete for the freed capacity.
+	victims = filterReplicas(p.old, func(r *Replica) bool { return r.isPending() || slices.Contains(victims, r) })
+	p.retireReplicas(victims, len(victims))
+	p.change.StartPrevious = 0
+	c.successor = pending.Job.GetId()
+	c.retired += len(victims)
+	if serving > 0 {
+		c.servingBefore = p.countServing()
+	}
+	if len(victims) > 0 && !p.isRollback() { // users look for the reason of a rollback
+		p.change.Reason = fmt.Sprintf("stopping %s of the old revision to free capacity for the pending replica %s",
+			formatReplicaCount(len(victims)), c.successor)
 	}
 }
+
+// startRoomSearch reports whether a search for capacity is due, and schedules the next search.
+func (p *reconcilePass) startRoomSearch() bool {
+	c := &p.service.capacity
+	counts := replicaCounts{len(p.Replicas), len(p.old), len(c.pendingSince), p.countServing()}
+	isDue := counts != c.searched || p.Now >= c.nextSearchAt
+	if isDue {
+		c.searched = counts
+		c.nextSearchAt = p.Now + roomSearchInterval
+	}
+	p.requeueAfter(c.nextSearchAt - p.Now)
+	return isDue
+}
+
+// markBlocked records that no capacity can be freed now. Unless a new replica is starting, the
+// service may replace its missing old replicas again.
+func (p *reconcilePass) markBlocked() {
+	c := &p.service.capacity
+	if c.blockedSince == 0 && !slices.ContainsFunc(p.current, (*Replica).isStarting) {
+		c.blockedSince = p.Now
+		c.successor = ""
+		c.retired = 0
+	}
+}
+
+// canSpare reports whether n replicas that serve requests may be retired now. One replica must
+// remain. A job's new weights also replace the only replica of its service, because the job waits
+// for them.
+func (p *reconcilePass) canSpare(n int) bool {
+	ready := p.countServing() - (n - 1) // before the last of the n replicas is retired
+	if ready < 2 && !p.restartsForOwner() {
+		return false
+	}
+	if p.countServing() >= p.desired {
+		return true
+	}
+	// A service that is short of replicas waits until its previous step has succeeded or was undone.
+	if slices.ContainsFunc(p.current, (*Replica).isStarting) {
+		return false
+	}
+	return countAvailable(p.current) > 0 || p.countServing() >= p.service.capacity.servingBefore || p.restartsForOwner()
+}
+
+func (p *reconcilePass) countServing() int { return countAvailable(p.current) + countAvailable(p.old) }
 
 // restartsForOwner reports whether the rollout changes only the weights of a service that a job owns.
 func (p *reconcilePass) restartsForOwner() bool {
 	return p.status.GetOwner() != nil && p.status.GetWeights().GetNextRevision() == p.status.GetRevision()
 }
 
-// countRetiredForCapacity returns the number of old replicas that were retired to free capacity and
-// must not be replaced.
-func (p *reconcilePass) countRetiredForCapacity() int {
-	if p.service.capacity.freedAt > 0 && countReachable(p.current) > 0 {
-		return 1
+// countMissingOld returns the number of old replicas to replace while the new revision is on trial.
+func (p *reconcilePass) countMissingOld() int {
+	missing := p.desired - countReachable(p.old)
+	switch {
+	case p.service.capacity.successor != "":
+		return 0
+	case countReachable(p.current) > 0:
+		return missing - p.service.capacity.retired
 	}
-	return 0
+	return missing
 }
 
-// unschedulableReason returns a failure reason if a new replica is still pending although capacity
-// was freed. Otherwise, it returns "".
+// retireOldSurplus is like retireSurplus for the old replicas. If an update lowers the replica
+// count, the replicas whose capacity the first new replica needs are retired first.
+func (p *reconcilePass) retireOldSurplus() {
+	surplus := countAvailable(p.old) - p.desired
+	remaining := p.old
+	if surplus > 0 && !slices.ContainsFunc(p.current, (*Replica).holdsCapacity) {
+		victims, _ := p.findRoomAmongOld()
+		victims = filterReplicas(victims, (*Replica).isAvailable)
+		victims = victims[:min(len(victims), surplus)]
+		p.retireReplicas(victims, len(victims))
+		remaining = filterReplicas(p.old, func(r *Replica) bool { return !slices.Contains(victims, r) })
+	}
+	p.retireSurplus(remaining, p.desired)
+}
+
+// unschedulableReason returns a failure reason if the rollout has been blocked for
+// unschedulableTimeout, or else "". A service that never had a replica to spare keeps waiting.
 func (p *reconcilePass) unschedulableReason() string {
-	made := p.service.capacity.freedAt
+	c := &p.service.capacity
 	// New weights need no more resources, so a rollback would not fit either.
-	if made == 0 || len(p.retiring) > 0 || p.restartsForOwner() {
+	if c.blockedSince == 0 || p.restartsForOwner() || c.servingBefore == 0 && p.countServing() < 2 {
 		return ""
 	}
-	if left := made + unschedulableTimeout - p.Now; left > 0 {
+	if len(p.old) == 0 && countAvailable(p.current) > 0 {
+		return "" // the new revision has taken over
+	}
+	if left := c.blockedSince + unschedulableTimeout - p.Now; left > 0 {
 		p.requeueAfter(left)
 		return ""
 	}
-	if r := p.firstPendingLongerThan(p.current, unschedulableTimeout); r != nil {
-		return fmt.Sprintf("replica %s cannot be scheduled, even after an old replica was stopped to free capacity", r.Job.GetId())
-	}
-	return ""
+	pending := p.current[slices.IndexFunc(p.current, (*Replica).isPending)]
+	return fmt.Sprintf("replica %s cannot be scheduled, and the service cannot free enough capacity while it serves requests", pending.Job.GetId())
 }
 
-// singleReplicaRemedy returns advice for a rollout whose pending replica needs the resources of the
-// service's only replica. In any other case, it returns "".
-func (p *reconcilePass) singleReplicaRemedy(pending *Replica, startsAlone func(jobID string) bool) string {
-	if p.desired != 1 || countAvailable(p.old) != 1 || len(p.current) == 0 || !startsAlone(pending.Job.GetId()) {
+// stopFirstRemedy returns advice for a blocked rollout whose pending replica needs the resources of
+// the last old replica. In any other case, it returns "".
+func (p *reconcilePass) stopFirstRemedy(pending *Replica, startsAlone func(jobID string) bool) string {
+	isBlocked := p.service.capacity.blockedSince > 0 && countAvailable(p.current) == 0
+	if !isBlocked || countAvailable(p.old) == 0 || !startsAlone(pending.Job.GetId()) {
 		return ""
 	}
-	return "free the resources that the new replica needs; to stop the old replica first, which causes downtime, run: llmos serve --stop-first FILE"
+	return "free the resources that the new replica needs; to stop the old revision first, which causes downtime, run: llmos serve --stop-first FILE"
 }

@@ -45,6 +45,8 @@ type ServiceSnapshot struct {
 	// NodesFreed returns the number of nodes that stopping the replica jobID would empty. Among
 	// otherwise equal replicas, the replica with the highest number is retired first.
 	NodesFreed func(jobID string) int
+	// NewFitCheck returns the check for the next replica of the newest revision.
+	NewFitCheck func() FitCheck
 	// WeightsUnreachable is true if no ready node stores the current weights.
 	WeightsUnreachable bool
 }
@@ -177,7 +179,9 @@ func (p *reconcilePass) setReasonIfEmpty(reason string) {
 // trackReadiness records the startup times of replicas and when replicas became unready.
 func (rc *Reconciler) trackReadiness(d *reconcilePass) {
 	if rc.revision != d.status.GetRevision() {
-		rc.revision, rc.canary, rc.capacity.freedAt = d.status.GetRevision(), canaryBaseline{}, 0
+		rc.revision = d.status.GetRevision()
+		rc.canary = canaryBaseline{}
+		rc.capacity = rolloutCapacity{}
 	}
 	rc.capacity.trackPendingReplicas(d)
 	unready := map[string]time.Duration{}
@@ -209,7 +213,7 @@ func (rc *Reconciler) trackReadiness(d *reconcilePass) {
 // autoscale updates the desired replica count from the autoscaler's decision.
 func (p *reconcilePass) autoscale() {
 	load := p.Traffic.ServiceLoad(p.Job.GetId(), p.Now)
-	load.Ready = countAvailable(p.current) + countAvailable(p.old)
+	load.Ready = p.countServing()
 	v := p.service.scaler.Decide(p.spec, p.desired, load, p.Now)
 	p.requeueAfter(v.RequeueAfter)
 	if v.Replicas != p.desired {
@@ -224,19 +228,25 @@ func (p *reconcilePass) retireReplicas(from []*Replica, n int) {
 	if n <= 0 {
 		return
 	}
-	victims := slices.Clone(from)
-	nodesFreed := map[string]int{}
-	for _, r := range victims {
-		nodesFreed[r.Job.GetId()] = p.NodesFreed(r.Job.GetId())
-	}
-	slices.SortStableFunc(victims, func(a, b *Replica) int { return p.compareRetirementOrder(a, b, nodesFreed) })
-	for _, r := range victims[:min(n, len(victims), maxChangesPerDecision)] {
+	allowed := maxChangesPerDecision - len(p.change.Retire)
+	for _, r := range p.inRetirementOrder(from)[:min(n, len(from), allowed)] {
 		if r.Job.GetReplica().GetReadyMs() == 0 {
 			p.change.Stop = append(p.change.Stop, r.Job.GetId())
 		} else {
 			p.change.Retire = append(p.change.Retire, r.Job.GetId())
 		}
 	}
+}
+
+// inRetirementOrder returns a copy of replicas that is sorted by compareRetirementOrder.
+func (p *reconcilePass) inRetirementOrder(replicas []*Replica) []*Replica {
+	sorted := slices.Clone(replicas)
+	nodesFreed := map[string]int{}
+	for _, r := range sorted {
+		nodesFreed[r.Job.GetId()] = p.NodesFreed(r.Job.GetId())
+	}
+	slices.SortStableFunc(sorted, func(a, b *Replica) int { return p.compareRetirementOrder(a, b, nodesFreed) })
+	return sorted
 }
 
 // compareRetirementOrder orders replicas so that the replica whose loss costs least comes first.

@@ -22,6 +22,7 @@ type replicaBehavior struct {
 	crash   time.Duration // time until a replica crashes; 0 means never
 	fails   float64       // fraction of requests that fail
 	latency time.Duration // time to first byte
+	slots   int           // slots that a replica occupies on its node; 0 means 1
 }
 
 // serviceSim simulates a service with a few nodes, gateways and requests. It applies the
@@ -36,6 +37,7 @@ type serviceSim struct {
 	silent        map[int]time.Duration
 	nodes         int
 	slots         int // number of replicas that fit on each node
+	limit         int // slots that the queue may use; 0 means no limit
 	gateways      []*simGateway
 	draw          *rand.Rand
 	rate          float64 // requests per second
@@ -126,6 +128,9 @@ func (w *serviceSim) advanceTime(d time.Duration) {
 
 func (w *serviceSim) serviceSnapshot() *serving.ServiceSnapshot {
 	snapshot := &serving.ServiceSnapshot{Job: w.job, Finished: w.past, Traffic: w.traffic, Now: w.now, NowMS: w.nowMS(), NodesFreed: func(string) int { return 0 }}
+	snapshot.NewFitCheck = func() serving.FitCheck {
+		return func(ended []string) bool { return w.findNode(w.job.Serving.Revision, ended) >= 0 }
+	}
 	for _, r := range w.replicas {
 		one := serving.Replica{Job: r.job}
 		if r.node >= 0 {
@@ -272,24 +277,37 @@ func (w *serviceSim) placeReplicas() {
 		if r.node >= 0 {
 			continue
 		}
-		held := make([]int, w.nodes)
-		for _, o := range w.replicas {
-			if o.node >= 0 {
-				held[o.node]++
-			}
-		}
-		best := -1
-		for n := range held {
-			if _, silent := w.silent[n]; !silent && held[n] < w.slots && (best < 0 || held[n] < held[best]) {
-				best = n
-			}
-		}
+		best := w.findNode(r.job.Replica.Revision, nil)
 		if best < 0 {
-			return
+			continue
 		}
 		r.node, r.placed, r.job.State, r.job.StartedMs = best, w.now, pb.JobState_JOB_STATE_RUNNING, w.nowMS()
 		w.changed = true
 	}
+}
+
+// findNode returns the node for a replica of a revision if the given replicas had ended, or -1.
+func (w *serviceSim) findNode(revision uint64, ended []string) int {
+	need := max(w.behaviors[revision].slots, 1)
+	total := need
+	held := make([]int, w.nodes)
+	for _, r := range w.replicas {
+		if r.node >= 0 && !slices.Contains(ended, r.job.Id) {
+			slots := max(w.behaviors[r.job.Replica.Revision].slots, 1)
+			held[r.node] += slots
+			total += slots
+		}
+	}
+	if w.limit > 0 && total > w.limit {
+		return -1
+	}
+	best := -1
+	for n := range held {
+		if _, silent := w.silent[n]; !silent && held[n]+need <= w.slots && (best < 0 || held[n] < held[best]) {
+			best = n
+		}
+	}
+	return best
 }
 
 // readyCount returns the number of replicas that accept requests.

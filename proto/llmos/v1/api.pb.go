@@ -266,10 +266,15 @@ type SubmitJobResponse struct {
 	// Revision number, if the job is a service.
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Potential problems with the job as submitted, one sentence each.
-	Warnings      []string `protobuf:"bytes,354,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	JobNumber     uint64   `protobuf:"varint,1800,opt,name=job_number,json=jobNumber,proto3" json:"job_number,omitempty"` // See Job.number.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,354,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// True if a service update was accepted, but cannot get the capacity for its first replica now.
+	// A warning states the cause.
+	UpdateBlocked bool `protobuf:"varint,1900,opt,name=update_blocked,json=updateBlocked,proto3" json:"update_blocked,omitempty"`
+	// True if the blocked update would proceed after all replicas of older revisions were stopped.
+	RequiresDowntime bool   `protobuf:"varint,1901,opt,name=requires_downtime,json=requiresDowntime,proto3" json:"requires_downtime,omitempty"`
+	JobNumber        uint64 `protobuf:"varint,1800,opt,name=job_number,json=jobNumber,proto3" json:"job_number,omitempty"` // See Job.number.
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *SubmitJobResponse) Reset() {
@@ -335,6 +340,20 @@ func (x *SubmitJobResponse) GetWarnings() []string {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *SubmitJobResponse) GetUpdateBlocked() bool {
+	if x != nil {
+		return x.UpdateBlocked
+	}
+	return false
+}
+
+func (x *SubmitJobResponse) GetRequiresDowntime() bool {
+	if x != nil {
+		return x.RequiresDowntime
+	}
+	return false
 }
 
 func (x *SubmitJobResponse) GetJobNumber() uint64 {
@@ -1824,6 +1843,9 @@ type PlanJobResponse struct {
 	// Why a new replica would not start even if the current replicas of the service stopped first.
 	// Set only if the spec updates a running service and stopping the replicas would not help.
 	BlockedAfterStop *Explanation `protobuf:"bytes,40,opt,name=blocked_after_stop,json=blockedAfterStop,proto3" json:"blocked_after_stop,omitempty"`
+	// True if the spec updates a running service, and a new replica would start only after all
+	// replicas that serve requests were stopped.
+	RequiresDowntime bool `protobuf:"varint,1900,opt,name=requires_downtime,json=requiresDowntime,proto3" json:"requires_downtime,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1898,6 +1920,13 @@ func (x *PlanJobResponse) GetBlockedAfterStop() *Explanation {
 		return x.BlockedAfterStop
 	}
 	return nil
+}
+
+func (x *PlanJobResponse) GetRequiresDowntime() bool {
+	if x != nil {
+		return x.RequiresDowntime
+	}
+	return false
 }
 
 // PlannedTask is the placement that the scheduler would choose for a task.
@@ -6870,13 +6899,15 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12\x16\n" +
 	"\x06update\x18\x03 \x01(\bR\x06update\x12\x1f\n" +
-	"\apayload\x18\x88\x0e \x01(\fB\x04\xc0\x8c\x19\x01R\apayload\"\xc4\x01\n" +
+	"\apayload\x18\x88\x0e \x01(\fB\x04\xc0\x8c\x19\x01R\apayload\"\x9a\x02\n" +
 	"\x11SubmitJobResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12)\n" +
 	"\x10repeated_request\x18\x03 \x01(\bR\x0frepeatedRequest\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x1b\n" +
-	"\bwarnings\x18\xe2\x02 \x03(\tR\bwarnings\x12\x1e\n" +
+	"\bwarnings\x18\xe2\x02 \x03(\tR\bwarnings\x12&\n" +
+	"\x0eupdate_blocked\x18\xec\x0e \x01(\bR\rupdateBlocked\x12,\n" +
+	"\x11requires_downtime\x18\xed\x0e \x01(\bR\x10requiresDowntime\x12\x1e\n" +
 	"\n" +
 	"job_number\x18\x88\x0e \x01(\x04R\tjobNumber\"C\n" +
 	"\x11SubmitJobsRequest\x12.\n" +
@@ -6996,7 +7027,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"error_line\x18\x06 \x01(\tR\terrorLine\x12\x10\n" +
 	"\x03log\x18\a \x03(\tR\x03log\"7\n" +
 	"\x0ePlanJobRequest\x12%\n" +
-	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\"\x96\x02\n" +
+	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\"\xc4\x02\n" +
 	"\x0fPlanJobResponse\x12\x1d\n" +
 	"\n" +
 	"starts_now\x18\x01 \x01(\bR\tstartsNow\x12+\n" +
@@ -7005,7 +7036,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06evicts\x18\x04 \x03(\tR\x06evicts\x12!\n" +
 	"\fnext_copy_ms\x18\xb4\x01 \x01(\x03R\n" +
 	"nextCopyMs\x12C\n" +
-	"\x12blocked_after_stop\x18( \x01(\v2\x15.llmos.v1.ExplanationR\x10blockedAfterStop\"\x97\x01\n" +
+	"\x12blocked_after_stop\x18( \x01(\v2\x15.llmos.v1.ExplanationR\x10blockedAfterStop\x12,\n" +
+	"\x11requires_downtime\x18\xec\x0e \x01(\bR\x10requiresDowntime\"\x97\x01\n" +
 	"\vPlannedTask\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x12\n" +
