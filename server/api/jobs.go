@@ -49,7 +49,9 @@ func (s *clusterService) SubmitJob(ctx context.Context, req *pb.SubmitJobRequest
 	}
 	if rollback := rollbackCommand(st, req.Spec, callerUserID(ctx)); req.GetUpdate() && rollback != nil {
 		if res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: rollback}}); err == nil { // on error, fall back to a normal update
-			return &pb.SubmitJobResponse{JobId: rollback.JobId, Index: res.Index, Revision: rollback.Revision + 1}, nil
+			resp := &pb.SubmitJobResponse{JobId: rollback.JobId, Index: res.Index, Revision: rollback.Revision + 1}
+			s.reportBlockedUpdate(ctx, resp)
+			return resp, nil
 		}
 	}
 	res, err := s.proposeCommand(ctx, cmd)
@@ -59,6 +61,7 @@ func (s *clusterService) SubmitJob(ctx context.Context, req *pb.SubmitJobRequest
 	resp := newSubmitResponse(st, req.GetSpec(), res)
 	if req.Spec.Service != nil {
 		resp.Warnings = append(resp.Warnings, nameConflictWarnings(s.b.LocalState().Job(res.JobId))...)
+		s.reportBlockedUpdate(ctx, resp)
 	}
 	return resp, nil
 }

@@ -29,8 +29,35 @@ func TestStopFirstKeepsReplicaIfUpdateCannotStart(t *testing.T) {
 			t.Errorf("llmos serve with %s GPUs returned %v, want a failure with %q and no hint about --stop-first", gpus, s, blocked+cause)
 		}
 	}
-	if s := serve("chat", "2", "--stop-first", "--no-wait"); s.code != 0 || !strings.Contains(s.stderr, "warning: "+blocked) {
-		t.Errorf("llmos serve --stop-first returned %v, want exit code 0 and the warning %q", s, blocked)
+	const warning = "warning: the new replica of chat-1 cannot start, even if the current replicas stop first: "
+	if s := serve("chat", "2", "--stop-first", "--no-wait"); s.code != 0 || !strings.Contains(s.stderr, warning) {
+		t.Errorf("llmos serve --stop-first returned %v, want exit code 0 and the warning %q", s, warning)
 	}
 	c.WaitForStdout("1 of 1 replica ready: replica chat-1_1 is pending", "why", "chat")
+}
+
+func TestUpdateWithoutCapacityIsReportedAtSubmission(t *testing.T) {
+	skipIfShort(t)
+	if _, err := exec.LookPath("python3"); err != nil {
+		t.Skip("the test's model server needs python3")
+	}
+	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 1, Devices: "2xH100-80GB"}, testTimeout)
+	// serve deploys a service and requires the given warning.
+	serve := func(flags, warning string) {
+		t.Helper()
+		args := strings.Fields("serve --env WORD=one --cpu 100m --memory 64Mi --workdir / " + flags)
+		s := runCLI(t, c, append(args, "--", "python3", "-c", echoServerProgram)...)
+		if s.code != 0 || !strings.Contains(s.stderr, warning) {
+			t.Fatalf("llmos serve %s returned %v, want exit code 0 and the warning %q", flags, s, warning)
+		}
+	}
+	serve("--name chat --replicas 2 --gpus 1", "")
+	serve("--name chat --gpus 2 --no-wait", "the update of chat-1 cannot proceed without downtime, "+
+		"because the new replica fits only after all current replicas stop; "+
+		"free more capacity, or to accept the downtime, run: llmos serve ")
+	c.WaitForStdout("2 of 2 replicas ready: replica chat-1_2 is pending", "why", "chat")
+	serve("--name chat --gpus 2 --stop-first", "the update is complete, but only 1 of 2 replicas are ready")
+
+	serve("--name idle --replicas 0..1 --gpus 1", "")
+	serve("--name idle --gpus 2", "is untested until a replica can start: ")
 }

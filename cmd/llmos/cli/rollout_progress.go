@@ -26,6 +26,7 @@ type rolloutStatusFormatter struct {
 	tty      bool
 	colors   colorizer
 	revision uint64 // target revision; 0 means the latest in the first view
+	blocked  bool   // the server reported at submission that no new replica can start
 
 	last              *pb.JobView
 	startTime         time.Time
@@ -34,6 +35,7 @@ type rolloutStatusFormatter struct {
 	pendingByReplica  map[string]timedReason // pending reasons by replica ID
 	crashed           []string               // replicas that exited before any replica was ready
 	anyReady          bool                   // a replica of the revision has been ready
+	sawRollout        bool                   // a view has shown the rollout in progress
 	done              bool                   // the rollout is complete
 	failure           *fault.Error           // why the rollout cannot complete
 }
@@ -141,8 +143,11 @@ func (f *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
 	case len(f.crashed) >= maxReplicaCrashes && status.GetPrevious() == nil: // with a previous revision, wait for the rollback
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s of %s exited before becoming ready; llmos keeps retrying", humanize.Plural(len(f.crashed), "replica"), job.GetId()).
 			Hint("to see the cause, run: llmos logs %s", f.crashed[len(f.crashed)-1])
+	case status.GetRollout() != pb.RolloutState_ROLLOUT_STATE_DONE:
+		f.sawRollout = true
+		f.done = wanted == 0 && f.blocked // the next request gets the new revision
 	default:
-		f.done = ready >= wanted && status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_DONE
+		f.done = ready >= wanted || f.sawRollout && ready > 0
 	}
 }
 

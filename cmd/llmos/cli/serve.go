@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -103,7 +105,7 @@ func (f *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	flags.BoolVar(&f.noWait, "no-wait", false, "exit without waiting for the replicas to become ready")
-	flags.BoolVar(&f.stopFirst, "stop-first", false, "if the cluster has no capacity for a second replica, stop the service's only replica before starting the new one (causes downtime)")
+	flags.BoolVar(&f.stopFirst, "stop-first", false, "if a new replica fits only after all current replicas stop, stop them first (causes downtime)")
 	flags.StringVar(&f.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not repeat the deployment (default: a random key)")
 	return flags
 }
@@ -150,13 +152,14 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	if err != nil {
 		return b.addErrorLocation(err, 0)
 	}
-	switch {
-	case gap == nil || resp.Revision <= gap.Revision:
-	case gap.Blocked != nil:
-		a.printWarnings([]string{gap.blockedText() + "; the current replica keeps running"})
-	default:
-		_, err = s.StopJob(ctx, &pb.StopJobRequest{JobId: gap.Replica, Reason: "stopped to free capacity for the new revision"})
+	acceptsDowntime := o.stopFirst || gap != nil
+	// A server of an earlier release does not set RequiresDowntime.
+	requiresDowntime := resp.RequiresDowntime || gap != nil && gap.Blocked == nil
+	if acceptsDowntime && requiresDowntime {
+		resp.Warnings = slices.DeleteFunc(resp.Warnings, func(w string) bool { return strings.Contains(w, "--stop-first") })
+		err = stopOldReplicas(ctx, s, resp)
 	}
+	a.printWarnings(resp.Warnings)
 	if err == nil && !o.noWait {
 		err = a.waitForServiceReady(ctx, s, shown, resp)
 	}
@@ -187,7 +190,6 @@ func (a *app) submitService(ctx context.Context, s *session, o *serveFlags, spec
 	defer cancel()
 	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: o.requestID, Spec: spec, Update: true})
 	if err == nil {
-		a.printWarnings(resp.Warnings)
 		return resp, nil
 	}
 	f := fault.From(err)
@@ -203,7 +205,7 @@ var errServiceReady = errors.New("the service is ready")
 // waitForServiceReady waits for the rollout to complete and copies the actual replica range into
 // shown. An interrupt ends the wait but does not affect the service.
 func (a *app) waitForServiceReady(ctx context.Context, s *session, shown *pb.JobSpec, resp *pb.SubmitJobResponse) error {
-	u := &rolloutStatusFormatter{tty: a.errTTY, colors: a.stderrColorizer(), revision: resp.Revision}
+	u := &rolloutStatusFormatter{tty: a.errTTY, colors: a.stderrColorizer(), revision: resp.Revision, blocked: resp.UpdateBlocked}
 	w := &statusPrinter{a: a, formatter: u, useStatusLine: a.errTTY}
 	stopDrawing := w.startRedrawLoop()
 	err := s.WatchJob(ctx, resp.JobId, func(v *pb.JobView) error {
@@ -219,6 +221,9 @@ func (a *app) waitForServiceReady(ctx context.Context, s *session, shown *pb.Job
 	stopDrawing()
 	switch {
 	case errors.Is(err, errServiceReady):
+		if ready, wanted := u.countReadyReplicas(); ready < wanted {
+			a.printWarnings([]string{fmt.Sprintf("the update is complete, but only %d of %d replicas are ready; for the cause, run: llmos why %s", ready, wanted, resp.JobId)})
+		}
 		return nil
 	case ctx.Err() != nil:
 		a.eprintf("detached; the deployment of %s continues\n  llmos why %s   # show the status\n  llmos stop %s  # stop the service\n", resp.JobId, resp.JobId, resp.JobId)

@@ -21,8 +21,8 @@ import (
 )
 
 // This file predicts whether a service update causes downtime, and prompts the user to confirm such
-// an update. Downtime occurs if the service has one replica and the cluster has no capacity for a
-// second.
+// an update. The prompt applies to a service with one replica. For any other service, the server
+// accepts the update with a warning.
 
 // serviceQuerier is the read-only subset of the cluster API that service updates use.
 type serviceQuerier interface {
@@ -33,12 +33,11 @@ type serviceQuerier interface {
 // updateDowntime describes an update in which the only replica must stop before the new replica can
 // be placed.
 type updateDowntime struct {
-	Service  string // Service and Replica are job IDs
-	Replica  string
+	Service  string        // job ID
 	Revision uint64        // revision of the replica
 	Duration time.Duration // the replica's time from placement to ready; 0 if unknown
-	// Blocked is the reason why the new replica would not start even after Replica has stopped. It
-	// is nil if stopping Replica helps.
+	// Blocked is the reason why the new replica would not start even after the old replica has
+	// stopped. It is nil if stopping the old replica helps.
 	Blocked *pb.Explanation
 }
 
@@ -80,15 +79,36 @@ func predictUpdateDowntime(ctx context.Context, c serviceQuerier, spec *pb.JobSp
 	if !only.GetStatus().GetReady() || only.Status.Revision == job.Serving.Revision && !requiresNewReplicas(job.Spec, spec) {
 		return nil, nil
 	}
+	if only.Status.Revision == job.Serving.PreviousRevision && !requiresNewReplicas(job.Serving.Previous, spec) {
+		return nil, nil // a rollback keeps the replica
+	}
 	plan, err := c.PlanJob(ctx, &pb.PlanJobRequest{Spec: proto.CloneOf(spec)})
 	if err != nil || plan.GetStartsNow() {
 		return nil, nil
 	}
-	gap := &updateDowntime{Service: job.Id, Replica: only.JobId, Revision: only.Status.Revision, Blocked: plan.GetBlockedAfterStop()}
+	gap := &updateDowntime{Service: job.Id, Revision: only.Status.Revision, Blocked: plan.GetBlockedAfterStop()}
 	if replica, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: only.JobId}); err == nil && replica.GetAttempt().GetPlacedMs() > 0 {
 		gap.Duration = time.Duration(only.Status.ReadyMs-replica.Attempt.PlacedMs) * time.Millisecond
 	}
 	return gap, nil
+}
+
+// stopOldReplicas stops the replicas that are older than the submitted revision.
+func stopOldReplicas(ctx context.Context, s *session, resp *pb.SubmitJobResponse) error {
+	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: resp.JobId})
+	if err != nil {
+		return err
+	}
+	for _, r := range view.Replicas {
+		if r.GetStatus().GetRevision() >= resp.Revision || r.GetStatus().GetRetireMs() > 0 {
+			continue
+		}
+		_, err := s.StopJob(ctx, &pb.StopJobRequest{JobId: r.JobId, Reason: "stopped to free capacity for the new revision"})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // requiresNewReplicas reports whether an update replaces the replicas, as far as the client can
