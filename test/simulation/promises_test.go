@@ -273,6 +273,9 @@ func (p *promises) findUnfinishedWork() string {
 		if !state.IsService(job) || state.RunOwnerID(job) != "" || job.StopRequested {
 			return "job " + job.Id + " has not finished"
 		}
+		if job.Spec.Name == updatedService {
+			continue
+		}
 		want, exists := c.newestWeights(job)
 		if !exists && c.Now() > usersUntil+restDuration {
 			c.commitText(`stop_job {job_id: %q, reason: "the service has no weights"}`, job.Id)
@@ -280,6 +283,11 @@ func (p *promises) findUnfinishedWork() string {
 		engines := c.readyEngines(job)
 		if len(engines) != int(job.Serving.Replicas) || slices.ContainsFunc(engines, func(t *task) bool { return t.model != want }) {
 			return fmt.Sprintf("service %s is not ready with %s", job.Id, want)
+		}
+	}
+	for service := range c.State().Services() {
+		if work := c.findUnfinishedUpdate(service); work != "" {
+			return work
 		}
 	}
 	for _, n := range c.nodes {

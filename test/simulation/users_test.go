@@ -78,6 +78,7 @@ var userActions = []struct {
 	{50 * time.Second, (*users).submitRun},
 	{time.Minute, (*users).submitOtherJob},
 	{2 * time.Minute, (*users).serve},
+	{90 * time.Second, (*users).updateService},
 	{40 * time.Second, (*users).pushModel},
 	{40 * time.Second, (*users).stopTrainer},
 	{10 * time.Second, (*users).continueTrainer},
