@@ -112,6 +112,7 @@ func (s *clusterService) SetQueues(ctx context.Context, req *pb.SetQueuesRequest
 		return nil, err
 	}
 	s.log.Info("queues changed", "set", len(req.GetQueues()), "removed", len(req.GetRemove()), "user", callerUserID(ctx))
+	warnings = append(warnings, localQuotaWarnings(st, req)...)
 	return &pb.SetQueuesResponse{Index: res.Index, Warnings: warnings}, nil
 }
 
