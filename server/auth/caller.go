@@ -86,6 +86,9 @@ func SetCommandCaller(ctx context.Context, cmd *pb.Command, who transport.Identi
 		return
 	}
 	method, _ := grpc.Method(ctx)
+	if method == pb.ClusterService_StopJobs_FullMethodName {
+		method = pb.ClusterService_StopJob_FullMethodName // one audit query finds every stop
+	}
 	cmd.Caller = &pb.Caller{Member: who.MemberID, Role: who.Role, Address: address, Server: serverID, Method: ShortMethodName(method)}
 }
 
