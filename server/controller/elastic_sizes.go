@@ -5,9 +5,11 @@ import (
 	"slices"
 	"time"
 
+	"llmos/fsm/access"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 	"llmos/server/scheduler/elastic"
+	"llmos/server/schedulerinput"
 )
 
 // elasticSizingState records when the desired sizes of elastic jobs were last computed.
@@ -31,18 +33,31 @@ func (c *Controller) elasticInterval() time.Duration {
 // desiredElasticSizes returns the target sizes of elastic jobs for a scheduling pass. The scheduler
 // starts a pending job at its target size and resizes a running job. Between evaluations the result
 // is nil, so no job is resized.
-func (c *Controller) desiredElasticSizes(nodes []scheduler.Node, pending []scheduler.Job) []scheduler.DesiredSize {
+func (c *Controller) desiredElasticSizes(s *scheduler.Snapshot) []scheduler.DesiredSize {
 	every := c.elasticInterval()
 	z := &c.sizing
 	if every == 0 || (z.valid && c.now-z.computedAt < every) {
 		return nil
 	}
 	z.computedAt, z.valid = c.now, true
-	measured, others := c.partitionElasticJobs(pending)
+	measured, others := c.partitionElasticJobs(s.Pending)
 	if len(measured) > 0 {
-		others = append(others, c.computeElasticSizes(nodes, measured)...)
+		others = append(others, c.computeElasticSizes(s, measured)...)
 	}
 	return others
+}
+
+// constrainGrowth applies the node constraints of pending jobs to the running elastic jobs of s.
+func (c *Controller) constrainGrowth(s *scheduler.Snapshot) {
+	for i := range s.Running {
+		run := &s.Running[i]
+		if run.Job == nil || len(run.Elastic) == 0 {
+			continue
+		}
+		record := c.st.Job(run.JobID)
+		job := c.guard.ConstrainJob(c.st, *run.Job, record.Spec, access.JobLimit(record))
+		run.Job = &schedulerinput.WithReachabilityConstraints([]scheduler.Job{job}, s.Nodes, true)[0]
+	}
 }
 
 // elasticEntry is an elastic job with throughput measurements. role is the index of its elastic
@@ -83,12 +98,12 @@ func (c *Controller) partitionElasticJobs(pending []scheduler.Job) (measured []e
 }
 
 // computeElasticSizes returns the changed target sizes from elastic.AllocateGPUs. The capacity to
-// divide is the free GPUs plus the GPUs that the given jobs already hold.
-func (c *Controller) computeElasticSizes(nodes []scheduler.Node, entries []elasticEntry) []scheduler.DesiredSize {
+// divide is the free GPUs plus the GPUs that the given jobs already hold. A quota can raise a target.
+func (c *Controller) computeElasticSizes(s *scheduler.Snapshot, entries []elasticEntry) []scheduler.DesiredSize {
 	held := map[string]map[string]int{} // GPU counts by node ID and job ID
 	jobs := make([]elastic.Job, 0, len(entries))
 	nowMS := c.wallClockMS()
-	capacity := freeGPUsByNode(nodes)
+	capacity := freeGPUsByNode(s.Nodes)
 	for _, en := range entries {
 		j := c.buildElasticJob(en, nowMS)
 		for _, part := range j.Held {
@@ -108,13 +123,16 @@ func (c *Controller) computeElasticSizes(nodes []scheduler.Node, entries []elast
 	for i := range jobs {
 		jobs[i].Curve = elastic.NewSpeedCurve(&entries[i].entry.profile, elastic.GradientNoise{}, jobs[i].Limits, per, len(capacity))
 	}
+	guaranteed := c.guaranteedElasticGPUs(s, entries, jobs)
 	var desiredSizes []scheduler.DesiredSize
 	for i, a := range elastic.AllocateGPUs(jobs, capacity, elastic.DefaultPolicy()) {
 		gpus := 0
 		for _, p := range a.Parts {
 			gpus += p.GPUs
 		}
-		if !a.Changed || gpus == 0 {
+		if guaranteed[i] > gpus {
+			gpus = guaranteed[i]
+		} else if !a.Changed || gpus == 0 {
 			continue
 		}
 		entries[i].entry.rescued = a.Rescued

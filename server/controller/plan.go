@@ -91,7 +91,10 @@ func (l *schedulingLoop) run(c *Controller) {
 		return
 	}
 	s := c.schedulerSnapshot(pending)
-	s.Sizes = c.desiredElasticSizes(s.Nodes, pending)
+	s.Sizes = c.desiredElasticSizes(&s)
+	if len(s.Sizes) > 0 {
+		c.constrainGrowth(&s)
+	}
 	s.Turnover = c.replicaTurnover()
 	if l.lastPlan != nil {
 		s.History = l.lastPlan.History

@@ -37,9 +37,7 @@ func fitCheck(s scheduler.Snapshot, policy scheduler.Policy, serviceID, jobID st
 	s.Pending[at].Claim = nil
 	s.Pending[at].Replacement = true
 	return func(ended []string) bool {
-		// A plan caches one result for each job, so every check needs its own plan.
-		_, blocked := scheduler.Schedule(s, policy).ExplainWithout(jobID, ended)
-		return !blocked
+		return scheduler.StartsWithout(s, policy, jobID, ended)
 	}
 }
 

@@ -63,7 +63,10 @@ func (p *Plan) withProtectedJobs(i int, reason PendingReason) PendingReason {
 		details = search.describeProtections()
 		p.explained.protections[key] = details
 	}
-	reason.Details = slices.Concat(details, reason.Details)
+	if len(details) > 0 {
+		reason.Remedy = details[0]
+		reason.Details = slices.Concat(details[1:], reason.Details)
+	}
 	return reason
 }
 

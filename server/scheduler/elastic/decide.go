@@ -58,6 +58,21 @@ func AllocateGPUs(jobs []Job, nodes []Node, policy Policy) []Allocation {
 	return out
 }
 
+// DivideGPUs returns the number of GPUs that each job gets out of total, without selecting nodes.
+func DivideGPUs(jobs []Job, total int, policy Policy) []int {
+	bids := make([]jobBid, len(jobs))
+	for i := range jobs {
+		bids[i].job = &jobs[i]
+	}
+	policy.computeBids(bids, total)
+	chooseSizes(bids, total)
+	gpus := make([]int, len(jobs))
+	for i := range bids {
+		gpus[i] = bids[i].options[bids[i].chosen].size.GPUs
+	}
+	return gpus
+}
+
 // boostStarvedJobs raises the bids of the longest-pending starved jobs above all other bids, so
 // that each gets at least its minimum size. The minimum sizes of boosted jobs total at most a
 // quarter of the GPUs, but the first job is boosted even above that limit.

@@ -1,0 +1,99 @@
+package controller
+
+import (
+	"slices"
+	"strings"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/server/scheduler"
+	"llmos/server/scheduler/elastic"
+)
+
+// guaranteedElasticGPUs returns the GPUs that each job would get if the measured elastic jobs of
+// each queue divided only that queue's quota. A job gets at least that many as its target, because
+// elastic.AllocateGPUs knows neither the quotas nor the GPUs that a queue can reclaim.
+func (c *Controller) guaranteedElasticGPUs(s *scheduler.Snapshot, entries []elasticEntry, jobs []elastic.Job) []int {
+	var queues []string
+	members := map[string][]int{}
+	unused := map[string]int64{} // thousandths of a GPU
+	isMeasured := map[string]bool{}
+	for i, en := range entries {
+		queue, quota := c.nearestGPUQuota(state.JobQueue(en.entry.job.Spec))
+		if members[queue] == nil && quota > 0 {
+			queues = append(queues, queue)
+		}
+		members[queue] = append(members[queue], i)
+		unused[queue] = quota
+		isMeasured[jobs[i].ID] = true
+	}
+	gpus := make([]int, len(jobs))
+	if len(queues) == 0 {
+		return gpus
+	}
+	for i := range s.Running {
+		run := &s.Running[i]
+		for name := run.Queue; name != ""; name = state.QueueParent(name) {
+			if members[name] == nil {
+				continue
+			}
+			if isMeasured[run.JobID] {
+				isMeasured[run.JobID] = false // the job is an ordinary user of the ancestors' quotas
+				continue
+			}
+			unused[name] -= coveredGPUShare(c.st.Queue(name), run)
+		}
+	}
+	gpusPerNode := 0
+	for i := range s.Nodes {
+		gpusPerNode = max(gpusPerNode, len(s.Nodes[i].Devices))
+	}
+	for _, queue := range queues {
+		var group []elastic.Job
+		for _, i := range members[queue] {
+			job := jobs[i]
+			job.Curve = elastic.NewSpeedCurve(&entries[i].entry.profile, elastic.GradientNoise{}, job.Limits, gpusPerNode, len(s.Nodes))
+			group = append(group, job)
+		}
+		total := min(int(max(0, unused[queue])/wholeDeviceShare), gpusPerNode*len(s.Nodes))
+		for k, n := range elastic.DivideGPUs(group, total, elastic.DefaultPolicy()) {
+			gpus[members[queue][k]] = n
+		}
+	}
+	return gpus
+}
+
+// nearestGPUQuota returns the queue itself or its nearest ancestor that has a GPU quota, and that
+// quota in thousandths of a GPU. It returns "" if there is no such queue.
+func (c *Controller) nearestGPUQuota(queue string) (name string, quota int64) {
+	for name = queue; name != ""; name = state.QueueParent(name) {
+		for _, l := range c.st.Queue(name).GetLimits() {
+			if l.Resource == "gpu" {
+				quota = l.Nominal
+				break
+			}
+			if strings.HasPrefix(l.Resource, "gpu:") {
+				quota += l.Nominal
+			}
+		}
+		if quota > 0 {
+			break
+		}
+	}
+	return name, quota
+}
+
+// coveredGPUShare returns the thousandths of a GPU that an attempt uses of the queue's GPU quotas.
+func coveredGPUShare(q *pb.Queue, run *scheduler.RunningAttempt) (share int64) {
+	for _, used := range run.Demand().Models {
+		covers := func(l *pb.QuotaLimit) bool {
+			model, isModel := strings.CutPrefix(l.Resource, "gpu:")
+			return l.Resource == "gpu" || isModel && taskconventions.GPUModelMatches(model, used.Model)
+		}
+		if slices.ContainsFunc(q.GetLimits(), covers) {
+			share += used.Share
+		}
+	}
+	return share
+}
