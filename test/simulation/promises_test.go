@@ -29,6 +29,8 @@ type promises struct {
 	changedAt    time.Duration // time of lastChange
 	disturbedAt  time.Duration // when a node's state last changed or a job expired
 	progressedAt time.Duration // when a job last saved or succeeded
+
+	belowQuotaSince time.Duration // 0 unless ownerQueue can reclaim GPUs
 }
 
 func newPromises(c *cluster, applied map[string]bool) *promises {
@@ -53,6 +55,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 			c.Failf("the command %s failed: %s", name, results[i].Fault.Message)
 		}
 		for _, eviction := range command.GetApplyPlan().GetEvictions() {
+			p.checkOwnerIsNotPreempted(before.Job(eviction.JobId), eviction.Kind)
 			p.checkEviction(before.Job(eviction.JobId), before.Job(eviction.ForJob), eviction.Kind)
 		}
 	}
@@ -90,7 +93,7 @@ func (p *promises) checkJobChange(old, job *pb.Job) {
 	if job.SavedStep > old.GetSavedStep() || job.State == pb.JobState_JOB_STATE_SUCCEEDED {
 		p.progressedAt = c.Now()
 	}
-	if state.IsJobFinished(job.State) && job.Parent == "" {
+	if state.IsJobFinished(job.State) && job.Parent == "" && !isOwnerJob(job) {
 		p.undelivered[job.Id] = true
 	}
 	if job.SubmittedMs < c.Start.Add(faultsUntil).UnixMilli() || len(p.lost) > 0 {
@@ -226,6 +229,7 @@ func (p *promises) checkPeriodically() {
 	if c.Leader == nil || c.State().Cluster().Paused {
 		return
 	}
+	p.checkQuota()
 	for _, n := range c.nodes {
 		for _, t := range n.tasks {
 			if n.agent == nil || t.Phase != reconcile.Ready || c.Now() < max(t.since, faultsUntil)+time.Minute {

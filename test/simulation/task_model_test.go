@@ -84,7 +84,7 @@ func (t *task) tick() {
 	case t.Phase != reconcile.Running:
 	case a.Service != nil:
 		t.serve()
-	case !c.HappensAboutEvery(5 * time.Second):
+	case !c.HappensAboutEvery(5*time.Second) || keepsRunning(t.job()):
 	case a.Checkpoint == nil:
 		t.publishAndExit()
 	default:

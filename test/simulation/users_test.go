@@ -29,7 +29,7 @@ const (
 	// runLabel is the same for a trainer, its inner jobs and its continuations.
 	runLabel = "run"
 	// commonFields let a job outlast any number of faults.
-	commonFields = "queue: team, command: x, retries: 1000, lost_after: 10s"
+	commonFields = "command: x, retries: 1000, lost_after: 10s"
 )
 
 // users generates the load. The members of the queue are ada, bob and guest. The administrator can
@@ -39,6 +39,7 @@ type users struct {
 	runs        int
 	pushes      int
 	serviceGPUs int      // of each standalone service
+	competes    bool     // long jobs compete for the quota of ownerQueue
 	stopped     []string // IDs of the jobs to continue
 }
 
@@ -63,12 +64,15 @@ func newUsers(c *cluster) *users {
 			name, time.Now().Add(login).UnixMilli(), 0)
 		must(`change_destination {add {user: %q, name: "hook", kind: DESTINATION_KIND_WEBHOOK, sealed: "x", queue: "team", events: NOTIFY_EVENT_FINISHED}}`, name)
 	}
+	must(`set_queues {queues {name: %q, weight: 1, limits {resource: %q, nominal: %d, borrow: -1, lend: -1}}}`,
+		ownerQueue, Pick(c.World, "gpu", "gpu:H100"), 1000*ownerQuota)
+	must(`change_access {role {person: "ada", role: ACCESS_ROLE_MEMBER, queue: %q}}`, ownerQueue)
 	must(`create_access_key {key {id: "key", user: "bob", secret_sha256: "%032d"}}`, 0)
 	if c.OneIn(3) {
 		must(`change_pool {set {name: "cloud", max_hosts: 2, gpus: 2, gpu_model: "H100-80GB", cpu_milli: 8000, memory_bytes: %d, create_command: "create",
 			delete_command: "delete", idle_timeout_ms: 30000, start_timeout_ms: 60000}}`, int64(64<<30))
 	}
-	return &users{c: c, serviceGPUs: c.Rand.IntN(2)}
+	return &users{c: c, serviceGPUs: c.Rand.IntN(2), competes: c.OneIn(3)}
 }
 
 var userActions = []struct {
@@ -77,6 +81,7 @@ var userActions = []struct {
 }{
 	{50 * time.Second, (*users).submitRun},
 	{time.Minute, (*users).submitOtherJob},
+	{20 * time.Second, (*users).competeForQuota},
 	{2 * time.Minute, (*users).serve},
 	{90 * time.Second, (*users).updateService},
 	{40 * time.Second, (*users).pushModel},
@@ -110,7 +115,11 @@ func (u *users) pickUser() string {
 
 // submit submits a job file as the API does, and returns the job's ID or "".
 func (u *users) submit(user, name, fields string) string {
-	spec, err := jobspec.Parse(name+".yaml", []byte("{"+commonFields+", "+fields+"}"))
+	return u.submitTo("team", user, name, fields)
+}
+
+func (u *users) submitTo(queue, user, name, fields string) string {
+	spec, err := jobspec.Parse(name+".yaml", []byte("{queue: "+queue+", "+commonFields+", "+fields+"}"))
 	u.c.FailOnError(err)
 	jobspec.NormalizeArray(spec.Array)
 	jobspec.AddServicePorts(spec)
