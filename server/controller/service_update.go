@@ -47,6 +47,7 @@ func (c *Controller) protectOldReplica(replica *pb.Job, run *scheduler.RunningAt
 	service := c.st.Job(replica.Parent)
 	if replica.Replica.Revision != service.GetServing().GetRevision() {
 		run.Priority = max(run.Priority, service.GetSpec().GetPriority())
+		run.Updating = true
 	}
 }
 

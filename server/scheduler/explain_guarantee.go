@@ -126,7 +126,7 @@ func (s *preemptionSearch) protectionOf(at int) protectionRule {
 	run := &s.snapshot.Running[at]
 	v := preemptionVictim{run: at, leaf: s.attemptLeaf(at)}
 	v.reclaimAt = s.order.tree.ReclaimLevel(s.leaf, v.leaf)
-	owned := s.guarantees.Protects(fairshare.Portion{Attempt: at, Spare: len(run.spareRanks())}, s.leaf, fairshare.AllLevels)
+	owned := s.isFullyOwned(at)
 	switch {
 	case owned && !s.guarantees.AllowsLosses(s.leaf, []fairshare.Loss{s.lossOf(&v)}):
 		return protectedByOwnQuota

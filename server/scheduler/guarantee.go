@@ -68,6 +68,16 @@ func (p *preemptor) isProtected(portion fairshare.Portion, ownedAt fairshare.Lev
 	return p.guarantees.Protects(portion, p.leaf, ownedAt)
 }
 
+// isFullyOwned reports whether queues that do not contain the job own all tasks of an attempt.
+func (p *preemptor) isFullyOwned(at int) bool {
+	for spare := range len(p.snapshot.Running[at].spareRanks()) + 1 {
+		if !p.guarantees.Protects(fairshare.Portion{Attempt: at, Spare: spare}, p.leaf, fairshare.AllLevels) {
+			return false
+		}
+	}
+	return true
+}
+
 // isOnlyContendingQueue reports whether no other queue has pending, stopping or borrowing jobs. In
 // that case no queue competes for the capacity that the job would borrow, so only rank decides
 // preemption within the job's queue. Running jobs without GPUs do not compete with a GPU job.
@@ -85,7 +95,7 @@ func (p *preemptor) isOnlyContendingQueue() bool {
 		case p.isStopping(run):
 			return false
 		case needsGPUs && p.usage.attempts[at].demand.Share == 0:
-		case !p.guarantees.Protects(fairshare.Portion{Attempt: at, Spare: len(run.spareRanks())}, p.leaf, fairshare.AllLevels):
+		case !p.isFullyOwned(at):
 			return false
 		}
 	}
@@ -147,5 +157,4 @@ func (sp *schedulingPass) computeGuarantees() {
 		attempts[at] = a
 	}
 	sp.guarantees = sp.order.tree.ComputeGuarantees(attempts)
-	sp.stoppedAtGuarantees = len(sp.stopped)
 }

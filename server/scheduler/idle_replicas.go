@@ -92,8 +92,8 @@ func (sp *schedulingPass) tryReplaceIdle(i int) int {
 	if !s.placeAfterStopping(s.withLeaving(chosen)) {
 		return 0
 	}
-	for _, id := range r.Stop {
-		sp.stopped[id] = true
+	for _, k := range chosen {
+		sp.markStopping(s.victims[s.firstIdle+k].run)
 	}
 	s.claimForJob(i, "replacing "+DescribeIdleReplicas(r.Stop))
 	sp.plan.Replacements = append(sp.plan.Replacements, r)

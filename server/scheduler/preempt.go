@@ -61,7 +61,7 @@ func (sp *schedulingPass) maySearchFor(job *Job) bool {
 	if sp.preemptionSearches < maxPreemptionSearches && mayScan {
 		return true
 	}
-	return sp.takeExtraSearch(job)
+	return len(sp.plan.Claims) == 0 && sp.takeExtraSearch(job) // after a claim, another pass follows
 }
 
 // findVictimsToStart returns the successful search for a pending job, or nil. An elastic job may
@@ -101,12 +101,12 @@ func (s *preemptionSearch) addEvictions() int {
 			merged = append(merged, v)
 		}
 	}
+	stopping := make([]int, len(merged))
 	for i := range merged {
+		stopping[i] = merged[i].run
 		s.addEviction(&merged[i], s.job)
 	}
-	if s.anyBorrower {
-		s.guarantees = nil // other attempts may now be owned in place of the victims
-	}
+	s.markStopping(stopping...)
 	return len(merged)
 }
 
@@ -132,7 +132,6 @@ func (s *preemptionSearch) claimForJob(i int, reason string) {
 // remaining slots.
 func (s *preemptionSearch) addEviction(v *preemptionVictim, job *Job) {
 	run := &s.snapshot.Running[v.run]
-	s.stopped[run.JobID] = true
 	e := Eviction{JobID: run.JobID, Epoch: run.Epoch, Kind: v.kind, For: job.ID}
 	switch {
 	case v.lostRanks != nil:

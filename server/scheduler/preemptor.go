@@ -21,6 +21,8 @@ type preemptor struct {
 	reclaimOnly bool // the searches are for tasks above the minimum size, which only a quota justifies
 	reclaimed   bool // some search was allowed to reclaim quota
 	builtTrial  bool // some search had enough candidates for a trial
+
+	hasNewBorrower map[int]bool // by leaf; nil until first use
 }
 
 func (sp *schedulingPass) newPreemptor(job *Job) *preemptor {
@@ -84,6 +86,16 @@ func (sp *schedulingPass) adjustCharge(at int, d fairshare.Demand, sign int64) {
 	}
 }
 
+// markStopping records that the plan stops the attempts with the given indexes.
+func (sp *schedulingPass) markStopping(attempts ...int) {
+	for _, at := range attempts {
+		sp.stopped[sp.snapshot.Running[at].JobID] = true
+	}
+	if sp.guarantees != nil {
+		sp.guarantees.Remove(attempts)
+	}
+}
+
 func (sp *schedulingPass) isStopping(run *RunningAttempt) bool {
 	return run.Ending || len(sp.stopped) > 0 && sp.stopped[run.JobID]
 }
@@ -128,9 +140,6 @@ func (p *preemptor) findVictims(sized *Job) *preemptionSearch {
 			continue
 		}
 		p.reclaimed = true
-		if p.stoppedAtGuarantees != len(p.stopped) {
-			p.computeGuarantees()
-		}
 		s.victims, s.anyBorrower = s.victims[:0], true
 		if s.search() {
 			return s

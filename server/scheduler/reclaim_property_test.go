@@ -153,7 +153,7 @@ func (d clusterGenerator) fullCluster(t *testing.T) *simulatedCluster {
 	}
 	w.nowMS = 100 * minute
 	job := d.randomTeamJob(w, own, pickOne[int32](d, 1, 1, 2, 2, 4))
-	job.NoPreempt = false
+	job.NoPreempt, job.WaitedMS = false, minute
 	job.Roles[0].Task.Model = pickOne(d, "", "", "", "H100", "H100-80GB")
 	if d.oneIn(6) {
 		job.Where = &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: "node", Values: []string{pickOne(d, w.nodes...).ID}}}

@@ -165,7 +165,7 @@ func (sp *schedulingPass) evictForWindow(w *reservationWindow) {
 			expectedReleaseTime(run, sp.snapshot.NowMS) <= w.StartMS || !sp.runsOnAnyNode(run, w.nodes) {
 			continue
 		}
-		sp.stopped[run.JobID] = true
+		sp.markStopping(i)
 		sp.plan.Evictions = append(sp.plan.Evictions, Eviction{JobID: run.JobID, Epoch: run.Epoch, Kind: EvictDrain,
 			Reason: fmt.Sprintf("the job's node is reserved for %s from %s", w.displayName(), humanize.TimeOfDay(w.StartMS, sp.snapshot.NowMS))})
 	}

@@ -42,6 +42,7 @@ func (sp *schedulingPass) resizeElasticJobs() {
 			}
 		}
 		if claim != nil {
+			sp.markStopping(at)
 			sp.addResize(run, claim, sumCounts(counts), sumCounts(claim.Counts))
 			done++
 		}
@@ -103,7 +104,6 @@ const maxBlockedJobsChecked = 64
 func (sp *schedulingPass) addResize(run *RunningAttempt, claim *Claim, from, to int32) {
 	claim.Kind, claim.UntilMS = ClaimResize, sp.snapshot.NowMS+sp.policy.ClaimMS
 	reason := fmt.Sprintf("resizing to %d tasks (was %d)", to, from)
-	sp.stopped[run.JobID] = true
 	sp.plan.Evictions = append(sp.plan.Evictions, Eviction{JobID: run.JobID, Epoch: run.Epoch, Kind: EvictResize, Reason: reason})
 	sp.plan.Claims = append(sp.plan.Claims, ClaimUpdate{JobID: run.JobID, Claim: claim, Reason: reason})
 	sp.activateClaim(run.JobID, claim, unknownTime)

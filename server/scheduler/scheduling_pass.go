@@ -37,7 +37,6 @@ type schedulingPass struct {
 	extraSearchesByQueue     map[string]int
 	failedPreemptions        []failedPreemption    // searches that found no sufficient victims
 	guarantees               *fairshare.Guarantees // attempts protected by queue guarantees; nil until first use
-	stoppedAtGuarantees      int                   // size of stopped when guarantees was computed
 	shares                   []int64               // scratch for freeSharesAfterPreemption, by node
 	scratchGroups            []taskGroup           // scratch for isPreemptionKnownToFail
 	startSearches            int                   // calls of findEarliestStart

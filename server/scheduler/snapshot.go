@@ -204,6 +204,7 @@ type RunningAttempt struct {
 	NoPreempt    bool
 	Ending       bool          // the attempt is being stopped, so its slots will be free soon
 	Unbounded    bool          // runs until a user stops it, like a service replica
+	Updating     bool          // a replica that serves requests until its successor is ready
 	Counts       []int32       // tasks per role; nil if unknown
 	Elastic      []ElasticRole // the job's elastic roles, if any
 	Reservation  string

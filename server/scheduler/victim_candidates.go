@@ -115,7 +115,7 @@ func (s *preemptionSearch) addCandidate(v preemptionVictim) {
 	hasGrounds := v.kind != 0 && (v.kind != EvictResize || v.lostRanks != nil)
 	v.outranked = hasGrounds && (v.yields || !s.isProtected(v.portion, s.ownedAt))
 	if v.reclaimAt != 0 && s.guarantees.Protects(v.portion, s.leaf, fairshare.AllLevels) {
-		if !s.anyBorrower || run.Preemptions >= maxOwnedPreemptions {
+		if !s.anyBorrower || !s.mayReplaceBorrower(run, v.leaf) {
 			v.reclaimAt = 0
 		}
 	}
@@ -142,6 +142,27 @@ func (s *preemptionSearch) addCandidate(v preemptionVictim) {
 		v.cost = fairPreemptionCost(run)
 	}
 	s.victims = append(s.victims, v)
+}
+
+// mayReplaceBorrower reports whether an attempt that its queue owns may be reclaimed in place of a
+// borrowing attempt. A new job first waits for the minimum run time of the queue's borrowers.
+func (s *preemptionSearch) mayReplaceBorrower(run *RunningAttempt, leaf int) bool {
+	if run.Updating || run.Preemptions >= maxOwnedPreemptions {
+		return false
+	}
+	if s.job.WaitedMS >= s.policy.MinRunMS {
+		return true
+	}
+	if s.hasNewBorrower == nil {
+		s.hasNewBorrower = map[int]bool{}
+		for at := range s.snapshot.Running {
+			other := &s.snapshot.Running[at]
+			if s.snapshot.NowMS-other.StartedMS < s.policy.MinRunMS && !s.isStopping(other) && !s.isFullyOwned(at) {
+				s.hasNewBorrower[s.attemptLeaf(at)] = true
+			}
+		}
+	}
+	return !s.hasNewBorrower[leaf]
 }
 
 // setFreedResources sets the resources that the job may take from v.

@@ -90,6 +90,23 @@ func (g *Guarantees) addPortion(p rankedPortion, d Demand) {
 	}
 }
 
+// Remove removes attempts that are about to stop. Other portions may be owned in their place.
+func (g *Guarantees) Remove(attempts []int) {
+	for _, attempt := range attempts {
+		first := g.first[attempt]
+		for i := first; i == first || i < len(g.portions) && g.portions[i].spare; i++ {
+			p := &g.portions[i]
+			for at := p.leaf; at != 0; at = g.tree.nodes[at].parent {
+				addAmounts(g.used[at], p.amounts, -1)
+			}
+			p.leaf = 0
+		}
+	}
+	if slices.ContainsFunc(g.portions, func(p rankedPortion) bool { return p.leaf == 0 && p.ownedAt != 0 }) {
+		g.markOwned()
+	}
+}
+
 func (g *Guarantees) portion(p Portion) *rankedPortion {
 	return &g.portions[g.first[p.Attempt]+p.Spare]
 }
@@ -101,7 +118,10 @@ func (p *rankedPortion) compare(q *rankedPortion) int {
 	if order := p.compareRank(q); order != 0 || p.spare {
 		return order
 	}
-	return cmp.Or(slices.Compare(q.amounts, p.amounts), cmp.Compare(q.cost, p.cost))
+	if order := slices.Compare(q.amounts, p.amounts); order != 0 {
+		return order
+	}
+	return cmp.Compare(q.cost, p.cost)
 }
 
 func (p *rankedPortion) compareRank(q *rankedPortion) int {
@@ -128,7 +148,11 @@ func firstIf(first bool) int {
 func (g *Guarantees) markOwned() {
 	t := g.tree
 	deepest := 0
+	for _, owned := range g.owned {
+		clear(owned)
+	}
 	for i := range g.portions {
+		g.portions[i].ownedAt = 0
 		deepest = max(deepest, t.nodes[g.portions[i].leaf].depth)
 	}
 	for depth := deepest; depth > 0; depth-- {
