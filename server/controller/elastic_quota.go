@@ -11,8 +11,8 @@ import (
 	"llmos/server/scheduler/elastic"
 )
 
-// guaranteedElasticGPUs returns the GPUs that each job would get if the measured elastic jobs of
-// each queue divided only that queue's quota. A job gets at least that many as its target, because
+// guaranteedElasticGPUs returns the most GPUs that each job would get if the measured elastic jobs
+// below a queue divided only that queue's quota. A job gets at least that many as its target, because
 // elastic.AllocateGPUs knows neither the quotas nor the GPUs that a queue can reclaim.
 func (c *Controller) guaranteedElasticGPUs(s *scheduler.Snapshot, entries []elasticEntry, jobs []elastic.Job) []int {
 	var queues []string
@@ -20,13 +20,18 @@ func (c *Controller) guaranteedElasticGPUs(s *scheduler.Snapshot, entries []elas
 	unused := map[string]int64{} // thousandths of a GPU
 	isMeasured := map[string]bool{}
 	for i, en := range entries {
-		queue, quota := c.nearestGPUQuota(state.JobQueue(en.entry.job.Spec))
-		if members[queue] == nil && quota > 0 {
-			queues = append(queues, queue)
-		}
-		members[queue] = append(members[queue], i)
-		unused[queue] = quota
 		isMeasured[jobs[i].ID] = true
+		for name := state.JobQueue(en.entry.job.Spec); name != ""; name = state.QueueParent(name) {
+			quota := gpuQuota(c.st.Queue(name))
+			if quota == 0 {
+				continue
+			}
+			if members[name] == nil {
+				queues = append(queues, name)
+			}
+			members[name] = append(members[name], i)
+			unused[name] = quota
+		}
 	}
 	gpus := make([]int, len(jobs))
 	if len(queues) == 0 {
@@ -35,14 +40,9 @@ func (c *Controller) guaranteedElasticGPUs(s *scheduler.Snapshot, entries []elas
 	for i := range s.Running {
 		run := &s.Running[i]
 		for name := run.Queue; name != ""; name = state.QueueParent(name) {
-			if members[name] == nil {
-				continue
+			if members[name] != nil && !isMeasured[run.JobID] {
+				unused[name] -= coveredGPUShare(c.st.Queue(name), run)
 			}
-			if isMeasured[run.JobID] {
-				isMeasured[run.JobID] = false // the job is an ordinary user of the ancestors' quotas
-				continue
-			}
-			unused[name] -= coveredGPUShare(c.st.Queue(name), run)
 		}
 	}
 	gpusPerNode := 0
@@ -58,30 +58,24 @@ func (c *Controller) guaranteedElasticGPUs(s *scheduler.Snapshot, entries []elas
 		}
 		total := min(int(max(0, unused[queue])/wholeDeviceShare), gpusPerNode*len(s.Nodes))
 		for k, n := range elastic.DivideGPUs(group, total, elastic.DefaultPolicy()) {
-			gpus[members[queue][k]] = n
+			i := members[queue][k]
+			gpus[i] = max(gpus[i], n)
 		}
 	}
 	return gpus
 }
 
-// nearestGPUQuota returns the queue itself or its nearest ancestor that has a GPU quota, and that
-// quota in thousandths of a GPU. It returns "" if there is no such queue.
-func (c *Controller) nearestGPUQuota(queue string) (name string, quota int64) {
-	for name = queue; name != ""; name = state.QueueParent(name) {
-		for _, l := range c.st.Queue(name).GetLimits() {
-			if l.Resource == "gpu" {
-				quota = l.Nominal
-				break
-			}
-			if strings.HasPrefix(l.Resource, "gpu:") {
-				quota += l.Nominal
-			}
+// gpuQuota returns a queue's quota for all GPU models together, in thousandths of a GPU.
+func gpuQuota(q *pb.Queue) (quota int64) {
+	for _, l := range q.GetLimits() {
+		if l.Resource == "gpu" {
+			return l.Nominal
 		}
-		if quota > 0 {
-			break
+		if strings.HasPrefix(l.Resource, "gpu:") {
+			quota += l.Nominal
 		}
 	}
-	return name, quota
+	return quota
 }
 
 // coveredGPUShare returns the thousandths of a GPU that an attempt uses of the queue's GPU quotas.

@@ -180,8 +180,9 @@ func (c *Controller) buildElasticJob(en elasticEntry, nowMS int64) elastic.Job {
 	for _, o := range en.entry.profile.Observations {
 		j.PeakGPUs = max(j.PeakGPUs, o.GPUs)
 	}
+	j.DoneSteps = float64(en.entry.progress.done)
 	if h := &en.entry.progress; h.total > 0 {
-		j.DoneSteps, j.RemainingSteps = float64(h.done), float64(max(0, h.total-h.done))
+		j.RemainingSteps = float64(max(0, h.total-h.done))
 	}
 	if en.entry.attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
 		return j

@@ -79,7 +79,7 @@ func (m *servingCluster) reportTasks(node string) {
 	ev := controller.ReportsReceived{NodeID: node, Session: 1, Seq: m.seq}
 	for t := range m.log.State().NodeTasks(node) {
 		if t.Desired == pb.TaskDesired_TASK_DESIRED_STOP {
-			ev.Reports = append(ev.Reports, parseTaskReport(m.t, t.Id+"=SUCCEEDED"))
+			ev.Reports = append(ev.Reports, parseTaskReport(m.t, t.Id+"=STOPPED"))
 		} else if t.State != pb.TaskState_TASK_STATE_RUNNING {
 			ev.Reports = append(ev.Reports, parseTaskReport(m.t, t.Id+"=ANSWERS"))
 		}
