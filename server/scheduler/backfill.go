@@ -20,6 +20,7 @@ type backfillReservation struct {
 	closedNodes     []int32            // nodes that window closes
 	applied         bool
 	starved         bool // job is the starved job
+	borrows         bool // no quota covers job
 	lends           bool // short jobs may borrow the held capacity until job preempts them
 }
 
@@ -67,6 +68,7 @@ func (m *reservationMask) set(i int) { m[i>>6] |= 1 << (i & 63) }
 // capacity.
 func (sp *schedulingPass) addReservation(k *backfillReservation) {
 	at, _ := slices.BinarySearchFunc(sp.reservations, k.bindsFromMS+1, compareReservationTime)
+	k.borrows = k.job != nil && sp.hasQuotas() && sp.clusterWideLevels(k.job) == 0
 	sp.reservations = slices.Insert(sp.reservations, at, k)
 	k.withholdFrom(sp.current.free)
 	clear(sp.placersByMask)
@@ -125,7 +127,7 @@ func (sp *schedulingPass) applyAllReservations() {
 
 // placementReason returns the reason text for the placement made since undoMark. The text depends
 // on whether the placement uses a node that is reserved for a later time.
-func (sp *schedulingPass) placementReason(released bool, undoMark int) string {
+func (sp *schedulingPass) placementReason(job *Job, released bool, undoMark int) string {
 	if released {
 		on := map[int32]bool{}
 		for _, entry := range sp.current.free.undoLog[undoMark:] {
@@ -133,6 +135,9 @@ func (sp *schedulingPass) placementReason(released bool, undoMark int) string {
 		}
 		for _, k := range sp.reservations {
 			if !k.applied && slices.ContainsFunc(k.nodeIndexes(), func(node int32) bool { return on[node] }) {
+				if sp.overridesHold(job, k) {
+					return "within its quota, so it goes before the borrower " + k.job.ID
+				}
 				return sp.backfillReason(k)
 			}
 		}

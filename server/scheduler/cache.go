@@ -114,8 +114,8 @@ type explainCache struct {
 	holders map[shortageKey]string   // cached results of topHolders
 	without map[string]PendingReason // cached results of ExplainWithout, by job ID
 
-	pass        *schedulingPass            // see passForExplaining
-	protections map[protectionKey][]string // cached results of describeProtections
+	pass        *schedulingPass        // see passForExplaining
+	protections map[searchKey][]string // cached results of describeProtections
 }
 
 // capacityView returns a capacity model of the plan's nodes in mode v. The caller must hold

@@ -31,14 +31,6 @@ type protectedJobs struct {
 	levels  fairshare.Levels // the queues whose quotas would have to cover the job
 }
 
-// protectionKey identifies the jobs that have the same result of describeProtections.
-type protectionKey struct {
-	queue string
-	shape taskShape
-	tasks int
-	where string
-}
-
 // withProtectedJobs adds to reason the attempts that keep job i from its quota, and the rule that
 // protects each attempt.
 func (p *Plan) withProtectedJobs(i int, reason PendingReason) PendingReason {
@@ -56,7 +48,7 @@ func (p *Plan) withProtectedJobs(i int, reason PendingReason) PendingReason {
 	if sp.guaranteedLevels(job) == 0 {
 		return reason
 	}
-	key := protectionKey{job.Queue, sortLargestFirst(sp.current.free.taskGroups(job))[0].shape, job.taskCount(), job.Where.String()}
+	key := sp.searchKeyOf(job)
 	details, known := p.explained.protections[key]
 	if !known {
 		search := sp.newPreemptor(job).newSearch(job, job)
@@ -80,7 +72,7 @@ func (p *Plan) passForExplaining() *schedulingPass {
 			job := &p.jobs[p.jobIndex(placed.JobID)]
 			sp.order.tree.AddAttempt(sp.order.tree.LeafIndex(job.Queue), job.User, job.Demand(placed.Counts))
 		}
-		p.explained.pass, p.explained.protections = sp, map[protectionKey][]string{}
+		p.explained.pass, p.explained.protections = sp, map[searchKey][]string{}
 	}
 	return p.explained.pass
 }
@@ -126,9 +118,10 @@ func (s *preemptionSearch) protectionOf(at int) protectionRule {
 	run := &s.snapshot.Running[at]
 	v := preemptionVictim{run: at, leaf: s.attemptLeaf(at)}
 	v.reclaimAt = s.order.tree.ReclaimLevel(s.leaf, v.leaf)
-	owned := s.isFullyOwned(at)
+	isNew := s.snapshot.NowMS-run.StartedMS < s.policy.minRunMS(run)
+	isPreemptible := !isNew && !run.NoPreempt && !s.policy.NoPreempt
 	switch {
-	case owned && !s.guarantees.AllowsLosses(s.leaf, []fairshare.Loss{s.lossOf(&v)}):
+	case s.isFullyOwned(at) && (isPreemptible || !s.guarantees.AllowsLosses(s.leaf, []fairshare.Loss{s.lossOf(&v)})):
 		return protectedByOwnQuota
 	case s.guaranteedAt&v.reclaimAt == 0:
 		return protectedByTree
@@ -136,7 +129,7 @@ func (s *preemptionSearch) protectionOf(at int) protectionRule {
 		return protectedByPolicy
 	case run.NoPreempt:
 		return protectedByJobFile
-	case s.snapshot.NowMS-run.StartedMS < s.policy.minRunMS(run):
+	case isNew:
 		return protectedByMinRun
 	case s.reclaimLevel(v.leaf) == 0 || s.guarantees.Protects(fairshare.Portion{Attempt: at}, s.leaf, fairshare.AllLevels):
 		return protectedByOwnQuota

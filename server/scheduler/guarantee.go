@@ -114,23 +114,6 @@ func (sp *schedulingPass) guaranteedLevels(job *Job) fairshare.Levels {
 	})
 }
 
-// takeExtraSearch reports whether job is within its quota and gets one of the searches that a pass
-// sets aside for such jobs.
-func (sp *schedulingPass) takeExtraSearch(job *Job) bool {
-	if !sp.hasQuotas() || sp.extraSearches >= maxExtraSearches || sp.extraSearchesByQueue[job.Queue] >= maxExtraSearchesPerQueue {
-		return false
-	}
-	if sp.guaranteedLevels(job) == 0 {
-		return false
-	}
-	if sp.extraSearchesByQueue == nil {
-		sp.extraSearchesByQueue = map[string]int{}
-	}
-	sp.extraSearches++
-	sp.extraSearchesByQueue[job.Queue]++
-	return true
-}
-
 func (sp *schedulingPass) effectiveIndex(index float64) float64 {
 	if sp.policy.Order != OrderIndex {
 		return 0

@@ -2,12 +2,32 @@ package scheduler
 
 import "llmos/server/scheduler/fairshare"
 
-// A job is overdue if a quota covers it and it has been pending for Policy.HoldAfterMS. Borrowers
-// that are ahead in the usual order could keep such a job from its quota indefinitely: a blocked
-// borrower holds the free capacity, and short borrowers end before they can be preempted.
+// This file lets jobs within their quota pass the borrowers that are ahead in the usual order. A
+// blocked borrower could otherwise hold the free capacity indefinitely, and a stream of short
+// borrowers would end before any of them can be preempted.
 
-// visitOverdueGuarantees lets the jobs within a quota go first, if one of them is overdue. The
-// quotas of child queues go before the quotas of their parents.
+// guaranteeOfJob records the quotas that covered a job during one turn of the pass.
+type guaranteeOfJob struct {
+	job    *Job
+	turn   int32
+	levels fairshare.Levels
+}
+
+// overridesHold reports whether job is within its quota, and k keeps capacity for a borrower of
+// another queue.
+func (sp *schedulingPass) overridesHold(job *Job, k *backfillReservation) bool {
+	if !k.borrows || k.job.Queue == job.Queue {
+		return false
+	}
+	if last := &sp.lastGuaranteed; last.job != job || last.turn != sp.turn {
+		*last = guaranteeOfJob{job, sp.turn, sp.clusterWideLevels(job)}
+	}
+	tree := sp.order.tree
+	return tree.ReclaimLevel(tree.LeafIndex(job.Queue), tree.LeafIndex(k.job.Queue))&sp.lastGuaranteed.levels != 0
+}
+
+// visitOverdueGuarantees lets the jobs within a quota go first, if one of them has been pending for
+// Policy.HoldAfterMS. The quotas of child queues go before the quotas of their parents.
 func (sp *schedulingPass) visitOverdueGuarantees() {
 	for levels := sp.overdueLevels(); levels != 0; levels &^= levels.Deepest() {
 		sp.visitGuaranteedJobs(levels.Deepest())
@@ -32,7 +52,7 @@ func (sp *schedulingPass) overdueLevels() (levels fairshare.Levels) {
 		if goesFirst || job.WaitedMS < sp.policy.HoldAfterMS {
 			continue
 		}
-		if at := sp.clusterWideLevels(i); at != 0 {
+		if at := sp.clusterWideLevels(job); at != 0 {
 			levels |= at.Deepest()
 		}
 	}
@@ -55,7 +75,7 @@ func (sp *schedulingPass) visitGuaranteedJobs(level fairshare.Levels) {
 		switch {
 		case finished[leaf] || sp.plan.visitOrder[i] > 0:
 		case sp.claims[sp.jobs[i].ID] != nil: // the claim already keeps the job's capacity
-		case sp.clusterWideLevels(i)&level == 0:
+		case sp.clusterWideLevels(&sp.jobs[i])&level == 0:
 			finished[leaf] = true
 		default:
 			if sp.starved != nil && sp.starved.withinGuarantee && sp.starvedGoesBefore(i) {
@@ -68,11 +88,11 @@ func (sp *schedulingPass) visitGuaranteedJobs(level fairshare.Levels) {
 	}
 }
 
-// clusterWideLevels is like guaranteedLevels for job i, but ignores quotas below a top-level queue
+// clusterWideLevels is like guaranteedLevels, but ignores quotas below a top-level queue
 // that has no such quota.
-func (sp *schedulingPass) clusterWideLevels(i int) fairshare.Levels {
-	tree, leaf := sp.order.tree, sp.order.leaf[i]
-	return sp.levelsOnAnyModels(leaf, sp.jobs[i].fixedAtSizeStep(0), func(d fairshare.Demand) fairshare.Levels {
+func (sp *schedulingPass) clusterWideLevels(job *Job) fairshare.Levels {
+	tree, leaf := sp.order.tree, sp.order.tree.LeafIndex(job.Queue)
+	return sp.levelsOnAnyModels(leaf, job.fixedAtSizeStep(0), func(d fairshare.Demand) fairshare.Levels {
 		if !tree.HasQuotaFor(leaf, fairshare.TopLevel, d) {
 			return 0
 		}

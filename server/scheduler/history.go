@@ -13,6 +13,9 @@ type History struct {
 	moves     map[string]int64          // when a replica's move began, by job ID
 	movesFor  string                    // ID of the job for which the replicas move
 	wideRuns  []wideRun
+	growths   map[string]pendingGrowth // by job ID
+
+	failedStarts, failedGrowths map[searchKey]bool // see searchRotation
 
 	nextMoveSearchMS int64 // earliest time of the next search for new moves
 }
@@ -57,14 +60,14 @@ func (sp *schedulingPass) recordBackfill(job *Job, undoMark int) (borrowed *back
 	now := sp.snapshot.NowMS
 	end := endTime(now, expectedDurationMS(job))
 	for _, k := range sp.reservations {
-		if k.lends && !k.applied && k.earliestStartMS < end && k.usesAnyNode(sp.current.free.undoLog[undoMark:]) {
+		if k.lends && !k.applied && !sp.overridesHold(job, k) && k.earliestStartMS < end && k.usesAnyNode(sp.current.free.undoLog[undoMark:]) {
 			sp.plan.History.addBackfill(job, k, now)
 			return k
 		}
 	}
 	// Any job that overtakes the starved job may come to block it, because the reserved nodes change.
 	for _, k := range sp.reservations {
-		if k.starved {
+		if k.starved && !sp.overridesHold(job, k) {
 			sp.plan.History.addBackfill(job, k, min(end, sp.starved.deadlineMS))
 		}
 	}

@@ -14,10 +14,6 @@ import (
 const (
 	maxPreemptionSearches = 8       // jobs for which victims are searched
 	maxVictimScans        = 100_000 // attempts scanned; the first search may exceed this
-
-	// Jobs within their quota get further searches, so other queues cannot use up the limits.
-	maxExtraSearchesPerQueue = 4
-	maxExtraSearches         = 32
 )
 
 // tryPreempt searches for attempts to stop so that job i, which is blocked for the given reason,
@@ -37,11 +33,14 @@ func (sp *schedulingPass) tryPreempt(i int, reason blockReason) int {
 	if !hasOwnVictims && len(sp.failedPreemptions) > 0 && sp.isPreemptionKnownToFail(i) {
 		return 0
 	}
-	if !hasOwnVictims && !sp.maySearchFor(job) {
+	var s *preemptionSearch
+	mayScan := sp.victimScans == 0 || sp.victimScans+len(sp.snapshot.Running) <= maxVictimScans
+	if hasOwnVictims || mayScan && sp.preemptionSearches < maxPreemptionSearches {
+		s = sp.findVictimsToStart(job)
+	} else {
 		sp.plan.PreemptionLimited = true
-		return 0
+		s = sp.findVictimsInRotation(job)
 	}
-	s := sp.findVictimsToStart(job)
 	if s == nil {
 		return 0
 	}
@@ -55,13 +54,20 @@ func (sp *schedulingPass) tryPreempt(i int, reason blockReason) int {
 	return victims
 }
 
-// maySearchFor reports whether the limits of the pass allow a victim search for job.
-func (sp *schedulingPass) maySearchFor(job *Job) bool {
-	mayScan := sp.victimScans == 0 || sp.victimScans+len(sp.snapshot.Running) <= maxVictimScans
-	if sp.preemptionSearches < maxPreemptionSearches && mayScan {
-		return true
+// findVictimsInRotation is like findVictimsToStart for a pass that has reached its limits. Only jobs
+// within their quota still search, so the failed searches of other jobs cannot block a quota.
+func (sp *schedulingPass) findVictimsInRotation(job *Job) *preemptionSearch {
+	passFollows := len(sp.plan.Claims) > 0
+	if passFollows || sp.startRotation.left == 0 || sp.guaranteedLevels(job) == 0 {
+		return nil
 	}
-	return len(sp.plan.Claims) == 0 && sp.takeExtraSearch(job) // after a claim, another pass follows
+	key := sp.searchKeyOf(job)
+	if !sp.startRotation.hasTurn(key) {
+		return nil
+	}
+	s := sp.findVictimsToStart(job)
+	sp.startRotation.record(key, s != nil)
+	return s
 }
 
 // findVictimsToStart returns the successful search for a pending job, or nil. An elastic job may

@@ -41,7 +41,7 @@ func (sp *schedulingPass) newPreemptor(job *Job) *preemptor {
 }
 
 // beginSearches shows the job the cluster as it will be after the stopping attempts have ended. It
-// also opens the reserved windows that the job may use. endSearches reverses both changes.
+// also opens the windows and holds that the job may use. endSearches reverses both changes.
 func (p *preemptor) beginSearches() {
 	p.applyConstraints()
 	for at := range p.snapshot.Running {
@@ -50,9 +50,10 @@ func (p *preemptor) beginSearches() {
 		}
 	}
 	p.adjustChargesForLeaving(1)
-	for _, w := range p.windows {
-		if w.hold.applied && !p.reservationAppliesTo(w.hold, p.request, expectedDurationMS(p.request)) {
-			w.hold.releaseTo(p.current.free)
+	for _, k := range p.reservations {
+		opens := k.window != nil || p.overridesHold(p.request, k)
+		if opens && k.applied && !p.reservationAppliesTo(k, p.request, expectedDurationMS(p.request)) {
+			k.releaseTo(p.current.free)
 		}
 	}
 }
@@ -140,6 +141,7 @@ func (p *preemptor) findVictims(sized *Job) *preemptionSearch {
 			continue
 		}
 		p.reclaimed = true
+		p.victimScans += scansPerFullSearch * len(p.snapshot.Running)
 		s.victims, s.anyBorrower = s.victims[:0], true
 		if s.search() {
 			return s

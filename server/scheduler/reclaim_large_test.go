@@ -52,14 +52,19 @@ func TestReclaimOnLargeClusterStopsOnlyTheJobsInTheWay(t *testing.T) {
 	}
 }
 
-func TestFailedSearchesOfOtherQueuesDoNotBlockReclaim(t *testing.T) {
+func TestFailedSearchesDoNotBlockReclaim(t *testing.T) {
 	s := borrowedCluster(t, 16, 128)
 	w := &simulatedCluster{}
-	for i := range 20 {
-		s.Pending = append(s.Pending, w.parseJob(t, strings.Fields(fmt.Sprintf("wide-%d queue=x user=u%[1]d prio=90 within=rack w:9,gpus=8", i))))
+	for i := range 50 { // No rack has nine nodes.
+		s.Pending = append(s.Pending, w.parseJob(t, strings.Fields(fmt.Sprintf("wide-%d queue=y within=rack w:9,gpus=8,mem=%d", i, 100-i))))
 	}
 	s.Pending = append(s.Pending, w.parseJob(t, strings.Fields("train queue=y w:1,gpus=1")))
-	if got := scheduler.Schedule(s, scheduler.Policy{}).Evictions; len(got) != 1 || got[0].For != "train" {
-		t.Errorf("Schedule() evicts %+v, want one job for train", got)
+	var plan *scheduler.Plan
+	for range 3 {
+		plan = scheduler.Schedule(s, scheduler.Policy{})
+		s.History = plan.History
+	}
+	if got := plan.Evictions; len(got) != 1 || got[0].For != "train" {
+		t.Errorf("the third pass evicts %+v, want one job for train", got)
 	}
 }

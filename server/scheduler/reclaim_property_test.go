@@ -121,6 +121,7 @@ func (w *simulatedCluster) settles(t *testing.T) bool {
 		if quiet == 2 {
 			return true
 		}
+		w.history = plan.History
 		w.applyPlan(plan)
 		w.advanceClock(t, w.nowMS+minute)
 	}

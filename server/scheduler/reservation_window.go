@@ -213,6 +213,9 @@ func (sp *schedulingPass) isQueueOrDescendant(queue, above string) bool {
 func (sp *schedulingPass) reservationAppliesTo(k *backfillReservation, job *Job, durationMS int64) bool {
 	end := endTime(sp.snapshot.NowMS, durationMS)
 	w := k.window
+	if sp.overridesHold(job, k) {
+		return false
+	}
 	if w == nil {
 		return max(k.bindsFromMS, k.earliestStartMS) < end && !(k.lends && sp.mayBorrowHeldCapacity(job, durationMS))
 	}

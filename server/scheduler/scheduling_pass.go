@@ -33,17 +33,17 @@ type schedulingPass struct {
 	stopped                  map[string]bool          // IDs of the jobs that this plan evicts
 	victimScans              int                      // attempts scanned as possible victims
 	preemptionSearches       int                      // victim searches run
-	extraSearches            int                      // see takeExtraSearch
-	extraSearchesByQueue     map[string]int
-	failedPreemptions        []failedPreemption    // searches that found no sufficient victims
-	guarantees               *fairshare.Guarantees // attempts protected by queue guarantees; nil until first use
-	shares                   []int64               // scratch for freeSharesAfterPreemption, by node
-	scratchGroups            []taskGroup           // scratch for isPreemptionKnownToFail
-	startSearches            int                   // calls of findEarliestStart
-	reservedCount, holdCount int                   // jobs with a reservation, and jobs with a hold
-	strictBlockerID          string                // under BackfillNone, the job that blocks all later jobs, if any
-	lastCharge               fairshare.Demand      // charge of the latest placement
-	turn                     int32                 // jobs visited so far
+	startRotation            searchRotation           // for pending jobs within their quota
+	failedPreemptions        []failedPreemption       // searches that found no sufficient victims
+	guarantees               *fairshare.Guarantees    // attempts protected by queue guarantees; nil until first use
+	shares                   []int64                  // scratch for freeSharesAfterPreemption, by node
+	scratchGroups            []taskGroup              // scratch for isPreemptionKnownToFail
+	startSearches            int                      // calls of findEarliestStart
+	reservedCount, holdCount int                      // jobs with a reservation, and jobs with a hold
+	strictBlockerID          string                   // under BackfillNone, the job that blocks all later jobs, if any
+	lastCharge               fairshare.Demand         // charge of the latest placement
+	lastGuaranteed           guaranteeOfJob           // cached result of overridesHold
+	turn                     int32                    // jobs visited so far
 	placedTasks              int
 	starved                  *starvedJob     // nil if no job is starved
 	backfilledFor            map[string]bool // IDs of the pending jobs that History.backfills names
@@ -121,6 +121,8 @@ func (sp *schedulingPass) run() *Plan {
 	plan := sp.plan
 	sp.applyReservationWindows()
 	sp.activateClaims()
+	sp.continueGrowths()
+	sp.startRotation = sp.newSearchRotation(sp.snapshot.History.failedStarts)
 	sp.loadBackfills()
 	sp.selectStarvedJob()
 	plan.visitOrder = make([]int32, len(sp.jobs))
@@ -143,6 +145,10 @@ func (sp *schedulingPass) run() *Plan {
 			sp.takeTurn(i)
 			plan.Pending = append(plan.Pending, UnplacedJob{JobID: sp.jobs[i].ID})
 		}
+	}
+	plan.History.failedStarts = sp.startRotation.failed
+	if len(plan.Claims) == 0 {
+		plan.History.failedStarts = sp.startRotation.forNextPass()
 	}
 	sp.resizeElasticJobs()
 	plan.reservations = sp.reservations
@@ -291,7 +297,7 @@ func (sp *schedulingPass) startOnFreeCapacity(i int) (blockReason, bool) {
 	tasks, counts, ok := sp.placeWithinQuota(p, i, inside)
 	switch {
 	case ok:
-		sp.commitPlacement(i, tasks, counts, undoMark, sp.placementReason(released, undoMark))
+		sp.commitPlacement(i, tasks, counts, undoMark, sp.placementReason(job, released, undoMark))
 	case sp.quotaRejection.Cause != fairshare.CauseNone: // the job fits, but only on devices that a quota rejects
 		return blockReason{kind: blockedByQuota, verdict: sp.quotaRejection}, false
 	}

@@ -165,7 +165,7 @@ func (sp *schedulingPass) endsForcedByStarvedJob() map[int32]int64 {
 		}
 	}
 	small := sp.starved.job.fixedAtSizeStep(0)
-	if search := sp.newPreemptor(small).newSearch(small, small); !sp.policy.NoPreempt && search.collectCandidates() {
+	if search := sp.newPreemptor(small).newSearch(small, small); search.collectCandidates() {
 		for i := range search.victims {
 			if v := &search.victims[i]; v.lostRanks == nil {
 				ends[int32(v.run)] = now + expectedStopMS

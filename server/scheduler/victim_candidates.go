@@ -57,7 +57,7 @@ func (s *preemptionSearch) collectCandidates() bool {
 	s.lacksQuota = s.hasQuotas() && !s.quotaAdmits(s.focus.Demand(nil))
 	for at := range s.snapshot.Running {
 		run := &s.snapshot.Running[at]
-		if run.NoPreempt || s.isStopping(run) {
+		if run.NoPreempt || s.policy.NoPreempt || s.isStopping(run) {
 			continue
 		}
 		v := preemptionVictim{run: at, leaf: s.attemptLeaf(at), portion: fairshare.Portion{Attempt: at}}
