@@ -294,9 +294,7 @@ func (a *applier) startRequestedReplicas(next *pb.Job, c *pb.ChangeReplicas) *pb
 			existingCount++
 		}
 	}
-	v := next.Spec.Service
-	// Allow twice the maximum: replicas on unreachable nodes are replaced, but may come back.
-	if upper := 2*v.ReplicasMax + max(v.Rollout.GetSurge(), 1) + v.Rollout.GetCanary(); existingCount+c.Start+c.StartPrevious > upper {
+	if upper := state.MaxActiveReplicas(next.Spec.Service); existingCount+c.Start+c.StartPrevious > upper {
 		return withField(limitError(staleDecisionHint, "service %s would have %d replicas, excluding retiring replicas; the limit is %d", next.Id, existingCount+c.Start+c.StartPrevious, upper), "start")
 	}
 	if f := a.startReplicas(next, next.Spec, next.Serving.Revision, c.Start); f != nil {

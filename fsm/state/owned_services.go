@@ -27,5 +27,11 @@ func RunOwnerID(j *pb.Job) string {
 	return j.GetServing().GetOwner().GetJobId()
 }
 
+// MaxActiveReplicas returns the number of active replicas up to which a service may start replicas.
+// It allows twice the maximum, because replicas on unreachable nodes are replaced but may come back.
+func MaxActiveReplicas(v *pb.ServiceSpec) int32 {
+	return 2*v.ReplicasMax + max(v.Rollout.GetSurge(), 1) + v.Rollout.GetCanary()
+}
+
 // IsActiveReplica reports whether an unfinished replica is neither retiring nor stopping.
 func IsActiveReplica(j *pb.Job) bool { return !j.StopRequested && j.Replica.GetRetireMs() == 0 }

@@ -112,7 +112,7 @@ func (c *Controller) explainReplacingReplica(j *pb.Job, x *pb.Explanation) *pb.E
 		x.Reason, x.Remedy = claim.Reason, "no action is needed; the freed capacity is reserved for this replica"
 		return x
 	}
-	if k := c.services.byID[j.Parent]; k != nil && k.handover.successor == j.Id && c.isHandoverInProgress(k) {
+	if c.awaitsOldReplicas(j) {
 		x.Reason = "waiting for replicas of the old revision to stop"
 		x.Remedy = "no action is needed; the freed capacity is reserved for this replica"
 		return x

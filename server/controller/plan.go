@@ -223,6 +223,7 @@ func (c *Controller) schedulerSnapshot(pending []scheduler.Job) scheduler.Snapsh
 	for r := range c.st.Reservations() {
 		s.Reservations = append(s.Reservations, c.guard.ConstrainReservation(c.st, toSchedulerReservation(r)))
 	}
+	s.Kept = c.keptCapacity(s.NowMS)
 	s.Past = c.decayedUsage(s.Nodes)
 	s.Packing = c.learner.Prices(s.Nodes)
 	c.setPriorityIndexes(&s)

@@ -27,6 +27,8 @@ func (c *Controller) PrepareDryRun(spec *pb.JobSpec, user, serviceID string) fun
 	if service := st.Job(serviceID); service != nil {
 		// The new replica takes the place of the service's pending replicas.
 		snapshot.Pending = slices.DeleteFunc(snapshot.Pending, func(j scheduler.Job) bool { return j.Group == serviceID })
+		at := slices.IndexFunc(snapshot.Pending, func(j scheduler.Job) bool { return j.ID == dryRunJobID })
+		snapshot.Pending[at].Group = serviceID
 		replicas = c.serviceSnapshot(service).Replicas
 	}
 	return func() *pb.PlanJobResponse {

@@ -52,7 +52,6 @@ func (c *Controller) buildPendingRun(e *jobEntry, nowMS int64) (scheduler.Job, b
 	job := c.buildPendingJob(e, nowMS)
 	if len(e.job.Spec.GetServices()) == 0 {
 		job.Replacement = c.isReplacement(e.job)
-		c.applyHandover(&job, nowMS)
 		return job, !c.waitsForOwner(e.job)
 	}
 	replicas, short := c.pendingReplicas(e.job)

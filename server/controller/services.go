@@ -30,7 +30,7 @@ type serviceEntry struct {
 	dirty        bool          // the service changed since its last evaluation
 	nextEvalAt   time.Duration // time of the next evaluation; 0 means only after a change
 	lastEvalAt   time.Duration
-	handover     handover
+	history      rolloutHistory
 	rejectReason string // error from the last decision; empty if the decision was accepted
 
 	// adapterBudgetFullAt is when the service may again change its adapter names in a full burst.
@@ -126,7 +126,7 @@ func (l *serviceLoop) nextWakeup(c *Controller) time.Duration {
 func (c *Controller) evaluateService(k *serviceEntry, job *pb.Job) (commands []*pb.Command) {
 	snapshot := c.serviceSnapshot(job)
 	change, again := k.Decide(snapshot)
-	c.updateHandover(k, job.Id, change)
+	k.history.update(c.st, job, snapshot.NowMS)
 	weights, weightsAgain := k.DecideWeights(snapshot)
 	if change != nil {
 		commands = append(commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: change}})

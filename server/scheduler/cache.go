@@ -16,7 +16,9 @@ type PassCache struct {
 }
 
 // Schedule returns the same plan as the package-level [Schedule] function.
-func (c *PassCache) Schedule(s Snapshot, policy Policy) *Plan {
+func (c *PassCache) Schedule(s Snapshot, policy Policy) *Plan { return c.newPass(s, policy).run() }
+
+func (c *PassCache) newPass(s Snapshot, policy Policy) *schedulingPass {
 	policy = policy.withDefaults()
 	jobs := sortPendingJobs(s.Pending, policy, s.NowMS)
 	ratio := 0.0
@@ -28,7 +30,7 @@ func (c *PassCache) Schedule(s Snapshot, policy Policy) *Plan {
 		r.setPrices(s.Packing)
 		clear(r.indexes)
 	}
-	return newSchedulingPass(&s, newPassResources(s, policy, jobs, r, &c.usage)).run()
+	return newSchedulingPass(&s, newPassResources(s, policy, jobs, r, &c.usage))
 }
 
 // loadCapacity returns the free capacity of nodes, reusing the cached model if possible.

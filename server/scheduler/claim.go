@@ -24,15 +24,11 @@ type activeClaim struct {
 }
 
 // activateClaims withholds the claimed resources of pending jobs and of attempts that are stopping
-// in order to restart. Expired claims are ignored.
+// in order to restart. Expired claims are ignored. It then adds the claims on kept capacity.
 func (sp *schedulingPass) activateClaims() {
 	for i := range sp.jobs {
 		if j := &sp.jobs[i]; j.Claim != nil && j.Claim.UntilMS > sp.snapshot.NowMS {
-			c := sp.activateClaim(j.ID, j.Claim, expectedDurationMS(j))
-			if c.Kind != ClaimRepair && sp.order.tree != nil {
-				c.leaf, c.user, c.demand = sp.order.leaf[i], j.User, sp.claimDemand(c)
-				sp.setClaimCharged(c, true)
-			}
+			sp.activateJobClaim(i, j.Claim)
 		}
 	}
 	for i := range sp.snapshot.Running {
@@ -40,6 +36,35 @@ func (sp *schedulingPass) activateClaims() {
 			sp.activateClaim(run.JobID, run.Claim, unknownTime)
 		}
 	}
+	sp.activateKeptCapacity()
+}
+
+// activateJobClaim activates a claim of pending job i.
+func (sp *schedulingPass) activateJobClaim(i int, claim *Claim) {
+	job := &sp.jobs[i]
+	c := sp.activateClaim(job.ID, claim, expectedDurationMS(job))
+	if c.Kind != ClaimRepair {
+		sp.chargeClaim(c, job.Queue, job.User)
+	}
+}
+
+func (sp *schedulingPass) chargeClaim(c *activeClaim, queue, user string) {
+	if sp.order.tree == nil {
+		return
+	}
+	c.leaf = sp.order.tree.LeafIndex(queue)
+	c.user = user
+	c.demand = sp.claimDemand(c)
+	sp.setClaimCharged(c, true)
+}
+
+// removeClaim reverses activateClaim and chargeClaim.
+func (sp *schedulingPass) removeClaim(c *activeClaim) {
+	sp.releaseClaim(c)
+	sp.setClaimCharged(c, false)
+	delete(sp.claims, c.jobID)
+	sp.claimList = slices.DeleteFunc(sp.claimList, func(other *activeClaim) bool { return other == c })
+	sp.resetFailureCaches()
 }
 
 func (sp *schedulingPass) activateClaim(jobID string, claim *Claim, durationMS int64) *activeClaim {
@@ -158,6 +183,7 @@ var claimReasons = map[ClaimKind]string{
 	ClaimRepair:  "restarted on its surviving nodes and a replacement node",
 	ClaimPreempt: "the preempted jobs have released their resources",
 	ClaimResize:  "resized to a different number of tasks",
+	claimKept:    "uses capacity that a service update has released",
 }
 
 func (sp *schedulingPass) roleCountsForClaim(job *Job, c *activeClaim) []int32 {

@@ -20,6 +20,9 @@ func (p *Plan) explainBlock(job *Job, b *blockReason) PendingReason {
 		return PendingReason{Cause: CauseBehind, Text: fmt.Sprintf("queued behind the blocked job %s, and backfill is disabled", b.behind),
 			Remedy: "wait for that job to start; an operator can enable backfill with the setting scheduler.backfill"}
 	case blockedByVictims:
+		if b.count == 0 && job.Claim == nil { // the job has a claim on kept capacity
+			return p.explainUnplaced(job)
+		}
 		return PendingReason{Cause: CauseVictims, Text: fmt.Sprintf("waiting for %s to stop", humanize.Plural(int64(b.count), "preempted job")),
 			Remedy: "no action is needed; the freed capacity is reserved for this job"}
 	case blockedByRepair:

@@ -1,6 +1,10 @@
 package scheduler
 
-import "slices"
+import (
+	"slices"
+	"sort"
+	"strings"
+)
 
 // ExplainWithout returns the reason why a pending job would remain pending even if the jobs in
 // removed had ended. blocked is false if the job would start, at once or after a preemption. The
@@ -23,31 +27,33 @@ func (p *Plan) ExplainWithout(jobID string, removed []string) (reason PendingRea
 	return reason, reason.Text != ""
 }
 
-// StartsWithout reports whether a pending job would start, at once or after a preemption, if the
-// jobs in removed had ended.
-func StartsWithout(s Snapshot, policy Policy, jobID string, removed []string) bool {
-	plan := Schedule(s.withoutJobs(removed), policy)
-	i := plan.jobIndex(jobID)
-	return plan.placed[i] || plan.blocks[i].kind == blockedByVictims
+func newIDSet(ids []string) map[string]bool {
+	set := make(map[string]bool, len(ids))
+	for _, id := range ids {
+		set[id] = true
+	}
+	return set
 }
 
 // withoutJobs returns a copy of the snapshot in which the given jobs have ended and released their
 // resources.
 func (s Snapshot) withoutJobs(ids []string) Snapshot {
+	ended := newIDSet(ids)
 	s.Nodes = slices.Clone(sortNodesByID(s.Nodes))
 	for i := range s.Running {
 		run := &s.Running[i]
-		if !slices.Contains(ids, run.JobID) {
+		if !ended[run.JobID] {
 			continue
 		}
 		for k := range run.Slots {
-			if at := slices.IndexFunc(s.Nodes, func(n Node) bool { return n.ID == run.Slots[k].NodeID }); at >= 0 {
+			at, found := sort.Find(len(s.Nodes), func(n int) int { return strings.Compare(run.Slots[k].NodeID, s.Nodes[n].ID) })
+			if found {
 				s.Nodes[at].release(run.JobID, &run.Slots[k])
 			}
 		}
 	}
-	s.Running = slices.DeleteFunc(slices.Clone(s.Running), func(r RunningAttempt) bool { return slices.Contains(ids, r.JobID) })
-	s.Pending = slices.DeleteFunc(slices.Clone(s.Pending), func(j Job) bool { return slices.Contains(ids, j.ID) })
+	s.Running = slices.DeleteFunc(slices.Clone(s.Running), func(r RunningAttempt) bool { return ended[r.JobID] })
+	s.Pending = slices.DeleteFunc(slices.Clone(s.Pending), func(j Job) bool { return ended[j.ID] })
 	return s
 }
 

@@ -22,6 +22,7 @@ type Snapshot struct {
 	Packing      *packing.Prices  // prices from a PriceLearner; if nil, ScoreWeights are used
 	Sizes        []DesiredSize    // target sizes of pending and running elastic jobs, in any order
 	Turnover     *ReplicaTurnover // nil unless requests are waiting for a pending replica
+	Kept         []KeptCapacity   // capacity that services keep during rollouts
 	History      History          // from the previous plan; may be zero
 }
 
@@ -168,6 +169,7 @@ const (
 	ClaimRepair  ClaimKind = iota + 1 // slots that remain after the job lost a node
 	ClaimPreempt                      // slots that the victims of a preemption release
 	ClaimResize                       // slots of an elastic job at its new size
+	claimKept                         // slots from Snapshot.Kept; never stored
 )
 
 // Slot is the resources on one node that are allocated to a task or claimed for a task.

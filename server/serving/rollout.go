@@ -51,7 +51,7 @@ func (p *reconcilePass) isReplaced() bool {
 		return false
 	}
 	settled := countAvailable(p.current)
-	if settled > 0 && len(p.leavingReplicas()) == 0 && p.service.capacity.successor == "" {
+	if settled > 0 && settled < p.targetCount() && !p.hasJustReleased() {
 		settled += countMatching(p.current, p.lacksCapacity)
 	}
 	return settled >= p.targetCount()

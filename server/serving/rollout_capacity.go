@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -14,6 +15,8 @@ const (
 	freeCapacityDelay = 10 * time.Second
 	// roomSearchInterval is the time between two searches for capacity while no replica changes.
 	roomSearchInterval = 5 * time.Second
+	// blockedSearchInterval replaces roomSearchInterval while the rollout is blocked.
+	blockedSearchInterval = 20 * time.Second
 	// unschedulableTimeout is how long a rollout may be blocked before it fails.
 	unschedulableTimeout = 2 * time.Minute
 )
@@ -25,7 +28,6 @@ type rolloutCapacity struct {
 	blockedSince time.Duration            // since when no capacity can be freed; 0 if not blocked
 
 	successor     string // ID of the pending replica for which old replicas release their capacity
-	awaitsMore    bool   // the successor also needs replicas that may not be retired yet
 	retired       int    // old replicas that were retired for capacity and must not be replaced
 	servingBefore int    // available replicas before one was last retired for capacity; 0 if never
 
@@ -35,12 +37,6 @@ type rolloutCapacity struct {
 
 // replicaCounts detects the changes that require a new search for capacity.
 type replicaCounts struct{ all, old, pending, available int }
-
-// Successor returns the ID of the replica that must get the capacity that old replicas release, or
-// "". awaitsMore is true if more old replicas will be retired for that replica.
-func (rc *Reconciler) Successor() (id string, awaitsMore bool) {
-	return rc.capacity.successor, rc.capacity.awaitsMore
-}
 
 // trackPendingReplicas updates pendingSince, and forgets a successor that is no longer pending.
 func (c *rolloutCapacity) trackPendingReplicas(p *reconcilePass) {
@@ -97,10 +93,15 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 	if p.isPreempting(pending) {
 		return
 	}
-	c.awaitsMore = false
 	victims, ok := p.findRoomAmongOld()
-	if ok && len(victims) == 0 && !isReleasing {
-		if c.successor != "" || !p.lacksCapacity(pending) { // the next scheduling pass places it
+	if !ok {
+		p.markBlocked()
+		p.retireLeftovers()
+		return
+	}
+	isHeld := len(victims) == 0 && !isReleasing
+	if isHeld {
+		if p.hasJustReleased() || !p.lacksCapacity(pending) { // the next scheduling pass places it
 			return
 		}
 		// The free capacity is held for another job, so the service must give a replica in return.
@@ -109,7 +110,11 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 		ok = len(victims) > 0
 	}
 	serving := countMatching(victims, func(r *Replica) bool { return !p.isPersistentlyUnavailable(r) })
-	if !ok || serving > 0 && !p.canSpare(serving) {
+	if serving > 0 {
+		continuesStep := isHeld && c.successor != ""
+		ok = p.canSpare(serving) && (continuesStep || p.canStartStep())
+	}
+	if !ok {
 		p.markBlocked()
 		return
 	}
@@ -118,8 +123,7 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 		c.successor = pending.Job.GetId()
 	}
 	isDue := c.successor != "" || p.lacksCapacity(pending)
-	c.awaitsMore = serving > 0 && (!isDue || !p.isNewRevisionStable())
-	if c.awaitsMore {
+	if serving > 0 && (!isDue || !p.isNewRevisionStable()) {
 		return
 	}
 	// Pending old replicas would compete for the freed capacity.
@@ -135,6 +139,47 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 		p.change.Reason = fmt.Sprintf("stopping %s of the old revision to free capacity for the pending replica %s",
 			formatReplicaCount(len(victims)), c.successor)
 	}
+}
+
+// hasJustReleased reports whether replicas are releasing capacity, or did so too recently for the
+// scheduler to have used that capacity.
+func (p *reconcilePass) hasJustReleased() bool {
+	// After a rollback, retiring replicas can belong to the newest revision.
+	isLeaving := func(r Replica) bool { return r.holdsCapacity() && !state.IsActiveReplica(r.Job) }
+	if slices.ContainsFunc(p.Replicas, isLeaving) {
+		return true
+	}
+	if len(p.Finished) == 0 {
+		return false
+	}
+	untilMS := p.Finished[len(p.Finished)-1].GetFinishedMs() + freeCapacityDelay.Milliseconds()
+	p.requeueAt(untilMS)
+	return p.NowMS < untilMS
+}
+
+// retireLeftovers retires the old replicas in whose place no further new replica fits, once the new
+// revision is stable. It keeps old replicas that have most of the service's GPUs, because a
+// rollback then loses less capacity.
+func (p *reconcilePass) retireLeftovers() {
+	since := p.service.capacity.blockedSince
+	ready := filterReplicas(p.current, (*Replica).isAvailable)
+	switch {
+	case p.status.GetRollout() != pb.RolloutState_ROLLOUT_STATE_ROLLING:
+	case since == 0 || p.Now-since < blockedSearchInterval:
+	case len(ready) == 0 || !p.isNewRevisionStable():
+	case len(p.old) == 0 || countGPUs(filterReplicas(p.old, (*Replica).isAvailable)) > countGPUs(ready):
+	default:
+		p.retireReplicas(p.old, len(p.old))
+	}
+}
+
+func countGPUs(replicas []*Replica) (n int64) {
+	for _, r := range replicas {
+		for _, role := range r.Job.GetSpec().GetRoles() {
+			n += int64(role.Count) * int64(role.GetResources().GetGpus())
+		}
+	}
+	return n
 }
 
 // startRoomSearch reports whether a search for capacity is due, and schedules the next search.
@@ -159,20 +204,22 @@ func (p *reconcilePass) markBlocked() {
 		c.successor = ""
 		c.retired = 0
 	}
+	c.nextSearchAt = p.Now + blockedSearchInterval
 }
 
-// canSpare reports whether n replicas that serve requests may be retired now. One replica must
+// canSpare reports whether n replicas that serve requests may be retired. One replica must
 // remain. A job's new weights also replace the only replica of its service, because the job waits
 // for them.
 func (p *reconcilePass) canSpare(n int) bool {
-	ready := p.countServing() - (n - 1) // before the last of the n replicas is retired
-	if ready < 2 && !p.restartsForOwner() {
-		return false
-	}
+	return p.countServing() > n || p.restartsForOwner()
+}
+
+// canStartStep reports whether the service may retire replicas for another new replica. A service
+// that is short of replicas waits until its previous step has succeeded or was undone.
+func (p *reconcilePass) canStartStep() bool {
 	if p.countServing() >= p.desired {
 		return true
 	}
-	// A service that is short of replicas waits until its previous step has succeeded or was undone.
 	if slices.ContainsFunc(p.current, (*Replica).isStarting) {
 		return false
 	}
@@ -202,15 +249,32 @@ func (p *reconcilePass) countMissingOld() int {
 // count, the replicas whose capacity the first new replica needs are retired first.
 func (p *reconcilePass) retireOldSurplus() {
 	surplus := countAvailable(p.old) - p.desired
-	remaining := p.old
-	if surplus > 0 && !slices.ContainsFunc(p.current, (*Replica).holdsCapacity) {
-		victims, _ := p.findRoomAmongOld()
-		victims = filterReplicas(victims, (*Replica).isAvailable)
-		victims = victims[:min(len(victims), surplus)]
-		p.retireReplicas(victims, len(victims))
-		remaining = filterReplicas(p.old, func(r *Replica) bool { return !slices.Contains(victims, r) })
+	if surplus <= 0 || slices.ContainsFunc(p.current, (*Replica).holdsCapacity) {
+		p.retireSurplus(p.old, p.desired)
+		return
 	}
+	var victims []*Replica
+	ok := false
+	if p.service.capacity.blockedSince == 0 {
+		victims, ok = p.findRoomAmongOld()
+	}
+	victims = filterReplicas(victims, (*Replica).isAvailable)
+	if !ok || !p.canSpare(len(victims)) {
+		p.retireSurplus(p.old, p.oldCountWhileBlocked())
+		return
+	}
+	victims = victims[:min(len(victims), surplus)]
+	p.retireReplicas(victims, len(victims))
+	remaining := filterReplicas(p.old, func(r *Replica) bool { return !slices.Contains(victims, r) })
 	p.retireSurplus(remaining, p.desired)
+}
+
+// oldCountWhileBlocked returns the number of old replicas that a blocked rollout keeps. The state
+// machine would reject the new replicas if more remained.
+func (p *reconcilePass) oldCountWhileBlocked() int {
+	unreachable := len(p.old) - countReachable(p.old)
+	allowed := int(state.MaxActiveReplicas(p.spec)-p.change.Start) - len(p.current) - unreachable
+	return max(p.desired, min(allowed, countAvailable(p.old)))
 }
 
 // unschedulableReason returns a failure reason if the rollout has been blocked for
