@@ -155,7 +155,7 @@ func (a *applier) storeExtractedWeights(service *pb.Job, content *pb.ArtifactVer
 	return v, ""
 }
 
-// replicateCurrentWeights gives extracted weights the default number of copies. Until a version is current,
+// replicateCurrentWeights sets the default number of copies on extracted weights. Until a version is current,
 // it has one copy, so that the second copy is usually the one that a replica fetches anyway.
 func (a *applier) replicateCurrentWeights(service *pb.Job) {
 	ref := service.Serving.Weights.Current.GetContent()

@@ -18,7 +18,7 @@ func weightsArtifactName(service *pb.Job) string {
 	return fmt.Sprintf("%s%s%d%s", service.Id, weightsNameInfix, service.SubmitIndex, service.Serving.GetWeights().GetArtifactSuffix())
 }
 
-// chooseWeightsName gives a service an artifact name that is not in use. The service's weights status
+// chooseWeightsName assigns an unused artifact name to a service. The service's weights status
 // must be new.
 func (a *applier) chooseWeightsName(service *pb.Job) {
 	if !a.txn.Supports(stateversion.WeightsNames) {

@@ -1,6 +1,6 @@
 // Package admission decides whether the cluster accepts a job.
 //
-// Admit is the last check before a job is stored, whoever creates the job. It sees the final spec.
+// Admit is the last check on every path that stores a job. It sees the final spec.
 // A Ticket from Admit is the only way to create a job record, or to give a record another spec or
 // owner. The test TestJobsAreStoredOnlyThroughAdmission enforces that.
 //

@@ -75,7 +75,6 @@ func (sp *schedulingPass) activateKeptCapacity() {
 	if len(kept) == 0 {
 		return
 	}
-	sp.plan.visitOrder = make([]int32, len(sp.jobs)) // victim searches read the order
 	// Withhold everything first, so that no service takes the capacity of another service.
 	for i := range kept {
 		sp.withholdKept(&kept[i], kept[i].Group, kept[i].Limit)

@@ -74,7 +74,7 @@ func newSchedulingPass(s *Snapshot, p *passResources) *schedulingPass {
 	s.Running = sortRunningBySubmit(s.Running)
 	r := &schedulingPass{passResources: p, snapshot: s, runningByGroup: map[string]int32{}, stopped: map[string]bool{}, placersByMask: map[reservationMask]*gangPlacer{}}
 	r.plan = &Plan{policy: p.policy, snapshot: *s, nowMS: s.NowMS, jobs: p.jobs, nodes: p.current.free.specs, running: s.Running, cpuPerGPU: p.cpuPerGPU,
-		placed: map[int]bool{}, blocks: map[int]blockReason{}}
+		placed: map[int]bool{}, blocks: map[int]blockReason{}, visitOrder: make([]int32, len(p.jobs))}
 	r.recheckQuota = r.quotaDependsOnPlacement()
 	r.order = newJobIterator(p.jobs, p.policy, r.buildQueueTree(), minDemand)
 	for i := range s.Running {
@@ -120,12 +120,11 @@ func sortRunningBySubmit(running []RunningAttempt) []RunningAttempt {
 func (sp *schedulingPass) run() *Plan {
 	plan := sp.plan
 	sp.applyReservationWindows()
-	sp.activateClaims()
 	sp.continueGrowths()
+	sp.activateClaims()
 	sp.startRotation = sp.newSearchRotation(sp.snapshot.History.failedStarts)
 	sp.loadBackfills()
 	sp.selectStarvedJob()
-	plan.visitOrder = make([]int32, len(sp.jobs))
 	plan.Pending = make([]UnplacedJob, 0, len(sp.jobs))
 	sp.startReplacements()
 	sp.visitOverdueGuarantees()
