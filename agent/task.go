@@ -93,6 +93,8 @@ func (t *task) buildReport() *pb.TaskReport {
 	r.ResumeFailed = e.ResumeFailed
 	r.Blameless = e.Blameless && e.State == exec.Failed
 	r.Unkept = e.UnsavedResults
+	r.OutputMissing = e.OutputMissing && !e.Blameless
+	r.FilesNotice = e.FilesNotice
 	r.ProgramFailed = e.ProgramFailed
 	r.Metrics = t.metrics()
 	r.GpuMeter = t.gpuMeter.finalReading(e.EndedMS)

@@ -25,6 +25,7 @@ var exitStages = []func(*taskExit, context.Context){
 	(*taskExit).addFirewallDiagnosis,
 	(*taskExit).saveOutputs,
 	(*taskExit).excuseRestoreFailure, // an output can contain on-demand files
+	(*taskExit).saveWrittenFiles,
 	(*taskExit).runEpilog,
 }
 
@@ -130,4 +131,24 @@ func (e *taskExit) saveOutputs(ctx context.Context) {
 	if !raised { // a function that crashed has no output, and keeps its exit code and reason
 		e.exit = stored
 	}
+}
+
+// saveWrittenFiles stores the files in the task's private working directory. If an output is missing,
+// the result is probably among those files.
+func (e *taskExit) saveWrittenFiles(ctx context.Context) {
+	if e.exit.StartedMS == 0 {
+		return
+	}
+	e.exit = e.withWrittenFilesSaved(ctx, e.assignment, e.exit)
+	if e.exit.OutputMissing && e.assignment.GetJobSubmittedMs() != 0 {
+		e.exit.AmendReason(e.exit.Reason + "; to download the files that the job wrote, run: llmos pull " + e.assignment.GetTask().GetJobId())
+	}
+}
+
+// withWrittenFilesSaved stores the written files of an ended task, and returns its amended exit.
+func (r taskRunner) withWrittenFilesSaved(ctx context.Context, a *pb.Assignment, exit exec.Exit) exec.Exit {
+	if a.GetJobSubmittedMs() != 0 {
+		exit.FilesNotice = r.content.SaveWrittenFiles(ctx, a, exit, func() { r.post(taskSavingEvent{a.GetTask().GetId()}) })
+	}
+	return exit
 }

@@ -119,7 +119,7 @@ func (r taskRunner) adoptTask(ctx context.Context, a *pb.Assignment, thisBoot bo
 			return
 		}
 		if exit, isFinal := r.exitFromShimError(err, true); isFinal {
-			r.recordAndPostExit(ctx, id, exit)
+			r.recordAndPostExit(ctx, id, r.withWrittenFilesSaved(ctx, a, exit))
 			return
 		}
 		r.warn("failed to adopt task; retrying", "task", id, "error", err)
@@ -223,7 +223,7 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 				saver = r.ensureCheckpointSaver(ctx, a, saver)
 				r.saveFinalCheckpoint(id, saver)
 				if exit, isFinal := r.exitFromShimError(h.Err(), adopted); isFinal {
-					r.recordAndPostExit(ctx, id, exit)
+					r.recordAndPostExit(ctx, id, r.withWrittenFilesSaved(ctx, a, exit))
 				} else {
 					r.recordAndPostExit(ctx, id, exec.Exit{State: exec.Lost, Reason: fmt.Sprintf("cannot read the task's exit status on node %s: %v", r.site.NodeName, h.Err())})
 				}

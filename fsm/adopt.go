@@ -9,6 +9,7 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // This file adopts checkpoints and artifact versions that the nodes still hold and a restored state
@@ -60,6 +61,9 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 		Source: from.Source, User: from.User, Copies: from.Copies, NodeIds: []string{c.NodeId}, Adopted: true}
 	if f := checkPublishedVersion(next, &pb.PublishArtifact{User: from.User, AsQueue: from.Queue}); f != nil {
 		return f
+	}
+	if a.isWrittenFilesArtifact(c.Artifact) { // no user would remove a hidden artifact
+		a.setRetention(next, taskconventions.WrittenFilesRetention.Milliseconds())
 	}
 	if artifact == nil {
 		artifact = &pb.Artifact{Name: c.Artifact, Owner: from.Owner, Queue: from.Queue, CreatedMs: next.CreatedMs}

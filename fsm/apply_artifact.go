@@ -42,6 +42,9 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	}
 	next := state.CopyArtifactVersion(input)
 	next.User, next.NodeIds, next.Pin, next.Array, next.Store = c.User, []string{c.NodeId}, nil, "", nil
+	if input.JobId != "" && a.isWrittenFilesArtifact(input.Artifact) {
+		return a.publishWrittenFiles(c.NodeId, next)
+	}
 	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue)}, scope: c.Queue, keepMS: input.KeepMs}
 	if a.txn.Supports(stateversion.Origins) {
 		by.limit = c.Limit
@@ -133,8 +136,11 @@ func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact
 // checkArtifactAccess returns an error unless the actor may use an artifact in the actor's queue.
 // The owner may use the artifact in another queue, but only while the owner can still read it.
 func (a *applier) checkArtifactAccess(existing *pb.Artifact, by actor) *pb.Fault {
+	if a.isWrittenFilesArtifact(existing.Name) && !access.CanReadArtifact(a.rightsOf(by), existing) {
+		return state.WrittenFilesNameError(existing.Name)
+	}
 	if state.CanUseArtifact(existing, by.user, by.queue) {
-		if !a.txn.Supports(stateversion.Tenants) || state.IsQueueWithin(by.queue, existing.Queue) || access.CanReadArtifact(a.rightsOf(by), existing) {
+		if !a.txn.Supports(stateversion.Tenants) || state.IsQueueWithin(by.queue, existing.Queue) || access.AllowInSubtree(a.rightsOf(by), access.UseData, existing.Queue) {
 			return nil
 		}
 		return a.dataDeniedError(by, existing.Queue)

@@ -302,6 +302,7 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why 
 	a.addEvent(finalStateEventKinds[final], job.Id, "", "", "%s", job.Reason)
 	a.notifyJobEnd(job)
 	a.recordInputUse(job)
+	a.recordWrittenFilesUse(job)
 	a.deleteUnusedWeights(job)
 	if f := cmp.Or(a.stopSpares(job), a.stopOwnedServices(job), a.releaseEvaluatedCheckpoint(job)); f != nil {
 		return f

@@ -102,6 +102,9 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 			next.ExitCode = 1
 			next.Reason = a.txn.Textf("output %s was not recorded", name)
 		}
+		if f := a.applyFileReport(task, report); f != nil {
+			return false, f
+		}
 		a.chargeGPUMeter(task, report.GpuMeter)
 		return true, a.finishTask(next, report)
 	}

@@ -54,7 +54,7 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 			} else {
 				_, f = a.claimArtifactName(out.Artifact, who.queue, who)
 			}
-			f = cmp.Or(f, a.checkNotWeightsName(out.Artifact))
+			f = cmp.Or(f, a.checkNotReservedName(out.Artifact))
 			if f != nil {
 				return nil, subjobs.WrapRoleFault(spec, i, withField(f, fmt.Sprintf("outputs[%d].artifact", k)))
 			}

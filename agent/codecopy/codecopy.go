@@ -1,6 +1,6 @@
-// Package codecopy manages a task's writable copy of uploaded code. Install puts the copy into the
-// task's working directory. After the task has finished, KeepWrittenFiles deletes the files that the
-// task did not change, so that only its results use disk space.
+// Package codecopy manages a task's private working directory. Install puts a writable copy of
+// uploaded code there, and Restore adds the files of an earlier task. Scan finds the files that the
+// task has written. After the task has finished, KeepWrittenFiles deletes all other files.
 package codecopy
 
 import (
@@ -11,7 +11,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -19,20 +18,6 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
 )
-
-// indexFile is the file in a task directory that lists the installed files. The task cannot write it.
-const indexFile = "code.index"
-
-// index describes the working directory as the task first saw it.
-type index struct {
-	Files map[string]fileState // by slash-separated path; includes directories and links
-	// The directory with the checkpoints that llmos stores by itself, or "".
-	CheckpointDir string
-}
-
-type fileState struct{ Size, ModifiedNS int64 }
-
-func stateOf(info fs.FileInfo) fileState { return fileState{info.Size(), info.ModTime().UnixNano()} }
 
 // Install moves the staged file, or the entries of the staged directory, into the working directory
 // of the task in taskDir. The task must not have started. An existing entry, such as the link to an
@@ -57,7 +42,7 @@ func Install(taskDir, staged string, hasCheckpointDir bool) error {
 			return err
 		}
 	}
-	x := index{Files: map[string]fileState{}}
+	x := index{Files: map[string]fileState{}, Modes: map[string]fs.FileMode{}}
 	if hasCheckpointDir {
 		x.CheckpointDir = filepath.Base(exec.DefaultCheckpointDir(taskDir))
 	}
@@ -68,17 +53,14 @@ func Install(taskDir, staged string, hasCheckpointDir bool) error {
 		info, err := d.Info()
 		if err == nil {
 			x.Files[name] = stateOf(info)
+			x.Modes[name] = info.Mode().Perm()
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(filepath.Join(taskDir, indexFile), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	return errors.Join(gob.NewEncoder(f).Encode(x), f.Close())
+	return writeIndex(taskDir, x)
 }
 
 // cleaning keeps a download from reading a directory while the task's retirement cleans it.
@@ -86,7 +68,7 @@ var cleaning sync.Mutex
 
 // KeepWrittenFiles reduces the working directory of the finished task in taskDir to the files that
 // the task created or changed, and retains the directory if any file is left. It does nothing for a
-// task without uploaded code, or when it is called again. After an error, the directory is retained.
+// directory that is not tracked, or when it is called again. After an error, the directory is retained.
 func KeepWrittenFiles(taskDir string) error {
 	indexPath := filepath.Join(taskDir, indexFile)
 	if _, err := os.Stat(indexPath); err != nil {
@@ -108,7 +90,7 @@ func KeepWrittenFiles(taskDir string) error {
 		}
 	}
 	if kept || err != nil {
-		err = errors.Join(err, exec.RetainWrittenFiles(taskDir))
+		err = errors.Join(err, exec.RetainWrittenFiles(taskDir, c.index.Scratch))
 	}
 	if err = errors.Join(err, os.Remove(indexPath)); err != nil {
 		return fmt.Errorf("cannot separate the task's files from its code: %w", err)
@@ -148,10 +130,8 @@ func (c *cleaner) cleanEntry(name string, depth int) (kept bool, err error) {
 		return true, err
 	}
 	installed, wasInstalled := c.index.Files[name]
-	// The working directory is also HOME, so programs create hidden directories for their caches there.
-	isCache := !wasInstalled && strings.HasPrefix(name, ".") && !strings.Contains(name, "/") || path.Base(name) == "__pycache__"
 	switch {
-	case !c.keepAll && (isCache || name == c.index.CheckpointDir && !wasInstalled):
+	case !c.keepAll && c.index.isNoResult(name):
 		return false, c.root.RemoveAll(name)
 	case info.IsDir() && depth == 0:
 		return true, nil
@@ -159,7 +139,7 @@ func (c *cleaner) cleanEntry(name string, depth int) (kept bool, err error) {
 		if kept, err = c.cleanDir(name, depth-1); kept || err != nil {
 			return true, err
 		}
-	case wasInstalled && stateOf(info) == installed:
+	case wasInstalled && stateOf(info) == installed && !c.index.hasOtherMode(name, info.Mode()):
 	case info.Mode().IsRegular(), c.keepAll:
 		return true, nil
 	}

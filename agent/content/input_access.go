@@ -40,7 +40,7 @@ func ownerScope(a *pb.Assignment) string { return "owner " + a.GetQueue() + " " 
 // chooseInputAccess completes the staging of input i of a task, and adds any overlay to spec.
 func (mgr *Manager) chooseInputAccess(a *pb.Assignment, i int, s *inputStaging, spec *exec.Spec) error {
 	in := a.Inputs[i]
-	isData := in.GetUse() == pb.InputUse_INPUT_USE_UNSPECIFIED && in.GetPath() != taskconventions.WorkspaceInput
+	isData := in.GetUse() == pb.InputUse_INPUT_USE_UNSPECIFIED && in.GetPath() != taskconventions.WorkspaceInput && !isWrittenFilesInput(in)
 	if !isData || s.uid > 0 || in.GetContent().GetCheckpoint().GetSizeBytes() < minSharedInputBytes {
 		return nil
 	}

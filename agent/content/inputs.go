@@ -114,7 +114,7 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	if err := mgr.fetchIfMissing(ctx, in.GetContent(), d, o.Files); err != nil {
 		return err
 	}
-	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || mgr.sharesEnvironment(in) {
+	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || isWrittenFilesInput(in) || mgr.sharesEnvironment(in) {
 		o.Access = chunk.ReadWrite
 	} else if s.isProtected {
 		o.Access = chunk.Protected

@@ -58,6 +58,7 @@ func (mgr *Manager) StoreOutputs(ctx context.Context, a *pb.Assignment, end exec
 		path, exists := mgr.findOutput(a, out.GetPath())
 		if !exists {
 			end.State, end.Code, end.Reason = exec.Failed, 1, reason
+			end.OutputMissing = true
 			return end
 		}
 		unstored = append(unstored, reason+"; "+mgr.retainUnstoredPath(a.GetTask().GetId(), path))

@@ -9,17 +9,14 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
-	"time"
 
 	"llmos/agent/codecopy"
 	"llmos/agent/exec"
-	"llmos/agent/ondemand"
 	"llmos/agent/taskfs"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/transport"
-	"llmos/transport/chunk"
 )
 
 // This file handles the code that a user uploaded with a job.
@@ -43,6 +40,9 @@ func (mgr *Manager) installProject(ctx context.Context, a *pb.Assignment, inputs
 		if err := errors.Join(codecopy.Install(mgr.site.TaskDir(a.GetTask().GetId()), staged, spec.CreateCheckpointDir), os.RemoveAll(staged)); err != nil {
 			return fmt.Errorf("cannot install the code from %s: %w", in.GetName(), err)
 		}
+	}
+	if err := mgr.restoreWrittenFiles(a, inputsDir); err != nil {
+		return err
 	}
 	return mgr.prepareBuild(a, spec)
 }
@@ -113,49 +113,4 @@ func resolveWith(access *taskfs.Access, path string) (real string, info fs.FileI
 	}
 	defer root.Close()
 	return root.Resolve(path)
-}
-
-// StoreWrittenFiles adds the files that a finished task wrote into its copy of uploaded code to the
-// store. The content stays pinned for uploadRetention.
-func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFilesRequest) (*pb.StoreWrittenFilesResponse, error) {
-	if err := requireServer(ctx); err != nil {
-		return nil, err
-	}
-	site := s.manager.site
-	dir, found := site.FindTaskDir(req.GetTaskId())
-	exit, _ := exec.ReadExit(dir) // an unreadable record is reported like a missing one
-	if found && exit == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "task %s is still stopping on node %s", req.GetTaskId(), site.NodeName).Hint("try again in a moment")
-	}
-	if !found || time.Since(time.UnixMilli(exit.EndedMS)) > exec.WorkdirRetention {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s no longer has the files of task %s", site.NodeName, req.GetTaskId()).
-			Hint("to keep a file permanently, list it in the job's outputs")
-	}
-	if err := (ondemand.Mount{TaskDir: dir}).Remove(); err != nil {
-		return nil, err
-	}
-	if err := codecopy.KeepWrittenFiles(dir); err != nil {
-		return nil, err
-	}
-	info, err := os.Lstat(exec.HomeDir(dir))
-	if err != nil || !exec.IsWorkdirRetained(dir, time.Now()) {
-		return &pb.StoreWrittenFilesResponse{}, nil
-	}
-	owner, user := info.Sys().(*syscall.Stat_t), (*syscall.Credential)(nil)
-	if os.Geteuid() == 0 {
-		user = &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}
-	}
-	root, err := taskfs.NewAccess(user, nil, []string{dir}).OpenBeneath(dir, ".")
-	if err != nil {
-		return nil, err
-	}
-	defer root.Close()
-	// A task can hard-link another user's file, so only the task's own files are read.
-	m, err := s.manager.Store.Add(ctx, chunk.Source{Root: root, Path: info.Name(), OwnerUID: int(owner.Uid), Quiescent: true})
-	if err != nil {
-		return nil, s.toAPIError(err)
-	}
-	d := m.Digest()
-	s.scheduleUnpin(d)
-	return &pb.StoreWrittenFilesResponse{ManifestSha256: d[:], Content: manifestToStat(m)}, nil
 }

@@ -33,16 +33,30 @@ func IsWorkdirRetained(dir string, now time.Time) bool {
 	return now.Before(from.Add(WorkdirRetention))
 }
 
-// writtenFilesMark is the content of retainMarkerFile after RetainWrittenFiles.
-const writtenFilesMark = "written files"
+// The contents of retainMarkerFile after RetainWrittenFiles.
+const (
+	writtenFilesMark = "written files"
+	scratchFilesMark = "scratch"
+)
 
-// RetainWrittenFiles is like RetainWorkdir, but lets ReleaseWrittenFiles end the retention early. It
-// does not weaken an earlier RetainWorkdir.
-func RetainWrittenFiles(dir string) error {
+// RetainWrittenFiles is like RetainWorkdir, but lets ReleaseWrittenFiles end the retention early. For
+// scratch files, ReleaseScratchFiles can do so too. It does not weaken an earlier RetainWorkdir.
+func RetainWrittenFiles(dir string, scratch bool) error {
 	if IsWorkdirRetained(dir, time.Now()) {
 		return nil
 	}
-	return os.WriteFile(filepath.Join(dir, retainMarkerFile), []byte(writtenFilesMark), 0o600)
+	mark := writtenFilesMark
+	if scratch {
+		mark = scratchFilesMark
+	}
+	return os.WriteFile(filepath.Join(dir, retainMarkerFile), []byte(mark), 0o600)
+}
+
+// ReleaseScratchFiles undoes a RetainWrittenFiles for scratch files, and reports whether it did so.
+func ReleaseScratchFiles(dir string) bool {
+	marker := filepath.Join(dir, retainMarkerFile)
+	mark, _ := os.ReadFile(marker)
+	return string(mark) == scratchFilesMark && os.Remove(marker) == nil
 }
 
 // ReleaseWrittenFiles undoes a RetainWrittenFiles from before the given time, and reports whether it

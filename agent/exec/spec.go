@@ -260,6 +260,9 @@ type Exit struct {
 	OOMKilled     bool `json:"oom_killed,omitempty"`     // the task failed because it ran out of memory
 	StatusOnly    bool `json:"status_only,omitempty"`    // Reason states nothing but the exit code or the signal
 
+	OutputMissing bool   `json:"output_missing,omitempty"` // the program succeeded without a declared output
+	FilesNotice   string `json:"files_notice,omitempty"`   // which written files are only on this node
+
 	ShimTerminated bool `json:"shim_terminated,omitempty"` // the shim received SIGTERM shortly before the task ended
 }
 

@@ -166,6 +166,7 @@ func (tdr *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
 	defer tdr.mu.Unlock()
 	// The size of a directory is unknown, so each pass releases only the oldest one.
 	if bytesToFree > 0 {
+		_ = slices.ContainsFunc(tdr.held, func(id string) bool { return exec.ReleaseScratchFiles(tdr.site.TaskDir(id)) })
 		_ = slices.ContainsFunc(tdr.held, func(id string) bool {
 			return exec.ReleaseWrittenFiles(tdr.site.TaskDir(id), time.Now().Add(-minWrittenFilesRetention))
 		})

@@ -6,6 +6,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // This file holds the permission checks for artifacts. Pushes, pulls, job inputs and job outputs
@@ -13,13 +14,22 @@ import (
 
 // CanListArtifact reports whether user may see an artifact's name and versions.
 func CanListArtifact(user *User, a *pb.Artifact) bool {
-	return AllowInSubtree(user, ViewJobs, a.GetQueue())
+	return AllowInSubtree(user, ViewJobs, a.GetQueue()) && !isPrivateFrom(user, a)
 }
 
 // CanReadArtifact reports whether user may read an artifact's files. The user must be a member of
 // the artifact's queue or of a queue below it.
 func CanReadArtifact(user *User, a *pb.Artifact) bool {
-	return AllowInSubtree(user, UseData, a.GetQueue())
+	return AllowInSubtree(user, UseData, a.GetQueue()) && !isPrivateFrom(user, a)
+}
+
+// isPrivateFrom reports whether an artifact holds the written files of a task that user may not
+// enter. Such files can contain the task's secrets.
+func isPrivateFrom(user *User, a *pb.Artifact) bool {
+	if !taskconventions.IsWrittenFilesArtifact(a.GetName()) {
+		return false
+	}
+	return !actsAsOwner(user, a) && !Allow(user, ExecInTasks, a.Queue, "")
 }
 
 // QueueForReading returns a queue in which user's role permits reading an artifact. If there is no
@@ -36,7 +46,7 @@ func QueueForReading(user *User, a *pb.Artifact) string {
 // CanWriteArtifact reports whether user may add, change or remove an artifact's versions. The user
 // must be a member of the artifact's queue. The owner may also be a member of a queue below it.
 func CanWriteArtifact(user *User, a *pb.Artifact) bool {
-	return Allow(user, UseData, a.GetQueue(), "") || actsAsOwner(user, a) && CanReadArtifact(user, a)
+	return Allow(user, UseData, a.GetQueue(), "") || actsAsOwner(user, a) && AllowInSubtree(user, UseData, a.GetQueue())
 }
 
 // ArtifactNameReservedError returns the error for a user in queue who may not create an artifact below

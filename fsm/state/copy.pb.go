@@ -335,6 +335,8 @@ func CopyJob(m *pb.Job) *pb.Job {
 		SlurmSteps:        m.SlurmSteps,
 		LastRejection:     m.LastRejection,
 		EvaluationMetrics: m.EvaluationMetrics,
+		WrittenRanks:      m.WrittenRanks,
+		FilesNotice:       m.FilesNotice,
 	}
 }
 

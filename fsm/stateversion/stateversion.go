@@ -108,6 +108,8 @@ const (
 	// InnerJobs resolves the inputs of services and evaluations with those of their owner, and passes the
 	// owner's labels and priority changes to evaluations.
 	InnerJobs = 9
+	// WrittenFiles stores the files that tasks write, and does not retry a job whose output is missing.
+	WrittenFiles = 9
 	// LostResume fails a pending job that resumes from a lost checkpoint.
 	LostResume = 9
 	// WeightsAsContent replicates the current weights of a service, adopts loaded weights after a restore,

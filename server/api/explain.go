@@ -66,6 +66,9 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	if job.LastRejection != "" {
 		x.Reason += "; " + job.LastRejection
 	}
+	if job.FilesNotice != "" {
+		x.Reason += "; " + job.FilesNotice
+	}
 	if job.Unkept != "" {
 		x.Reason += "; " + job.Unkept
 	}

@@ -352,6 +352,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			a.SpareOf = owner.JobID
 			a.Outputs = nil // a spare never publishes the gang's outputs
 		}
+		c.assignWrittenFiles(a, j)
 	}
 	a.Peers, a.LogKeepers, a.NeighbourDevices = gangPeers(c.st, t, a.Framework), c.logKeeperAddrs(t), siblingDeviceIDs(c.st, a)
 	if c.cfg.AttemptKey != nil {

@@ -157,7 +157,7 @@ const maxExpiredVersionsPerCollect = 128
 func (c *Controller) findExpiredVersions() (refs []*pb.ArtifactRef) {
 	now := c.wallClockMS()
 	for v := range c.st.ArtifactVersions("") {
-		if !state.IsVersionExpired(v, now) || v.Pin != nil || c.st.IsVersionInUse(v) ||
+		if !state.IsVersionExpired(v, now) || v.Pin != nil || c.st.IsVersionInUse(v) || c.st.IsVersionOfUnfinishedJob(v) ||
 			slices.ContainsFunc(c.st.Artifact(v.Artifact).GetTags(), func(t *pb.ArtifactTag) bool { return t.Version == v.Version }) {
 			continue
 		}

@@ -6,6 +6,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // findUnknownContent returns the reported content that the node must quarantine instead of deleting.
@@ -24,7 +25,7 @@ func findUnknownContent(st *state.State, reports []*pb.CheckpointReport, results
 // missing job does not count as expired if a restore may have lost the job.
 func isObsolete(st *state.State, k *pb.Checkpoint) bool {
 	if k.Artifact != "" {
-		return false
+		return k.JobId != "" && taskconventions.IsWrittenFilesArtifact(k.Artifact) // the node keeps the originals
 	}
 	if st.Job(k.JobId) == nil {
 		return !compat.ClusterGeneration(st.Cluster()).IsEarlierEpoch(k.Epoch)

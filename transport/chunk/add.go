@@ -35,6 +35,31 @@ func (s *Store) Add(ctx context.Context, src Source) (*Manifest, error) {
 	return s.addListedFiles(ctx, a)
 }
 
+// AddGenerated is like Add for a directory of the given name and size that write creates at dest. The
+// files are not copied again.
+func (s *Store) AddGenerated(ctx context.Context, name string, size int64, write func(dest string) error) (*Manifest, error) {
+	s.spaceMu.Lock()
+	err := s.ensureSpace(size, size)
+	s.spaceMu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	tmp, err := os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(tmp)
+	if err := write(filepath.Join(tmp, name)); err != nil {
+		return nil, wrapNoSpace(err)
+	}
+	root, err := os.OpenRoot(tmp)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	return s.Add(ctx, Source{Root: root, Path: name, OwnerUID: -1, Quiescent: true, HardLink: true})
+}
+
 // addPacked adds a directory as packs (tar archives), for a tree that a manifest cannot list.
 func (s *Store) addPacked(ctx context.Context, src Source) (*Manifest, error) {
 	tmp, err := os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)

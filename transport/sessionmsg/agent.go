@@ -44,6 +44,7 @@ func shortenHello(hello *pb.Hello) *pb.Hello {
 	for _, r := range hello.Tasks {
 		r = without(r)
 		r.Reason, r.Unkept = shortenText(r.Reason), shortenText(r.Unkept)
+		r.FilesNotice = shortenText(r.FilesNotice)
 		short.Tasks = append(short.Tasks, r)
 	}
 	return short

@@ -12,6 +12,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // This file implements `llmos notebook`, which keeps no local state. Any job with a port named
@@ -19,8 +20,8 @@ import (
 // token by running a command in the task, so only users with exec permission can get the token.
 
 const (
-	notebookPortName    = "notebook" // task port on which Jupyter listens
-	defaultNotebookPort = 8888       // local port; a free port is used if this one is taken
+	notebookPortName    = taskconventions.NotebookPort
+	defaultNotebookPort = 8888 // local port; a free port is used if this one is taken
 	notebookStopTimeout = 10 * time.Second
 )
 

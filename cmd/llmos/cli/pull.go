@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"io"
 	"os"
 	"path/filepath"
 	"time"
@@ -10,24 +11,27 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 func (a *app) pullCommand() *cobra.Command {
 	var c connectionFlags
 	var rank int32
-	p := dataPullFlags{}
+	var attempt uint64
+	var force bool
 	cmd := &cobra.Command{
 		Use: "pull JOB [DIR]", Short: "Download the files that a job wrote into its working directory", Args: requireArgCount(1, 2, "a job and an optional directory"),
-		Long: `Download the files that a finished job created or changed in its copy of your uploaded code. The
-files go into DIR, or into a new directory that is named after the job's ID.
+		Long: `Download the files that a job created or changed in its private working directory, or in its copy of
+your uploaded code. The job may still be running. The files go into DIR, or into a new directory
+that is named after the job's ID. If several attempts wrote a file, you get the latest version.
 
-For a sweep or job array, each finished job gets its own subdirectory. The file runs.csv lists the
+For a sweep or job array, each started job gets its own subdirectory. The file runs.csv lists the
 parameters and metrics of the jobs. If the jobs ran in a shared directory, their files are already in
 that directory, and the command writes only runs.csv.
 
-The node keeps the files of the job's last attempt for 7 days. If the node's disk is nearly full, the
-node keeps the files for at least 1 day. To keep a result permanently, declare it as an output of the
-job, and download it with "llmos data pull".`,
+llmos keeps the files for 7 days. Files above a size limit stay only on their node, and "llmos why"
+reports them. To keep a result permanently, declare it as an output of the job, and download it
+with "llmos data pull".`,
 		Example: "  llmos pull train\n  llmos pull sweep\n  llmos pull --rank 1 train-1 results\n  llmos pull --force train .",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
@@ -40,32 +44,55 @@ job, and download it with "llmos data pull".`,
 				return err
 			}
 			if array := findArray(ctx, s, c.timeout, args[0]); array != nil {
-				dest, err := a.createPullDir(array.Id, args[1:], p.force)
+				dest, err := a.createPullDir(array.Id, args[1:], force)
 				if err != nil {
 					return err
 				}
-				return (&arrayPull{a: a, s: s, timeout: c.timeout, rank: rank, dest: dest}).run(ctx, array)
+				return (&arrayPull{a: a, s: s, timeout: c.timeout, rank: rank, attempt: attempt, dest: dest}).run(ctx, array)
 			}
-			files, err := s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: args[0], Rank: rank})
+			files, err := s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: args[0], Rank: rank, Attempt: attempt, AllAttempts: true})
 			if err != nil {
 				return s.diagnoseError(err)
 			}
 			if files.Artifact == nil {
-				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the node has no files that rank %d of %s wrote into its working directory", rank, files.JobId).
+				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the cluster has no files that rank %d of %s wrote into its working directory", rank, files.JobId).
 					Hint("to see the job's output, run: llmos logs %s", files.JobId)
 			}
-			dest, err := a.createPullDir(files.JobId, args[1:], p.force)
+			dest, err := a.createPullDir(files.JobId, args[1:], force)
 			if err != nil {
 				return err
 			}
-			p.force, p.queue, p.name = true, files.Queue, filepath.Base(dest)
-			return a.downloadArtifact(ctx, s, c.timeout, &p, files.Artifact, filepath.Dir(dest))
+			return a.downloadWrittenFiles(ctx, s, c.timeout, files, dest)
 		},
 	}
 	c.addFlags(cmd)
 	cmd.Flags().Int32Var(&rank, "rank", 0, "download the files of rank `N` (default: 0)")
-	cmd.Flags().BoolVar(&p.force, "force", false, "download into a directory that is not empty, and overwrite the files that differ")
+	cmd.Flags().Uint64Var(&attempt, "attempt", 0, "download only the files of attempt `N` (default: all attempts)")
+	cmd.Flags().BoolVar(&force, "force", false, "download into a directory that is not empty, and overwrite the files that differ")
 	return cmd
+}
+
+// downloadWrittenFiles downloads the files of each attempt into dest, oldest attempt first.
+func (a *app) downloadWrittenFiles(ctx context.Context, s *session, timeout time.Duration, files *pb.CollectFilesResponse, dest string) error {
+	flags := dataPullFlags{force: true, name: filepath.Base(dest)}
+	flags.queue = files.Queue
+	quiet := *a
+	quiet.out = io.Discard // the last download prints the path
+	for _, ref := range files.Earlier {
+		if err := quiet.downloadArtifact(ctx, s, timeout, &flags, ref, filepath.Dir(dest)); err != nil {
+			files.Warnings = append(files.Warnings, "cannot download the files of an earlier attempt: "+err.Error())
+		}
+	}
+	if err := a.downloadArtifact(ctx, s, timeout, &flags, files.Artifact, filepath.Dir(dest)); err != nil {
+		return err
+	}
+	_ = os.Remove(filepath.Join(dest, taskconventions.WrittenFilesLayout)) // exists only for a shell or notebook
+	a.printWarnings(files.Warnings)
+	if files.Incomplete {
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s has only the files of earlier attempts of %s", dest, files.JobId).
+			Hint("if the node of the last attempt returns, repeat the command with --force")
+	}
+	return nil
 }
 
 // findArray returns the named job if the job is an array, and otherwise nil.

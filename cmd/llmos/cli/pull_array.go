@@ -20,6 +20,7 @@ type arrayPull struct {
 	s       *session
 	timeout time.Duration
 	rank    int32
+	attempt uint64 // 0 selects all attempts
 	dest    string // an existing directory
 }
 
@@ -76,13 +77,9 @@ func workdirWithoutUpload(spec *pb.JobSpec) (dir string) {
 
 // pullRun downloads one run. A run without files is reported, but is not an error.
 func (p *arrayPull) pullRun(ctx context.Context, run *pb.Run) error {
-	if !client.Finished(run.State) {
-		p.a.eprintf("skipped %s: the job has not finished\n", run.JobId)
-		return nil
-	}
-	files, err := p.s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: run.JobId, Rank: p.rank})
+	files, err := p.s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: run.JobId, Rank: p.rank, Attempt: p.attempt, AllAttempts: true})
 	switch {
-	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND:
+	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND, fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT && !client.Finished(run.State):
 		p.a.eprintf("skipped %s: %s\n", run.JobId, fault.From(err).Fault.Message)
 		return nil
 	case err != nil:
@@ -94,7 +91,5 @@ func (p *arrayPull) pullRun(ctx context.Context, run *pb.Run) error {
 	if err := os.MkdirAll(filepath.Join(p.dest, run.JobId), 0o755); err != nil {
 		return err
 	}
-	flags := dataPullFlags{force: true, name: run.JobId}
-	flags.queue = files.Queue
-	return p.a.downloadArtifact(ctx, p.s, p.timeout, &flags, files.Artifact, p.dest)
+	return p.a.downloadWrittenFiles(ctx, p.s, p.timeout, files, filepath.Join(p.dest, run.JobId))
 }

@@ -52,7 +52,7 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 		return s.diagnoseError(err)
 	}
 	if r.continued != "" {
-		if err := submit.ContinueFrom(ctx, s, id, spec); err != nil {
+		if err := a.continueFrom(ctx, s, id, spec); err != nil {
 			return s.diagnoseError(err)
 		}
 	}

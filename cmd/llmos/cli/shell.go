@@ -10,14 +10,11 @@ import (
 
 	"llmos/cmd/llmos/taskattach"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // defaultShellIdleTimeout is the default of --idle, after which an unused shell job is stopped.
 const defaultShellIdleTimeout = 30 * time.Minute
-
-// shellKeepAliveArgv is the command of a shell job. The command only keeps the task alive, and each
-// shell runs as an exec in the task.
-var shellKeepAliveArgv = []string{"/bin/sh", "-c", "trap 'exit 0' TERM; while :; do sleep 3600 & wait; done"}
 
 // shellFlags holds the flags of `llmos shell`.
 type shellFlags struct {
@@ -57,7 +54,7 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 }
 
 func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
-	spec, err := a.specForInteractiveJob(cmd.Flags(), &f.run.spec, "shell", shellKeepAliveArgv)
+	spec, err := a.specForInteractiveJob(cmd.Flags(), &f.run.spec, "shell", taskconventions.ShellCommand())
 	if err != nil {
 		return err
 	}

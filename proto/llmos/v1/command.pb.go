@@ -2009,7 +2009,11 @@ type TaskReport struct {
 	// For a replica whose weights follow a job or an artifact.
 	Weights *WeightsReport `protobuf:"bytes,1700,opt,name=weights,proto3" json:"weights,omitempty"`
 	// With a terminal state: the task's final GPU counters. Unset if nothing was measured.
-	GpuMeter      *GpuMeter `protobuf:"bytes,1950,opt,name=gpu_meter,json=gpuMeter,proto3" json:"gpu_meter,omitempty"`
+	GpuMeter *GpuMeter `protobuf:"bytes,1950,opt,name=gpu_meter,json=gpuMeter,proto3" json:"gpu_meter,omitempty"`
+	// With state FAILED: the program succeeded, but a declared output does not exist.
+	OutputMissing bool `protobuf:"varint,2360,opt,name=output_missing,json=outputMissing,proto3" json:"output_missing,omitempty"`
+	// With a terminal state: see Job.files_notice.
+	FilesNotice   string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2189,6 +2193,20 @@ func (x *TaskReport) GetGpuMeter() *GpuMeter {
 		return x.GpuMeter
 	}
 	return nil
+}
+
+func (x *TaskReport) GetOutputMissing() bool {
+	if x != nil {
+		return x.OutputMissing
+	}
+	return false
+}
+
+func (x *TaskReport) GetFilesNotice() string {
+	if x != nil {
+		return x.FilesNotice
+	}
+	return ""
 }
 
 // LoseTasks marks tasks on an unreachable node as lost. The allocations of the tasks remain until
@@ -4179,7 +4197,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\x9a\x06\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xf2\x06\n" +
 	"\n" +
 	"TaskReport\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
@@ -4205,7 +4223,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	" \x01(\x0e2\x11.llmos.v1.EndKindB\x04\xc0\xf3\x18\bR\aendKind\x128\n" +
 	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryB\x04\xc0\xf3\x18\bR\ametrics\x128\n" +
 	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightsReportB\x04\xc0\xf3\x18\bR\aweights\x126\n" +
-	"\tgpu_meter\x18\x9e\x0f \x01(\v2\x12.llmos.v1.GpuMeterB\x04\xc0\xf3\x18\bR\bgpuMeter\"W\n" +
+	"\tgpu_meter\x18\x9e\x0f \x01(\v2\x12.llmos.v1.GpuMeterB\x04\xc0\xf3\x18\bR\bgpuMeter\x12,\n" +
+	"\x0eoutput_missing\x18\xb8\x12 \x01(\bB\x04\xc0\xf3\x18\tR\routputMissing\x12(\n" +
+	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +

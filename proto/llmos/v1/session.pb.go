@@ -1551,8 +1551,13 @@ type Assignment struct {
 	WarningAtMs   int64  `protobuf:"varint,1802,opt,name=warning_at_ms,json=warningAtMs,proto3" json:"warning_at_ms,omitempty"` // Unix time at which the signal became due.
 	User          string `protobuf:"bytes,1900,opt,name=user,proto3" json:"user,omitempty"`                                     // Name of the user who submitted the job.
 	JobNumber     uint64 `protobuf:"varint,1901,opt,name=job_number,json=jobNumber,proto3" json:"job_number,omitempty"`         // The job's number, which Slurm's commands show as the job ID.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// If set, the agent keeps the files that the task writes into its private working directory. The
+	// value is part of their artifact's name.
+	JobSubmittedMs int64 `protobuf:"varint,2360,opt,name=job_submitted_ms,json=jobSubmittedMs,proto3" json:"job_submitted_ms,omitempty"`
+	// The written files only stay on the node.
+	TooManyArtifacts bool `protobuf:"varint,2361,opt,name=too_many_artifacts,json=tooManyArtifacts,proto3" json:"too_many_artifacts,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1891,6 +1896,20 @@ func (x *Assignment) GetJobNumber() uint64 {
 		return x.JobNumber
 	}
 	return 0
+}
+
+func (x *Assignment) GetJobSubmittedMs() int64 {
+	if x != nil {
+		return x.JobSubmittedMs
+	}
+	return 0
+}
+
+func (x *Assignment) GetTooManyArtifacts() bool {
+	if x != nil {
+		return x.TooManyArtifacts
+	}
+	return false
 }
 
 // ServiceAccess tells a task how to reach the services that its job owns.
@@ -4068,7 +4087,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xc8\x0e\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xa2\x0f\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4126,7 +4145,9 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\rwarning_at_ms\x18\x8a\x0e \x01(\x03R\vwarningAtMs\x12\x13\n" +
 	"\x04user\x18\xec\x0e \x01(\tR\x04user\x12\x1e\n" +
 	"\n" +
-	"job_number\x18\xed\x0e \x01(\x04R\tjobNumber\x1a=\n" +
+	"job_number\x18\xed\x0e \x01(\x04R\tjobNumber\x12)\n" +
+	"\x10job_submitted_ms\x18\xb8\x12 \x01(\x03R\x0ejobSubmittedMs\x12-\n" +
+	"\x12too_many_artifacts\x18\xb9\x12 \x01(\bR\x10tooManyArtifacts\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb3\x01\n" +

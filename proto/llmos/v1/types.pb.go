@@ -3404,8 +3404,12 @@ type Job struct {
 	// The results of the job's successful evaluations, sorted by name. At most 32. JobView.metrics
 	// includes each metric as "eval:NAME".
 	EvaluationMetrics []*EvaluationMetric `protobuf:"bytes,2300,rep,name=evaluation_metrics,json=evaluationMetrics,proto3" json:"evaluation_metrics,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// 1 + the highest rank whose written files were stored in the cluster. 0 if there are none.
+	WrittenRanks int32 `protobuf:"varint,2360,opt,name=written_ranks,json=writtenRanks,proto3" json:"written_ranks,omitempty"`
+	// Describes written files that are only on a task's node.
+	FilesNotice   string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Job) Reset() {
@@ -3821,6 +3825,20 @@ func (x *Job) GetEvaluationMetrics() []*EvaluationMetric {
 		return x.EvaluationMetrics
 	}
 	return nil
+}
+
+func (x *Job) GetWrittenRanks() int32 {
+	if x != nil {
+		return x.WrittenRanks
+	}
+	return 0
+}
+
+func (x *Job) GetFilesNotice() string {
+	if x != nil {
+		return x.FilesNotice
+	}
+	return ""
 }
 
 // The values that the evaluations of a job's checkpoints reported for one metric.
@@ -9650,7 +9668,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x92\x10\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xe8\x10\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -9718,7 +9736,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vslurm_steps\x18\x8a\x0e \x03(\v2\x13.llmos.v1.SlurmStepB\x04\xc0\xf3\x18\bR\n" +
 	"slurmSteps\x12,\n" +
 	"\x0elast_rejection\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\rlastRejection\x12P\n" +
-	"\x12evaluation_metrics\x18\xfc\x11 \x03(\v2\x1a.llmos.v1.EvaluationMetricB\x04\xc0\xf3\x18\tR\x11evaluationMetrics\"o\n" +
+	"\x12evaluation_metrics\x18\xfc\x11 \x03(\v2\x1a.llmos.v1.EvaluationMetricB\x04\xc0\xf3\x18\tR\x11evaluationMetrics\x12*\n" +
+	"\rwritten_ranks\x18\xb8\x12 \x01(\x05B\x04\xc0\xf3\x18\tR\fwrittenRanks\x12(\n" +
+	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\"o\n" +
 	"\x10EvaluationMetric\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x121\n" +

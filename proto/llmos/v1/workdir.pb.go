@@ -322,9 +322,14 @@ func (x *InspectWorkdirResponse) GetCaller() string {
 }
 
 type CollectFilesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // A finished job with uploaded code.
-	Rank          int32                  `protobuf:"varint,2,opt,name=rank,proto3" json:"rank,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // A job with a private working directory or uploaded code.
+	Rank  int32                  `protobuf:"varint,2,opt,name=rank,proto3" json:"rank,omitempty"`
+	// The number of one attempt. By default, the last attempt is selected.
+	Attempt     uint64 `protobuf:"varint,2360,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	AllAttempts bool   `protobuf:"varint,2361,opt,name=all_attempts,json=allAttempts,proto3" json:"all_attempts,omitempty"` // Select every attempt, unless attempt is set.
+	// Return only the newest files that the cluster has stored, to continue a shell or notebook.
+	StoredOnly    bool `protobuf:"varint,2362,opt,name=stored_only,json=storedOnly,proto3" json:"stored_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -373,12 +378,37 @@ func (x *CollectFilesRequest) GetRank() int32 {
 	return 0
 }
 
+func (x *CollectFilesRequest) GetAttempt() uint64 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *CollectFilesRequest) GetAllAttempts() bool {
+	if x != nil {
+		return x.AllAttempts
+	}
+	return false
+}
+
+func (x *CollectFilesRequest) GetStoredOnly() bool {
+	if x != nil {
+		return x.StoredOnly
+	}
+	return false
+}
+
 type CollectFilesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A temporary artifact version with the files. Unset if the task wrote no files.
-	Artifact      *ArtifactRef `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
-	Queue         string       `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"` // The artifact's queue.
-	JobId         string       `protobuf:"bytes,3,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Artifact *ArtifactRef `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
+	Queue    string       `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"` // The artifact's queue.
+	JobId    string       `protobuf:"bytes,3,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	// The files of earlier attempts, oldest first. A later file replaces an earlier file of its name.
+	Earlier       []*ArtifactRef `protobuf:"bytes,2360,rep,name=earlier,proto3" json:"earlier,omitempty"`
+	Warnings      []string       `protobuf:"bytes,2361,rep,name=warnings,proto3" json:"warnings,omitempty"`      // Describe the files that are missing.
+	Incomplete    bool           `protobuf:"varint,2362,opt,name=incomplete,proto3" json:"incomplete,omitempty"` // The files of the last selected attempt are missing.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -434,9 +464,31 @@ func (x *CollectFilesResponse) GetJobId() string {
 	return ""
 }
 
+func (x *CollectFilesResponse) GetEarlier() []*ArtifactRef {
+	if x != nil {
+		return x.Earlier
+	}
+	return nil
+}
+
+func (x *CollectFilesResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CollectFilesResponse) GetIncomplete() bool {
+	if x != nil {
+		return x.Incomplete
+	}
+	return false
+}
+
 type StoreWrittenFilesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TaskId        string                 `protobuf:"bytes,1,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`
+	Live          bool                   `protobuf:"varint,2360,opt,name=live,proto3" json:"live,omitempty"` // The task may still use its directory.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -478,10 +530,18 @@ func (x *StoreWrittenFilesRequest) GetTaskId() string {
 	return ""
 }
 
+func (x *StoreWrittenFilesRequest) GetLive() bool {
+	if x != nil {
+		return x.Live
+	}
+	return false
+}
+
 type StoreWrittenFilesResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	ManifestSha256 []byte                 `protobuf:"bytes,1,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"` // Empty if the task wrote no files.
 	Content        *ContentStat           `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"`
+	OmittedFiles   int32                  `protobuf:"varint,2360,opt,name=omitted_files,json=omittedFiles,proto3" json:"omitted_files,omitempty"` // Files that the agent may not read for the task.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -530,6 +590,13 @@ func (x *StoreWrittenFilesResponse) GetContent() *ContentStat {
 	return nil
 }
 
+func (x *StoreWrittenFilesResponse) GetOmittedFiles() int32 {
+	if x != nil {
+		return x.OmittedFiles
+	}
+	return 0
+}
+
 var File_llmos_v1_workdir_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_workdir_proto_rawDesc = "" +
@@ -551,19 +618,30 @@ const file_llmos_v1_workdir_proto_rawDesc = "" +
 	"\x16InspectWorkdirResponse\x124\n" +
 	"\asharing\x18\x01 \x01(\x0e2\x1a.llmos.v1.DirectorySharingR\asharing\x12\x1a\n" +
 	"\bplatform\x18\x02 \x01(\tR\bplatform\x12\x16\n" +
-	"\x06caller\x18\x03 \x01(\tR\x06caller\"@\n" +
+	"\x06caller\x18\x03 \x01(\tR\x06caller\"\xa1\x01\n" +
 	"\x13CollectFilesRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
-	"\x04rank\x18\x02 \x01(\x05R\x04rank\"v\n" +
+	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x19\n" +
+	"\aattempt\x18\xb8\x12 \x01(\x04R\aattempt\x12\"\n" +
+	"\fall_attempts\x18\xb9\x12 \x01(\bR\vallAttempts\x12 \n" +
+	"\vstored_only\x18\xba\x12 \x01(\bR\n" +
+	"storedOnly\"\xe6\x01\n" +
 	"\x14CollectFilesResponse\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x15\n" +
-	"\x06job_id\x18\x03 \x01(\tR\x05jobId\"3\n" +
+	"\x06job_id\x18\x03 \x01(\tR\x05jobId\x120\n" +
+	"\aearlier\x18\xb8\x12 \x03(\v2\x15.llmos.v1.ArtifactRefR\aearlier\x12\x1b\n" +
+	"\bwarnings\x18\xb9\x12 \x03(\tR\bwarnings\x12\x1f\n" +
+	"\n" +
+	"incomplete\x18\xba\x12 \x01(\bR\n" +
+	"incomplete\"H\n" +
 	"\x18StoreWrittenFilesRequest\x12\x17\n" +
-	"\atask_id\x18\x01 \x01(\tR\x06taskId\"u\n" +
+	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x13\n" +
+	"\x04live\x18\xb8\x12 \x01(\bR\x04live\"\x9b\x01\n" +
 	"\x19StoreWrittenFilesResponse\x12'\n" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12/\n" +
-	"\acontent\x18\x02 \x01(\v2\x15.llmos.v1.ContentStatR\acontent*u\n" +
+	"\acontent\x18\x02 \x01(\v2\x15.llmos.v1.ContentStatR\acontent\x12$\n" +
+	"\romitted_files\x18\xb8\x12 \x01(\x05R\fomittedFiles*u\n" +
 	"\x10DirectorySharing\x12!\n" +
 	"\x1dDIRECTORY_SHARING_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18DIRECTORY_SHARING_SHARED\x10\x01\x12 \n" +
@@ -603,12 +681,13 @@ var file_llmos_v1_workdir_proto_depIdxs = []int32{
 	1,  // 2: llmos.v1.InspectWorkdirRequest.probe:type_name -> llmos.v1.DirectoryProbe
 	0,  // 3: llmos.v1.InspectWorkdirResponse.sharing:type_name -> llmos.v1.DirectorySharing
 	10, // 4: llmos.v1.CollectFilesResponse.artifact:type_name -> llmos.v1.ArtifactRef
-	11, // 5: llmos.v1.StoreWrittenFilesResponse.content:type_name -> llmos.v1.ContentStat
-	6,  // [6:6] is the sub-list for method output_type
-	6,  // [6:6] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	10, // 5: llmos.v1.CollectFilesResponse.earlier:type_name -> llmos.v1.ArtifactRef
+	11, // 6: llmos.v1.StoreWrittenFilesResponse.content:type_name -> llmos.v1.ContentStat
+	7,  // [7:7] is the sub-list for method output_type
+	7,  // [7:7] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_workdir_proto_init() }

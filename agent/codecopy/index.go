@@ -1,0 +1,112 @@
+package codecopy
+
+import (
+	"bytes"
+	"encoding/gob"
+	"errors"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"llmos/agent/exec"
+	"llmos/proto/taskconventions"
+)
+
+// indexFile is the file in a task directory that lists the installed files. The task cannot write it.
+const indexFile = "code.index"
+
+// index describes the working directory as the task first saw it.
+type index struct {
+	Files map[string]fileState // by slash-separated path; includes directories and links
+	// The directory with the checkpoints that llmos stores by itself, or "".
+	CheckpointDir string
+	Modes         map[string]fs.FileMode // permissions, by path
+	Stored        []string               // further paths that llmos stores by itself
+	Interactive   bool                   // the task is a shell or notebook, and its earlier files are restored
+	Scratch       bool                   // the files are large, and the node may delete them as soon as it needs the space
+}
+
+type fileState struct{ Size, ModifiedNS int64 }
+
+func stateOf(info fs.FileInfo) fileState { return fileState{info.Size(), info.ModTime().UnixNano()} }
+
+func (x *index) hasOtherMode(name string, mode fs.FileMode) bool {
+	installed, known := x.Modes[name]
+	return known && installed != mode.Perm()
+}
+
+// isNoResult reports whether a path is a cache, or is stored in another way.
+func (x *index) isNoResult(name string) bool {
+	if path.Base(name) == "__pycache__" || name == taskconventions.WrittenFilesLayout {
+		return true
+	}
+	if _, wasInstalled := x.Files[name]; wasInstalled {
+		return false
+	}
+	// The working directory is also HOME, so programs create hidden directories for their caches there.
+	isHidden := strings.HasPrefix(name, ".") && !strings.Contains(name, "/")
+	return isHidden && !x.Interactive || name == ".cache" || name == x.CheckpointDir || slices.Contains(x.Stored, name)
+}
+
+func readIndex(taskDir string) (x index, err error) {
+	f, err := os.Open(filepath.Join(taskDir, indexFile))
+	if err != nil {
+		return x, err
+	}
+	defer f.Close()
+	err = gob.NewDecoder(f).Decode(&x)
+	return x, err
+}
+
+func writeIndex(taskDir string, x index) error {
+	var encoded bytes.Buffer
+	if err := gob.NewEncoder(&encoded).Encode(x); err != nil {
+		return err
+	}
+	name := filepath.Join(taskDir, indexFile)
+	if err := os.WriteFile(name+".new", encoded.Bytes(), 0o600); err != nil {
+		return err
+	}
+	return os.Rename(name+".new", name)
+}
+
+// MarkInteractive records that the working directory of a shell or notebook is complete. Hidden
+// files, links and deletions then count as changes too.
+func MarkInteractive(taskDir string) error {
+	x, err := readIndex(taskDir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	x.Interactive = true
+	return writeIndex(taskDir, x)
+}
+
+// IsInteractive reports whether MarkInteractive was called.
+func IsInteractive(taskDir string) bool {
+	x, err := readIndex(taskDir)
+	return err == nil && x.Interactive
+}
+
+// TrackPrivateDir makes KeepWrittenFiles keep the files of a task without uploaded code, except for
+// the stored paths. Scratch files get no minimum retention.
+func TrackPrivateDir(taskDir string, stored []string, scratch bool) error {
+	if _, err := os.Stat(filepath.Join(taskDir, indexFile)); err == nil || slices.Contains(stored, ".") {
+		return nil
+	}
+	return writeIndex(taskDir, index{Stored: stored, Scratch: scratch})
+}
+
+// IsHomeEmpty reports whether the working directory of a task is empty or missing.
+func IsHomeEmpty(taskDir string) bool {
+	home, err := os.OpenFile(exec.HomeDir(taskDir), os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
+	if err != nil {
+		return true
+	}
+	defer home.Close()
+	names, _ := home.Readdirnames(1)
+	return len(names) == 0
+}

@@ -1,0 +1,53 @@
+package taskconventions
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	// WrittenFilesInput is the path of the input with the files that an earlier task wrote. The agent
+	// moves those files into the working directory.
+	WrittenFilesInput = ".llmos-files"
+	// WrittenFilesLayout is the file, among stored written files, that lists links, empty directories
+	// and deleted files.
+	WrittenFilesLayout = ".llmos-layout.json"
+	// WrittenFilesRetention is how long written files are kept after their job has finished.
+	WrittenFilesRetention = 7 * 24 * time.Hour
+
+	// NotebookPort is the name of the task port on which Jupyter listens.
+	NotebookPort = "notebook"
+)
+
+// ShellCommand returns the command of a shell job. The command only keeps the task alive, and each
+// shell runs as an exec in the task.
+func ShellCommand() []string {
+	return []string{"/bin/sh", "-c", "trap 'exit 0' TERM; while :; do sleep 3600 & wait; done"}
+}
+
+// IsInteractive reports whether a role with the given command and ports is a shell or a notebook.
+func IsInteractive(command, ports []string) bool {
+	isNotebook := slices.Contains(ports, NotebookPort) && len(command) == 3 && strings.Contains(command[2], "jupyter")
+	return isNotebook || slices.Equal(command, ShellCommand())
+}
+
+const (
+	writtenFilesPrefix    = "_written-files."
+	writtenFilesHashBytes = 16
+)
+
+// WrittenFilesArtifact returns the name of an artifact with the written files of a rank. reader is
+// empty for the files that the tasks store, and otherwise identifies who downloads the files.
+func WrittenFilesArtifact(jobID string, submittedMS int64, rank int32, reader string) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %d %s", jobID, submittedMS, rank, reader))
+	return fmt.Sprintf("%s%x", writtenFilesPrefix, sum[:writtenFilesHashBytes])
+}
+
+// IsWrittenFilesArtifact reports whether an artifact holds written files. The name alone marks such
+// an artifact, so the artifact stays private if a restored cluster adopts it from a node.
+func IsWrittenFilesArtifact(name string) bool {
+	return len(name) == len(writtenFilesPrefix)+2*writtenFilesHashBytes && strings.HasPrefix(name, writtenFilesPrefix)
+}

@@ -1,0 +1,197 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"llmos/fsm/access"
+	"llmos/fsm/state"
+	"llmos/proto/compat"
+	"llmos/proto/fault"
+	"llmos/proto/humanize"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/server/auth"
+)
+
+const (
+	// collectedFilesRetention is how long the result of CollectFiles is kept. The task's node keeps
+	// the files themselves, so the artifact has to outlive only the download.
+	collectedFilesRetention = 24 * time.Hour
+	// maxCollectedAttempts limits the attempts whose files one request collects.
+	maxCollectedAttempts = 100
+)
+
+// fileCollector finds the written files of one rank of a job.
+type fileCollector struct {
+	*clusterService
+	live   *state.State
+	job    *pb.Job
+	rank   int32
+	stored []*pb.ArtifactVersion // oldest attempt first
+	resp   *pb.CollectFilesResponse
+}
+
+// CollectFiles returns the files that one rank of a job wrote into its private working directory.
+// The files can contain the task's secrets, so the caller must be allowed to enter the task.
+func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesRequest) (*pb.CollectFilesResponse, error) {
+	live, err := s.b.ConsistentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	st, job, err := s.findLiveOrArchivedJob(ctx, live, req.GetJobId(), access.ExecInTasks)
+	if err != nil {
+		return nil, err
+	}
+	c := &fileCollector{clusterService: s, live: live, job: job, rank: req.GetRank(), stored: live.WrittenFiles(job, req.GetRank())}
+	c.resp = &pb.CollectFilesResponse{JobId: job.Id, Queue: state.JobQueue(job.Spec)}
+	if req.GetStoredOnly() {
+		return c.resp, c.addNewestStored(ctx)
+	}
+	tasks, err := findTasksOfRank(st, job, req)
+	if err != nil {
+		return nil, err
+	}
+	if len(tasks) > maxCollectedAttempts {
+		tasks = tasks[len(tasks)-maxCollectedAttempts:]
+		c.warnf("only the last %d attempts are included; to select an earlier attempt, add --attempt", maxCollectedAttempts)
+	}
+	var failure error
+	for _, task := range tasks {
+		if err := c.addTask(ctx, task); err != nil {
+			failure = err
+			c.warnf("the files of attempt %d are missing: %s", compat.AttemptNumber(job, task.Epoch), fault.From(err).Fault.Message)
+			c.resp.Incomplete = task == tasks[len(tasks)-1]
+		}
+	}
+	if failure != nil && c.resp.Artifact == nil {
+		return nil, failure
+	}
+	return c.resp, nil
+}
+
+func (c *fileCollector) warnf(format string, args ...any) {
+	c.resp.Warnings = append(c.resp.Warnings, fmt.Sprintf(format, args...))
+}
+
+// findTasksOfRank returns the started tasks that req selects, oldest first.
+func findTasksOfRank(st *state.State, job *pb.Job, req *pb.CollectFilesRequest) (tasks []*pb.Task, err error) {
+	if state.IsParentJob(job) {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s has no tasks of its own", job.Id).Hint("to list its jobs, run: llmos ps -a --copies %s", job.Id)
+	}
+	for attempt := range st.Attempts(job.Id) {
+		isSelected := req.GetAllAttempts() || attempt.Epoch == job.Epoch
+		if req.GetAttempt() > 0 {
+			isSelected = compat.AttemptNumber(job, attempt.Epoch) == req.Attempt
+		}
+		if task := st.Task(state.TaskID(job.Id, attempt.Epoch, req.GetRank())); task != nil && isSelected {
+			tasks = append(tasks, task)
+		}
+	}
+	switch {
+	case job.Epoch == 0 && !state.IsJobFinished(job.State):
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s has not started", job.Id).Hint("to see the reason, run: llmos why %s", job.Id)
+	case len(tasks) == 0 && req.GetAttempt() > 0:
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no attempt %d with rank %d", job.Id, req.Attempt, req.Rank).
+			Hint("to list the attempts, run: llmos why -v %s", job.Id)
+	case len(tasks) == 0:
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s ran no task with rank %d", job.Id, req.GetRank()).At("rank", 0)
+	}
+	for _, role := range job.Spec.Roles {
+		if role.Name == tasks[0].Role && role.Workdir != "" {
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "job %s did not run in a copy of uploaded code or a private directory", job.Id).
+				Hint("look in %s; to download an output, run: llmos data pull NAME", role.Workdir)
+		}
+	}
+	return slices.DeleteFunc(tasks, func(t *pb.Task) bool { return t.StartedMs == 0 }), nil
+}
+
+// addNewestStored adds the files with which a shell or notebook can continue.
+func (c *fileCollector) addNewestStored(ctx context.Context) error {
+	if c.job.FilesNotice != "" {
+		c.warnf("%s", c.job.FilesNotice)
+	}
+	if len(c.stored) == 0 && c.job.WrittenRanks == 0 {
+		return nil
+	}
+	if len(c.stored) == 0 || len(c.stored[len(c.stored)-1].NodeIds) == 0 {
+		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the files of %s have expired or are lost", c.job.Id).
+			Hint("to start without them, run: llmos run --again %s", c.job.Id)
+	}
+	return c.addStored(ctx, c.stored[len(c.stored)-1])
+}
+
+// addTask adds the files of one task. The task's node has all of them, whereas the stored version
+// has a size limit.
+func (c *fileCollector) addTask(ctx context.Context, task *pb.Task) error {
+	var version *pb.ArtifactVersion
+	for _, v := range c.stored {
+		if v.Epoch == task.Epoch && len(v.NodeIds) > 0 {
+			version = v
+		}
+	}
+	onNode, err := c.storeOnNode(ctx, task)
+	if n := onNode.GetOmittedFiles(); n > 0 {
+		c.warnf("skipped %s that the task's user cannot read or does not own", humanize.Plural(n, "file"))
+	}
+	switch digest := onNode.GetManifestSha256(); {
+	case len(digest) > 0 && !bytes.Equal(digest, version.GetManifestSha256()):
+		stat := onNode.Content
+		return c.publish(ctx, task.NodeId, &pb.ArtifactVersion{ManifestSha256: digest, ContentName: stat.GetName(), SizeBytes: stat.GetSizeBytes(), Files: stat.GetFiles()})
+	case version == nil:
+		return err
+	case len(digest) == 0 && c.job.FilesNotice != "":
+		c.warnf("the files of attempt %d that were only on its node are missing", compat.AttemptNumber(c.job, task.Epoch))
+	}
+	return c.addStored(ctx, version)
+}
+
+func (c *fileCollector) storeOnNode(ctx context.Context, task *pb.Task) (*pb.StoreWrittenFilesResponse, error) {
+	agent, _, err := c.agentClientByName(c.live, task.NodeId)
+	if err != nil {
+		return nil, fault.From(err).Hint("any files of this attempt are only on the node that ran the task")
+	}
+	// A task keeps its allocation until the agent has finished with the task's directory.
+	resp, err := agent.StoreWrittenFiles(ctx, &pb.StoreWrittenFilesRequest{TaskId: task.Id, Live: c.live.Allocation(task.Id) != nil})
+	if err != nil {
+		return nil, fault.Crossed(err, false)
+	}
+	return resp, nil
+}
+
+// addStored adds a stored version. If the job has another owner or queue by now, the caller gets a
+// temporary version with the same content.
+func (c *fileCollector) addStored(ctx context.Context, v *pb.ArtifactVersion) error {
+	artifact := c.live.Artifact(v.Artifact)
+	if artifact.Queue == c.resp.Queue && access.CanReadArtifact(auth.FromContext(ctx).UserRecord(), artifact) {
+		c.add(v.Artifact, v.Version)
+		return nil
+	}
+	holder := max(0, slices.IndexFunc(v.NodeIds, func(id string) bool { return c.live.Node(id).GetState() == pb.NodeState_NODE_STATE_READY }))
+	return c.publish(ctx, v.NodeIds[holder], &pb.ArtifactVersion{ManifestSha256: v.ManifestSha256, ContentName: v.ContentName, SizeBytes: v.SizeBytes, Files: v.Files})
+}
+
+// publish records content on a node as a temporary version that is private to the caller.
+func (c *fileCollector) publish(ctx context.Context, nodeID string, v *pb.ArtifactVersion) error {
+	user, queue := callerUserID(ctx), c.resp.Queue
+	v.Artifact = taskconventions.WrittenFilesArtifact(c.job.Id, c.job.SubmittedMs, c.rank, user+" "+queue)
+	v.Source = fmt.Sprintf("job %s, rank %d", c.job.Id, c.rank)
+	v.Copies, v.KeepMs = 1, collectedFilesRetention.Milliseconds()
+	publish := &pb.PublishArtifact{NodeId: nodeID, User: user, AsQueue: queue, Queue: queue, Version: v}
+	res, err := c.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
+	if err != nil {
+		return err
+	}
+	c.add(v.Artifact, res.Version)
+	return nil
+}
+
+func (c *fileCollector) add(name string, version uint64) {
+	if c.resp.Artifact != nil {
+		c.resp.Earlier = append(c.resp.Earlier, c.resp.Artifact)
+	}
+	c.resp.Artifact = &pb.ArtifactRef{Name: name, Version: version}
+}

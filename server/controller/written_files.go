@@ -1,0 +1,36 @@
+package controller
+
+import (
+	"slices"
+
+	"llmos/fsm/stateversion"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// maxArtifactsForWrittenFiles is the number of artifacts from which the written files of batch jobs
+// only stay on their nodes. Each change of an artifact makes the leader plan all replicas again.
+const maxArtifactsForWrittenFiles = 10_000
+
+// assignWrittenFiles tells a task whether to store the files that it writes. A shell or notebook
+// also gets the files of its previous attempt.
+func (c *Controller) assignWrittenFiles(a *pb.Assignment, job *pb.Job) {
+	if a.Role.GetWorkdir() != "" || job.Replica != nil || a.SpareOf != "" || !c.st.Supports(stateversion.WrittenFiles) {
+		return
+	}
+	a.JobSubmittedMs = job.SubmittedMs
+	if !taskconventions.IsInteractive(a.Role.GetCommand(), a.Role.GetPorts()) {
+		a.TooManyArtifacts = c.st.ArtifactCount() >= maxArtifactsForWrittenFiles
+		return
+	}
+	for _, v := range slices.Backward(c.st.WrittenFiles(job, a.Task.Rank)) {
+		if v.Epoch >= a.Task.Epoch || len(v.NodeIds) == 0 {
+			continue
+		}
+		// The version includes the files of any job that this job continues.
+		a.Inputs = slices.DeleteFunc(a.Inputs, func(in *pb.AssignedInput) bool { return in.Path == taskconventions.WrittenFilesInput })
+		content := c.artifactHolding(&pb.ArtifactRef{Name: v.Artifact, Version: v.Version}, a.Task.NodeId)
+		a.Inputs = append(a.Inputs, &pb.AssignedInput{Path: taskconventions.WrittenFilesInput, Name: "files of " + job.Id, Content: content})
+		return
+	}
+}
