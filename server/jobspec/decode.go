@@ -81,6 +81,22 @@ func (d *decoder) sortedErrors() error {
 }
 
 func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
+	spec := d.decodeJobFields(root)
+	d.resolveJob(spec)
+	return spec
+}
+
+// resolveJob sets the values that depend on other fields of the file.
+func (d *decoder) resolveJob(spec *pb.JobSpec) {
+	d.resolveProjects(spec)
+	d.passCodeToInnerJobs(spec)
+	if d.evaluationInheritsPriority {
+		spec.EachCheckpoint.Priority = spec.Priority
+	}
+}
+
+// decodeJobFields returns the job as the file states it.
+func (d *decoder) decodeJobFields(root *yamlNode) *pb.JobSpec {
 	spec := &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Priority: DefaultPriority}
 	d.sections = []nestedSection{{name: "resources", fields: resourceFields}}
 	if root.kind != kindMapping {
@@ -122,13 +138,8 @@ func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
 		spec.Checkpoint = nil // a service has no checkpoints, but released versions accept an empty mapping
 	}
 	d.applyGPURanges()
-	d.resolveProjects(spec)
 	for _, r := range spec.Roles {
 		r.Inputs = append(r.Inputs, d.sharedInputs...)
-	}
-	d.passCodeToInnerJobs(spec)
-	if d.evaluationInheritsPriority {
-		spec.EachCheckpoint.Priority = spec.Priority
 	}
 	if spec.Name == "" && !slices.Contains(d.invalidFields, "name") {
 		base := path.Base(strings.ReplaceAll(d.path, `\`, "/"))

@@ -67,11 +67,6 @@ func (d *decoder) readEachCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 	d.mergeInner(field, inner)
 }
 
-// SetsEvaluationPriority reports whether the file has an evaluation with a priority of its own.
-func (f *File) SetsEvaluationPriority() bool {
-	return f.Spec.EachCheckpoint != nil && !f.d.evaluationInheritsPriority
-}
-
 func (vl *validator) checkEachCheckpoint(s *pb.JobSpec) {
 	const field = subjobs.EachCheckpointField
 	each := s.EachCheckpoint

@@ -29,12 +29,33 @@ type ReadFileFunc func(path string) ([]byte, error)
 // ParseLocalFile is like ParseFile, but also accepts a sweep with a parameter file and a job file
 // in checkpoint.each, which it reads with readFile. A server must use ParseFile, so that a job file cannot read the server's files.
 func ParseLocalFile(name, path string, src []byte, readFile ReadFileFunc) (*File, error) {
+	return ParseWithOverride(name, path, src, readFile, func(*File) error { return nil })
+}
+
+// ParseWithOverride is like ParseLocalFile, but lets override change the decoded fields. Defaults
+// and validation follow, so a change has the same result as an edit of the file. An error from
+// override is returned unchanged. override is not called if the file cannot be decoded.
+func ParseWithOverride(name, path string, src []byte, readFile ReadFileFunc, override func(*File) error) (*File, error) {
 	d := &decoder{path: path, lines: map[string]int{}, readFile: readFile}
-	spec, err := d.parseJobFile(src)
-	if err != nil {
+	root := d.parseTree(src)
+	if root == nil {
+		return nil, d.sortedErrors()
+	}
+	f := &File{Name: name, Spec: d.decodeJobFields(root), d: d}
+	if len(d.errs) == 0 {
+		if err := override(f); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := d.completeJob(f.Spec); err != nil {
 		return nil, err
 	}
-	return &File{Name: name, Spec: spec, d: d}, nil
+	return f, nil
+}
+
+// HasGPURange reports whether a role's task count comes from a range in resources.gpus.
+func (f *File) HasGPURange(r *pb.RoleSpec) bool {
+	return slices.ContainsFunc(f.d.gpuRanges, func(g gpuRange) bool { return g.role == r })
 }
 
 // FieldLine returns the line number of field or of its nearest enclosing field, or 0 if unknown.

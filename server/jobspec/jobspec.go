@@ -56,7 +56,12 @@ func (d *decoder) parseJobFile(src []byte) (*pb.JobSpec, error) {
 	if root == nil {
 		return nil, d.sortedErrors()
 	}
-	spec := d.decodeJob(root)
+	return d.completeJob(d.decodeJobFields(root))
+}
+
+// completeJob adds the derived values and the defaults to a decoded job, and validates the job.
+func (d *decoder) completeJob(spec *pb.JobSpec) (*pb.JobSpec, error) {
+	d.resolveJob(spec)
 	ApplyDefaults(spec)
 	d.validateSpec(spec)
 	if err := d.sortedErrors(); err != nil {

@@ -97,6 +97,9 @@ func (p Project) Check(r *pb.RoleSpec) *fault.Error {
 // Project returns the project of one of the file's roles.
 func (f *File) Project(r *pb.RoleSpec) Project { return *f.d.project(r) }
 
+// SetProject replaces the project of one of the file's roles.
+func (f *File) SetProject(r *pb.RoleSpec, p Project) { *f.d.project(r) = p }
+
 // RejectProjects returns an error if the file has a field that only the CLI can apply.
 func (f *File) RejectProjects() error {
 	if slices.ContainsFunc(f.d.imports, Import.IsCheckpoint) {
@@ -139,7 +142,9 @@ func (d *decoder) projectRules(r *pb.RoleSpec) []fieldRule {
 // resolveProjects sets the directory of each role's project, and reports errors in the projects.
 func (d *decoder) resolveProjects(spec *pb.JobSpec) {
 	for _, w := range d.relativeWorkdirs {
-		if w.role.Image != "" && d.project(w.role).Code != CodeUpload {
+		p := d.project(w.role)
+		isRelative := p.Dir != "" && w.role.Workdir != "" // an override can replace the workdir
+		if isRelative && w.role.Image != "" && p.Code != CodeUpload {
 			d.addErrorf(w.field, w.line, "workdir cannot be a relative path when the role has an image").Hint("use an absolute path in the image, omit workdir, or set code: upload")
 		}
 	}

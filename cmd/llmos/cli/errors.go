@@ -91,6 +91,7 @@ func (a *app) reportError(ctx context.Context, err error) int {
 type specErrors struct {
 	file        string // empty if the job came from flags
 	errs        jobspec.ErrorList
+	needsFlags  bool   // the file has the errors only together with the flags
 	consequence string // defaults to "the job was not submitted"
 }
 
@@ -119,6 +120,9 @@ func (a *app) reportSpecErrors(f *specErrors) {
 	what := "the command line"
 	if f.file != "" {
 		what = "the file"
+	}
+	if f.needsFlags {
+		what = "with these flags, the file"
 	}
 	a.eprintf("%s %s: %s has %s\n", t.colorize(colorRed, "llmos:"), cmp.Or(f.consequence, "the job was not submitted"), what, humanize.Plural(len(f.errs), "error"))
 }

@@ -47,7 +47,21 @@ func (p *projectFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&p.setup, "setup", "", "run the shell `SCRIPT` once to install further dependencies into $LLMOS_ENV, and cache the result")
 }
 
-// setProject applies the flags to the project of a role, and records the result for prepareJobs.
+// applyTo returns local with the values of the flags.
+func (p *projectFlags) applyTo(local jobspec.Project) jobspec.Project {
+	local.Code = cmp.Or(jobspec.CodeMode(p.code), local.Code)
+	local.Requirements = cmp.Or(filepath.ToSlash(p.requirements), local.Requirements)
+	local.Setup = cmp.Or(p.setup, local.Setup)
+	if len(p.extras) > 0 {
+		local.Extras = p.extras
+	}
+	if len(p.groups) > 0 {
+		local.Groups = p.groups
+	}
+	return local
+}
+
+// setProject validates the project of a role, and records the project for prepareJobs.
 // defaultDir is uploaded if the user requests an upload and the role has no working directory.
 func (s *specFlags) setProject(role *pb.RoleSpec, p jobspec.Project, defaultDir string) (errs jobspec.ErrorList) {
 	if s.projects == nil {
@@ -56,14 +70,6 @@ func (s *specFlags) setProject(role *pb.RoleSpec, p jobspec.Project, defaultDir 
 	if p.InheritsFrom != nil { // the flags apply through the owner's role
 		s.projects[role] = p
 		return nil
-	}
-	p.Code = cmp.Or(jobspec.CodeMode(s.project.code), p.Code)
-	p.Requirements, p.Setup = cmp.Or(filepath.ToSlash(s.project.requirements), p.Requirements), cmp.Or(s.project.setup, p.Setup)
-	if len(s.project.extras) > 0 {
-		p.Extras = s.project.extras
-	}
-	if len(s.project.groups) > 0 {
-		p.Groups = s.project.groups
 	}
 	if p.Code == jobspec.CodeUpload && p.Dir == "" && role.Workdir == "" {
 		p.Dir = defaultDir

@@ -19,19 +19,6 @@ import (
 
 // This file turns the inputs that are not artifacts into temporary artifact versions of the job's queue.
 
-// addInputs adds the values of --input to a role.
-func (s *specFlags) addInputs(role *pb.RoleSpec) (errs jobspec.ErrorList) {
-	for _, text := range s.inputs {
-		in, imports, err := jobspec.ParseInput(text)
-		if err != nil {
-			errs = append(errs, errorAtField(err, "--input"))
-			continue
-		}
-		role.Inputs, s.imports = append(role.Inputs, in), append(s.imports, imports...)
-	}
-	return errs
-}
-
 // prepareInputs pins the inputs of a job that are not artifacts. A dry run instead removes the inputs that
 // the cluster does not store as artifacts yet.
 func (p *jobPreparer) prepareInputs(ctx context.Context, spec *pb.JobSpec) error {

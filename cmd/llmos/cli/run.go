@@ -31,6 +31,9 @@ type runFlags struct {
 const runLong = `Submit a job from a YAML job file, or from a command that follows "--". If you pass several job
 files, llmos submits the files in the order of their "after" dependencies.
 
+Flags override the fields of a job file. --env, --secret, --mount and --input add entries, and replace
+an entry with the same name or path. If the job has several roles, choose the roles with --role.
+
 By default, "llmos run" exits as soon as the job is submitted. With --wait or --follow, "llmos run"
 waits for the job to end and exits with the job's exit code. Ctrl-C stops waiting but leaves the job
 running.
@@ -76,6 +79,7 @@ func (a *app) runCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "run (FILE... | --again JOB | --continue JOB | -- COMMAND [ARGUMENT...])", Short: "Submit a job", Long: runLong,
 		Example: "  llmos run train.yaml\n" +
+			"  llmos run train.yaml --gpus 2 -e LR=1e-4\n" +
 			"  llmos run --resume train-1@1200 train.yaml\n" +
 			"  llmos run prepare.yaml train.yaml\n" +
 			"  llmos run --wait -- python train.py\n" +

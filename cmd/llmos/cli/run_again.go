@@ -10,6 +10,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
+	"llmos/server/jobspec"
 )
 
 // earlierJob returns the flag that names a job to resubmit, and the flag's value.
@@ -99,12 +100,27 @@ func resolveRerunJob(ctx context.Context, s *session, idOrName string) (string, 
 
 // applyFlagsToRerunSpec applies the flags that the user set to the spec of an earlier job.
 func (a *app) applyFlagsToRerunSpec(set changedFlags, flags *specFlags, spec *pb.JobSpec) error {
-	role, errs, err := a.roleFromFlags(set, flags)
+	roles, err := flags.selectRoles(set, spec, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	if err != nil {
 		return err
 	}
-	if err := submit.ApplyRoleOverrides(spec, role, set.Changed); err != nil {
-		return err
+	oldWorkdir := roles[0].Workdir
+	errs := flags.applyFlags(a, set, spec, roles)
+	moveInnerJobs(spec, oldWorkdir, roles[0].Workdir)
+	jobspec.ApplyDefaults(spec)
+	return validateSpec(spec, errs)
+}
+
+// moveInnerJobs changes the working directory of the inner jobs that run in oldDir, unless a role
+// of their owner still runs there.
+func moveInnerJobs(spec *pb.JobSpec, oldDir, newDir string) {
+	usesOldDir := func(r *pb.RoleSpec) bool { return r.Workdir == oldDir && r.Image == "" }
+	if oldDir == "" || slices.ContainsFunc(spec.Roles, usesOldDir) {
+		return
 	}
-	return validateSpec(spec, append(errs, flags.overrideSpec(a, set, spec)...))
+	for _, role := range subjobs.Roles(spec) {
+		if usesOldDir(role) {
+			role.Workdir = newDir
+		}
+	}
 }

@@ -18,7 +18,6 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
-	"llmos/proto/subjobs"
 	"llmos/server/jobspec"
 )
 
@@ -42,10 +41,6 @@ func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string
 		}
 		a.warnAboutSlurmScript(args)
 		return &submission{specs: []*pb.JobSpec{spec}, dependencies: [][]int{make([]int, len(spec.After))}}, nil
-	}
-	if given := flags.firstCommandOnlyFlag(cmd.Flags()); given != "" {
-		return nil, invalidInputf("--%s applies only to a command after --, and cannot be used with a job file", given).
-			Hint("set the value in %s instead; only job-level flags such as --name, --queue, --priority and --retries can override a job file", args[0])
 	}
 	if len(args) > 1 && cmd.Flags().Changed("name") {
 		return nil, invalidInputf("--name works with only one job, but %d job files were specified", len(args)).Hint("set the name in each job file")
@@ -91,25 +86,7 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 	if err != nil {
 		return nil, err
 	}
-	f, err := jobspec.ParseLocalFile(name, path, src, parameterFileReader(ctx))
-	var errs jobspec.ErrorList
-	if errors.As(err, &errs) {
-		return nil, &specErrors{file: name, errs: errs}
-	}
-	if err != nil {
-		return nil, err
-	}
-	flags.sweep.base = f.Sweep()
-	evaluationPriority := f.Spec.EachCheckpoint.GetPriority()
-	errs = flags.overrideSpec(a, set, f.Spec)
-	if f.SetsEvaluationPriority() {
-		f.Spec.EachCheckpoint.Priority = evaluationPriority
-	}
-	flags.fromFile, flags.imports = true, append(flags.imports, f.Imports()...)
-	for _, role := range subjobs.Roles(f.Spec) {
-		errs = append(errs, flags.setProject(role, f.Project(role), filepath.Dir(path))...)
-	}
-	return f, validateSpec(f.Spec, errs)
+	return a.parseJobFileWithFlags(ctx, set, flags, name, path, src)
 }
 
 // submitAll submits the jobs in order. It then prints their IDs, or waits for the jobs if --wait or

@@ -43,6 +43,7 @@ func (a *app) serveHubModel(cmd *cobra.Command, o *serveFlags, url string, engin
 		return invalidInputf("%s is a dataset, not a model", url).Hint("use hf://ORG/NAME")
 	}
 	flags.inputs = append([]string{servedModelDir + "=" + url}, flags.inputs...)
+	cmd.Flags().Lookup("input").Changed = true
 	// The command is a placeholder until the engine is known.
 	spec, err := a.specFromCommandLine(cmd.Flags(), flags, []string{"true"})
 	if err != nil {

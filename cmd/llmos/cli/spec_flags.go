@@ -6,16 +6,15 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 	"llmos/server/jobspec"
 )
 
-// specFlags holds the flags that describe a single-role job. Quantities are kept as strings and
+// specFlags holds the flags that describe a job. Quantities are kept as strings and
 // parsed later, so that all errors can be reported together.
 type specFlags struct {
 	name          string
+	roles         []string
 	tasks         string
 	gpus          string
 	gpuModel      string
@@ -56,6 +55,7 @@ type changedFlags interface{ Changed(name string) bool }
 
 func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.name, "name", "", "give the job this `NAME`, which must be unique among the queue's unfinished jobs; use at most 48 lowercase letters, digits and hyphens (default: derived from the command, and not required to be unique)")
+	f.StringSliceVar(&s.roles, "role", nil, "in a job with several roles, apply flags such as --gpus and --env to the roles with these comma-separated `NAMES`")
 	f.StringVarP(&s.tasks, "tasks", "n", "1", "run `N` identical tasks that start together; a range such as 2..8 runs as many tasks as the free capacity allows")
 	f.StringVar(&s.gpus, "gpus", "", "allocate `N` GPUs to each task; --gpus 2..8 is shorthand for --tasks 2..8 --gpus 1")
 	f.StringVar(&s.gpuModel, "gpu-model", "", "run only on GPUs of this `MODEL`, such as H100-80GB; separate alternatives with |, as in 'A100-80GB|H100-80GB'")
@@ -94,6 +94,7 @@ func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
 	for _, name := range multiJobFlags {
 		f.Lookup(name).Hidden = true
 	}
+	f.Lookup("role").Hidden = true // the job has one role
 	f.Lookup("name").Usage = "give the job this `NAME`, which must be unique among the queue's unfinished jobs (default: shell or notebook)"
 	f.Lookup("may").Usage = "grant the tasks a `PERMISSION`; \"submit\" lets tasks submit jobs to the same queue, and \"manage\" also lets them manage your jobs there (default: submit); pass --may= to grant none"
 }
@@ -125,22 +126,18 @@ func specFlagNames() (names []string) {
 	return names
 }
 
-// commandOnlyFlags lists the flags that are valid only with a command after "--". All other flags
-// can override a job file.
-var commandOnlyFlags = []string{"tasks", "gpus", "gpu-model", "gpu-share", "gpu-memory", "cpu", "memory", "disk", "image", "mount", "secret", "input", "env", "workdir", "user"}
-
-// firstCommandOnlyFlag returns the first of commandOnlyFlags that the user set, or "".
-func (s *specFlags) firstCommandOnlyFlag(set changedFlags) string {
-	for _, name := range commandOnlyFlags {
-		if set.Changed(name) {
-			return name
-		}
+// applyFlags applies the flags that the user set to a spec from a command, a job file or an earlier
+// job. roles is the result of selectRoles. The caller then fills in the defaults.
+func (s *specFlags) applyFlags(a *app, set changedFlags, spec *pb.JobSpec, roles []*pb.RoleSpec) jobspec.ErrorList {
+	var errs jobspec.ErrorList
+	for _, role := range roles {
+		errs = mergeSpecErrors(errs, s.applyRoleFlags(a, set, role))
 	}
-	return ""
+	return append(errs, s.applyJobFlags(a, set, spec)...)
 }
 
-// overrideSpec applies the job-level flags that the user set to spec, and then fills in defaults.
-func (s *specFlags) overrideSpec(a *app, set changedFlags, spec *pb.JobSpec) jobspec.ErrorList {
+// applyJobFlags applies the flags that set a field of the whole job.
+func (s *specFlags) applyJobFlags(a *app, set changedFlags, spec *pb.JobSpec) jobspec.ErrorList {
 	if set.Changed("name") {
 		spec.Name, spec.GenerateName = s.name, ""
 	}
@@ -159,7 +156,6 @@ func (s *specFlags) overrideSpec(a *app, set changedFlags, spec *pb.JobSpec) job
 	if hasValidParameters {
 		errs = append(errs, s.sweep.applySettings(set, spec)...)
 	}
-	errs = append(errs, s.applyStopFlags(set, spec)...)
 	if set.Changed("framework") {
 		framework, err := jobspec.ParseFramework(s.framework)
 		if err != nil {
@@ -170,33 +166,24 @@ func (s *specFlags) overrideSpec(a *app, set changedFlags, spec *pb.JobSpec) job
 	if s.service != nil {
 		errs = append(errs, s.service.applyToSpec(set, spec)...)
 	}
-	jobspec.ApplyDefaults(spec)
-	return errs
-}
-
-// applyStopFlags applies --stop-signal and --grace to every role.
-func (s *specFlags) applyStopFlags(set changedFlags, spec *pb.JobSpec) (errs jobspec.ErrorList) {
-	for i, r := range spec.Roles {
-		if set.Changed("stop-signal") {
-			r.StopSignal = taskconventions.CanonicalSignalName(s.stopSignal)
-		}
-		if !set.Changed("grace") {
-			continue
-		}
-		ms, err := jobspec.ParseDuration(s.grace)
-		if r.GraceMs = ms; err != nil && i == 0 {
-			errs = append(errs, errorAtField(err, "roles[0].grace"))
-		}
-	}
 	return errs
 }
 
 // specFromCommandLine builds a job spec from the flags and the command after "--".
 func (a *app) specFromCommandLine(set changedFlags, s *specFlags, command []string) (*pb.JobSpec, error) {
-	role, errs, err := a.roleFromFlags(set, s)
+	role := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1, Command: command, Resources: &pb.Resources{}, Env: map[string]string{}}
+	spec := &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Priority: jobspec.DefaultPriority, Roles: []*pb.RoleSpec{role}}
+	named := jobspec.CommandOrImageName(s.image, command)
+	spec.GenerateName = jobspec.NameFromCommand(named)
+	if s.service != nil {
+		spec.Kind = pb.JobKind_JOB_KIND_SERVICE
+		spec.GenerateName = jobspec.ServiceNameFromCommand(named)
+	}
+	roles, err := s.selectRoles(set, spec, pb.ErrorKind_ERROR_KIND_INVALID)
 	if err != nil {
 		return nil, err
 	}
+	errs := s.applyFlags(a, set, spec, roles)
 	var local jobspec.Project
 	var cwd string
 	if s.workdir == "" && (s.image == "" || s.project.code != "") {
@@ -210,41 +197,9 @@ func (a *app) specFromCommandLine(set changedFlags, s *specFlags, command []stri
 	if !strings.HasPrefix(s.workdir, "/") {
 		local.Dir, role.Workdir = role.Workdir, jobspec.WorkdirFor(role.Workdir)
 	}
-	errs = append(errs, s.setProject(role, local, cwd)...)
-	role.Command = command
-	spec := &pb.JobSpec{Name: s.name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: jobspec.DefaultPriority, Retries: s.retries, Roles: []*pb.RoleSpec{role}}
-	if s.name == "" && !set.Changed("name") {
-		named := jobspec.CommandOrImageName(s.image, command)
-		spec.GenerateName = jobspec.NameFromCommand(named)
-		if s.service != nil {
-			spec.GenerateName = jobspec.ServiceNameFromCommand(named)
-		}
-	}
-	if s.service != nil {
-		spec.Kind = pb.JobKind_JOB_KIND_SERVICE
-	}
-	errs = append(errs, s.overrideSpec(a, set, spec)...)
+	errs = append(errs, s.setProject(role, s.project.applyTo(local), cwd)...)
+	jobspec.ApplyDefaults(spec)
 	return spec, validateSpec(spec, errs)
-}
-
-// roleFromFlags builds a role without a command from commandOnlyFlags. errs holds the errors in the
-// flag values.
-func (a *app) roleFromFlags(set changedFlags, s *specFlags) (role *pb.RoleSpec, errs jobspec.ErrorList, err error) {
-	role, errs = s.buildRole(set)
-	env, missing := parseEnvFlags(a.lookupEnv, s.env)
-	errs = append(errs, missing...)
-	if role.Mounts, err = jobspec.ParseMounts(s.mounts); err != nil {
-		errs = append(errs, errorAtField(err, "roles[0].mounts"))
-	}
-	if role.Secrets, err = jobspec.ParseSecretUses(s.secrets); err != nil {
-		errs = append(errs, errorAtField(err, "roles[0].secrets"))
-	}
-	errs = append(errs, s.addInputs(role)...)
-	role.Env, role.User, role.Image = env, s.user, s.image
-	if role.Workdir = s.workdir; !strings.HasPrefix(s.workdir, "/") { // a POSIX path is on the nodes, on every platform
-		role.Workdir, err = a.absPath(s.workdir)
-	}
-	return role, errs, err
 }
 
 // validateSpec validates spec and returns the errors merged with the flag errors in errs. It
@@ -258,86 +213,4 @@ func validateSpec(spec *pb.JobSpec, errs jobspec.ErrorList) error {
 		return &specErrors{errs: errs}
 	}
 	return nil
-}
-
-// buildRole builds a role from the task count and resource flags.
-func (s *specFlags) buildRole(set changedFlags) (*pb.RoleSpec, jobspec.ErrorList) {
-	r := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1}
-	resources, errs := s.parseResources()
-	r.Resources = resources
-	low, high, err := jobspec.ParseIntRange(s.tasks)
-	if err != nil {
-		errs = append(errs, errorAtField(err, "roles[0].count"))
-	}
-	if r.Count = high; low < high {
-		r.CountMin = low
-	}
-	if s.gpus == "" {
-		return r, errs
-	}
-	low, high, err = jobspec.ParseIntRange(s.gpus)
-	switch {
-	case err != nil:
-		errs = append(errs, errorAtField(err, "roles[0].resources.gpus"))
-	case low == high:
-		resources.Gpus = high
-	case set.Changed("tasks"):
-		errs = append(errs, invalidInputf("the GPU range %s sets the number of tasks (one GPU each), so it cannot be used with --tasks", s.gpus).
-			Hint("use --tasks %s --gpus 1, or omit --tasks", s.gpus).At("roles[0].resources.gpus", 0))
-	default:
-		r.CountMin, r.Count, resources.Gpus = low, high, 1
-	}
-	return r, errs
-}
-
-// parseResources parses the resource flags. Errors refer to spec field names.
-func (s *specFlags) parseResources() (r *pb.Resources, errs jobspec.ErrorList) {
-	r = &pb.Resources{}
-	if s.gpuModel != "" {
-		jobspec.SetGPUModels(r, strings.Split(s.gpuModel, "|"))
-	}
-	share := int64(0)
-	for _, amount := range []struct {
-		text, field string
-		parse       func(string) (int64, error)
-		into        *int64
-	}{
-		{s.cpu, "cpu", jobspec.ParseCPU, &r.CpuMilli},
-		{s.memory, "memory", jobspec.ParseBytes, &r.MemoryBytes},
-		{s.disk, "disk", jobspec.ParseBytes, &r.DiskBytes},
-		{s.gpuMemory, "gpu_memory", jobspec.ParseBytes, &r.GpuMemoryBytes},
-		{s.gpuShare, "gpu_share", jobspec.ParseGPUShare, &share},
-	} {
-		if amount.text == "" {
-			continue
-		}
-		v, err := amount.parse(amount.text)
-		if err != nil {
-			errs = append(errs, errorAtField(err, "roles[0].resources."+amount.field))
-		}
-		*amount.into = v
-	}
-	if r.GpuShareMilli = int32(share); share > 0 && s.gpus == "" {
-		r.Gpus = 1
-	}
-	return r, errs
-}
-
-// parseEnvFlags parses --env values. NAME=VALUE sets a value, and a bare NAME copies the value from
-// the CLI's environment.
-func parseEnvFlags(getenv func(name string) (value string, set bool), given []string) (env map[string]string, errs jobspec.ErrorList) {
-	env = make(map[string]string, len(given))
-	for _, v := range given {
-		name, value, assigned := strings.Cut(v, "=")
-		if !assigned {
-			var set bool
-			if value, set = getenv(name); !set {
-				errs = append(errs, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the environment variable %q is not set in your shell", name).
-					Hint("specify a value with --env %s=VALUE", name).At("roles[0].env", 0))
-				continue
-			}
-		}
-		env[name] = value
-	}
-	return env, errs
 }

@@ -3,7 +3,6 @@ package submit
 import (
 	"cmp"
 	"context"
-	"path"
 	"slices"
 	"strings"
 	"time"
@@ -202,81 +201,4 @@ func unresolvedInput(spec *pb.JobSpec) string {
 		}
 	}
 	return ""
-}
-
-// ApplyRoleOverrides copies the fields that were set by flags from given to the spec's role.
-// changed reports whether a flag was set. Overriding a spec with several roles is an error.
-func ApplyRoleOverrides(spec *pb.JobSpec, given *pb.RoleSpec, changed func(flag string) bool) error {
-	role := spec.Roles[0]
-	if role.Resources == nil {
-		role.Resources = &pb.Resources{}
-	}
-	to, from := role.Resources, given.Resources
-	for _, f := range []struct {
-		flag string
-		put  func()
-	}{
-		{"tasks", func() { role.Count, role.CountMin = given.Count, given.CountMin }},
-		{"gpus", func() {
-			if to.Gpus = from.Gpus; given.CountMin > 0 {
-				role.Count, role.CountMin = given.Count, given.CountMin
-			}
-		}},
-		{"gpu-share", func() { to.Gpus, to.GpuShareMilli = from.Gpus, from.GpuShareMilli }},
-		{"gpu-model", func() { to.GpuModel, to.GpuModels = from.GpuModel, from.GpuModels }},
-		{"gpu-memory", func() { to.GpuMemoryBytes = from.GpuMemoryBytes }},
-		{"cpu", func() { to.CpuMilli = from.CpuMilli }},
-		{"memory", func() { to.MemoryBytes = from.MemoryBytes }},
-		{"disk", func() { to.DiskBytes = from.DiskBytes }},
-		{"image", func() { role.Image = given.Image }},
-		{"workdir", func() { replaceWorkdir(spec, given.Workdir) }},
-		{"user", func() { role.User = given.User }},
-		{"mount", func() { role.Mounts = mergeByKey(role.Mounts, given.Mounts, mountTarget) }},
-		{"secret", func() { role.Secrets = mergeByKey(role.Secrets, given.Secrets, (*pb.SecretUse).GetName) }},
-		{"env", func() {
-			for name, value := range given.Env { // unordered: the entries are independent
-				if role.Env == nil {
-					role.Env = map[string]string{}
-				}
-				role.Env[name] = value
-			}
-		}},
-	} {
-		if !changed(f.flag) {
-			continue
-		}
-		if len(spec.Roles) > 1 {
-			return conflictErrorf("the job has several roles (%s), so --%s is ambiguous", joinRoleNames(spec), f.flag).Hint("change the value in the job file, and submit the file again")
-		}
-		f.put()
-	}
-	return nil
-}
-
-// replaceWorkdir changes the working directory of a job's only role, and of the inner jobs that share
-// the directory.
-func replaceWorkdir(spec *pb.JobSpec, dir string) {
-	old := spec.Roles[0].Workdir
-	for i, role := range subjobs.Roles(spec) {
-		if i == 0 || old != "" && role.Workdir == old && role.Image == "" {
-			role.Workdir = dir
-		}
-	}
-}
-
-// mergeByKey returns the elements of old whose key is not in added, followed by added.
-func mergeByKey[T any](old, added []T, key func(T) string) []T {
-	return append(slices.DeleteFunc(old, func(o T) bool {
-		return slices.ContainsFunc(added, func(a T) bool { return key(a) == key(o) })
-	}), added...)
-}
-
-func mountTarget(m *pb.MountSpec) string { return path.Clean(cmp.Or(m.Target, m.Source)) }
-
-func joinRoleNames(spec *pb.JobSpec) string {
-	names := make([]string, len(spec.Roles))
-	for i, r := range spec.Roles {
-		names[i] = r.Name
-	}
-	return strings.Join(names, ", ")
 }

@@ -76,22 +76,6 @@ func TestRerunSpecIsBuiltFromOriginalJob(t *testing.T) {
 	}
 }
 
-func TestFlagsOverrideResourcesAndEnvOfJobRole(t *testing.T) {
-	given := &pb.RoleSpec{Count: 1, Resources: &pb.Resources{MemoryBytes: 32, Gpus: 9}, Env: map[string]string{"A": "1"}}
-	changed := func(flag string) bool { return flag == "memory" || flag == "env" }
-	spec := &pb.JobSpec{Roles: []*pb.RoleSpec{{Name: "w", Count: 4, Resources: &pb.Resources{MemoryBytes: 1, Gpus: 2}, Env: map[string]string{"B": "2"}}}}
-	if err := ApplyRoleOverrides(spec, given, changed); err != nil {
-		t.Fatal(err)
-	}
-	if r := spec.Roles[0]; r.Count != 4 || r.Resources.MemoryBytes != 32 || r.Resources.Gpus != 2 || r.Env["A"] != "1" || r.Env["B"] != "2" {
-		t.Errorf("ApplyRoleOverrides() left the role %v, want only its memory and variable B changed", r)
-	}
-	spec.Roles = append(spec.Roles, &pb.RoleSpec{Name: "ps"})
-	if err := ApplyRoleOverrides(spec, given, changed); err == nil || !strings.Contains(err.Error(), "the job has several roles (w, ps), so --memory is ambiguous") {
-		t.Errorf("ApplyRoleOverrides() for two roles returned %v, want an error that --memory is ambiguous", err)
-	}
-}
-
 // producerQuerier returns the same job for every GetJob call.
 type producerQuerier struct {
 	JobQuerier

@@ -264,6 +264,7 @@ def run(
     *,
     again: Union[Job, str, None] = None,
     name: Optional[str] = None,
+    role: Optional[str] = None,
     tasks: Union[int, str, None] = None,
     gpus: Union[int, str, None] = None,
     cpu: Union[int, str, None] = None,
@@ -283,11 +284,13 @@ def run(
     The function runs the `llmos` binary, which must be in `PATH` or in the environment variable `LLMOS_PROGRAM`. Pass
     the path of a job file, or a command as a list of arguments::
 
-        llmos.run("train.yaml")
+        llmos.run("train.yaml", gpus=2, env={"LR": "1e-4"})
         llmos.run(["python", "train.py"], tasks=4, gpus=1, framework="pytorch")
 
-    Each keyword argument sets the `llmos run` flag of the same name. These arguments need more explanation:
+    Each keyword argument sets the `llmos run` flag of the same name, and overrides the job file. These arguments need
+    more explanation:
 
+    - `role`: In a job with several roles, the role to which arguments such as `gpus` and `env` apply.
     - `tasks`, `gpus`: A number, or a range such as `"2..8"`.
     - `array`: The number of jobs in a job array, a list of indices such as `[3, 7, 10]`, or a string such as
       `"1-5,8,10-20:2%4"`. The suffix `%4` runs at most 4 jobs at the same time.
@@ -310,7 +313,7 @@ def run(
     for flag, value in (
         ("--again", again.id if isinstance(again, Job) else again),
         ("--name", name), ("--tasks", tasks), ("--gpus", gpus), ("--cpu", cpu), ("--memory", memory), ("--framework", framework),
-        ("--queue", queue), ("--retries", retries), ("--array", array),
+        ("--role", role), ("--queue", queue), ("--retries", retries), ("--array", array),
         ("--workdir", None if workdir is None else Path(workdir)), ("--request-id", request_id),
     ):  # fmt: skip
         if value is not None:

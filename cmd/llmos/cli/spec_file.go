@@ -1,0 +1,126 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
+	"llmos/server/jobspec"
+)
+
+// This file applies flags to a job file.
+
+// parseJobFileWithFlags parses src, the content of the job file at path, with the flags as
+// overrides. name is the file's name in errors.
+func (a *app) parseJobFileWithFlags(ctx context.Context, set changedFlags, flags *specFlags, name, path string, src []byte) (*jobspec.File, error) {
+	dir := filepath.Dir(path)
+	readFile := parameterFileReader(ctx)
+	f, err := jobspec.ParseWithOverride(name, path, src, readFile, func(f *jobspec.File) error {
+		return flags.overrideFile(a, set, f, dir)
+	})
+	if errs, ok := errors.AsType[jobspec.ErrorList](err); ok {
+		_, err := jobspec.ParseLocalFile(name, path, src, readFile)
+		withoutFlags, _ := errors.AsType[jobspec.ErrorList](err)
+		return nil, attributeErrors(set, name, errs, withoutFlags)
+	}
+	if err != nil {
+		return nil, err
+	}
+	flags.fromFile = true
+	flags.imports = append(flags.imports, f.Imports()...)
+	var errs jobspec.ErrorList
+	for _, role := range subjobs.Roles(f.Spec) {
+		local := f.Project(role)
+		// The project flags also apply to an inner job that has its own code.
+		if len(flags.roles) == 0 && local.InheritsFrom == nil {
+			local = flags.project.applyTo(local)
+		}
+		errs = append(errs, flags.setProject(role, local, dir)...)
+	}
+	return f, validateSpec(f.Spec, errs)
+}
+
+// overrideFile applies the flags to a file in the directory dir. The spec has no defaults yet.
+func (s *specFlags) overrideFile(a *app, set changedFlags, f *jobspec.File, dir string) error {
+	spec := f.Spec
+	if len(spec.Roles) == 0 && s.image != "" { // the image has a default command
+		spec.Roles = []*pb.RoleSpec{{Name: jobspec.DefaultRoleName, Count: 1}}
+	}
+	roles, err := s.selectRoles(set, spec, pb.ErrorKind_ERROR_KIND_INVALID)
+	if err != nil {
+		return errorAtField(err, f.Name)
+	}
+	for _, role := range roles {
+		if set.Changed("gpus") && f.HasGPURange(role) {
+			role.CountMin, role.Count = 0, 1
+		}
+	}
+	s.sweep.base = f.Sweep()
+	evaluationPriority := spec.EachCheckpoint.GetPriority()
+	if errs := s.applyFlags(a, set, spec, roles); len(errs) > 0 {
+		return &specErrors{errs: errs}
+	}
+	if spec.EachCheckpoint != nil { // the parser decides whether the evaluation inherits the priority
+		spec.EachCheckpoint.Priority = evaluationPriority
+	}
+	for _, role := range roles {
+		f.SetProject(role, s.overrideProject(set, role, f.Project(role), dir))
+	}
+	return nil
+}
+
+// overrideProject applies the flags to the project of a role from a file in the directory dir.
+func (s *specFlags) overrideProject(set changedFlags, role *pb.RoleSpec, local jobspec.Project, dir string) jobspec.Project {
+	changed := s.project.applyTo(local)
+	switch {
+	case s.workdir != "" && !strings.HasPrefix(s.workdir, "/"):
+		changed.Dir = filepath.Clean(role.Workdir)
+		role.Workdir = jobspec.WorkdirFor(changed.Dir)
+	case set.Changed("workdir"):
+		changed.Dir = ""
+	case local.Code == jobspec.CodeUpload && changed.Code != local.Code && (local.Dir != "" || role.Workdir == ""):
+		// The role still runs in the directory that the file would upload.
+		changed.Dir = cmp.Or(local.Dir, dir)
+		changed.ApplyWorkdir(role)
+	}
+	return changed
+}
+
+// attributeErrors reports the errors of a file with overrides at their flags or at the file's
+// lines. withoutFlags has the errors of the unchanged file.
+func attributeErrors(set changedFlags, file string, errs, withoutFlags jobspec.ErrorList) *specErrors {
+	var inFile, inFlags jobspec.ErrorList
+	for _, e := range errs {
+		if slices.ContainsFunc(withoutFlags, func(old *fault.Error) bool { return old.Error() == e.Error() }) {
+			inFile = append(inFile, e)
+			continue
+		}
+		field := specFieldForFileField(e.Fault.Field)
+		if set.Changed(strings.TrimPrefix(flagForSpecField(field), "--")) {
+			inFlags = append(inFlags, e.At(field, 0))
+		}
+	}
+	switch {
+	case len(inFile) > 0:
+		return &specErrors{file: file, errs: inFile}
+	case len(inFlags) > 0:
+		return &specErrors{errs: inFlags}
+	}
+	return &specErrors{file: file, errs: errs, needsFlags: true}
+}
+
+// specFieldForFileField converts the path of a field in a file to a path for flagForSpecField.
+func specFieldForFileField(field string) string {
+	if strings.HasPrefix(field, "roles[") {
+		_, field, _ = strings.Cut(field, ".")
+	} else if flagForSpecField(field) != "" {
+		return field
+	}
+	return "roles[0]." + field
+}

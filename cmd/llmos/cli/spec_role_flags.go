@@ -1,0 +1,264 @@
+package cli
+
+import (
+	"cmp"
+	"path"
+	"slices"
+	"strings"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/server/jobspec"
+)
+
+// This file applies the flags that set a field of a role.
+
+// selectRoles returns the roles that the flags change. If the user must choose a role, the error
+// has the kind ambiguous.
+func (s *specFlags) selectRoles(set changedFlags, spec *pb.JobSpec, ambiguous pb.ErrorKind) ([]*pb.RoleSpec, error) {
+	var names []string
+	var selected []*pb.RoleSpec
+	for _, role := range spec.Roles {
+		names = append(names, role.Name)
+		if len(s.roles) == 0 || slices.Contains(s.roles, role.Name) {
+			selected = append(selected, role)
+		}
+	}
+	list := strings.Join(names, ", ")
+	for _, name := range s.roles {
+		if !slices.Contains(names, name) {
+			return nil, invalidInputf("--role %s does not match any role of the job", fault.Quoted(name)).
+				Hint("use one of these roles: %s", list)
+		}
+	}
+	changesRole := slices.ContainsFunc(projectFlagNames, set.Changed)
+	for _, f := range roleFlags {
+		if !set.Changed(f.name) {
+			continue
+		}
+		changesRole = true
+		if len(names) > 1 && len(s.roles) == 0 && !f.defaultsToAllRoles {
+			return nil, fault.New(ambiguous, "the job has several roles (%s), so --%s is ambiguous", list, f.name).
+				Hint("choose a role with --role %s, or all roles with --role %s", names[0], strings.Join(names, ","))
+		}
+	}
+	if len(s.roles) > 0 && !changesRole {
+		return nil, invalidInputf("--role has no effect, because no other flag changes a role").
+			Hint("add a flag such as --gpus or --env, or omit --role")
+	}
+	return selected, nil
+}
+
+// roleFlags has the function that applies each flag to a role.
+var roleFlags = []struct {
+	name               string
+	apply              func(*roleEditor)
+	defaultsToAllRoles bool // the flag does not need --role
+}{
+	{name: "cpu", apply: func(e *roleEditor) {
+		e.resources().CpuMilli = e.quantity("cpu", e.flags.cpu, jobspec.ParseCPU)
+	}},
+	{name: "memory", apply: func(e *roleEditor) {
+		e.resources().MemoryBytes = e.quantity("memory", e.flags.memory, jobspec.ParseBytes)
+	}},
+	{name: "disk", apply: func(e *roleEditor) {
+		e.resources().DiskBytes = e.quantity("disk", e.flags.disk, jobspec.ParseBytes)
+	}},
+	{name: "gpu-memory", apply: func(e *roleEditor) {
+		e.resources().GpuMemoryBytes = e.quantity("gpu_memory", e.flags.gpuMemory, jobspec.ParseBytes)
+	}},
+	{name: "gpu-model", apply: (*roleEditor).setGPUModels},
+	{name: "gpu-share", apply: (*roleEditor).setGPUShare},
+	{name: "tasks", apply: (*roleEditor).setTasks},
+	{name: "gpus", apply: (*roleEditor).setGPUs}, // overrides the one GPU that --gpu-share sets
+	{name: "env", apply: (*roleEditor).mergeEnv},
+	{name: "mount", apply: (*roleEditor).mergeMounts},
+	{name: "secret", apply: (*roleEditor).mergeSecrets},
+	{name: "input", apply: (*roleEditor).mergeInputs},
+	{name: "image", apply: func(e *roleEditor) { e.role.Image = e.flags.image }},
+	{name: "user", apply: func(e *roleEditor) { e.role.User = e.flags.user }},
+	{name: "workdir", apply: (*roleEditor).setWorkdir},
+	{name: "grace", apply: (*roleEditor).setGrace, defaultsToAllRoles: true},
+	{name: "stop-signal", apply: (*roleEditor).setStopSignal, defaultsToAllRoles: true},
+}
+
+// applyRoleFlags applies the flags that the user set to role, and returns the errors in their values.
+func (s *specFlags) applyRoleFlags(a *app, set changedFlags, role *pb.RoleSpec) jobspec.ErrorList {
+	e := &roleEditor{a: a, flags: s, set: set, role: role}
+	for _, f := range roleFlags {
+		if set.Changed(f.name) {
+			f.apply(e)
+		}
+	}
+	return e.errs
+}
+
+// roleEditor applies flags to one role and collects errors.
+type roleEditor struct {
+	a     *app
+	flags *specFlags
+	set   changedFlags
+	role  *pb.RoleSpec
+	errs  jobspec.ErrorList
+}
+
+// record stores err, if it is not nil, under the key that flagBySpecField has for a role's field.
+func (e *roleEditor) record(field string, err error) {
+	if err != nil {
+		e.errs = append(e.errs, errorAtField(err, "roles[0]."+field))
+	}
+}
+
+func (e *roleEditor) resources() *pb.Resources {
+	if e.role.Resources == nil {
+		e.role.Resources = &pb.Resources{}
+	}
+	return e.role.Resources
+}
+
+// quantity parses the amount of a resource. An empty text removes the request.
+func (e *roleEditor) quantity(field, text string, parse func(string) (int64, error)) int64 {
+	if text == "" {
+		return 0
+	}
+	amount, err := parse(text)
+	e.record("resources."+field, err)
+	return amount
+}
+
+func (e *roleEditor) setGPUModels() {
+	r := e.resources()
+	r.GpuModel, r.GpuModels = "", nil
+	if e.flags.gpuModel != "" {
+		jobspec.SetGPUModels(r, strings.Split(e.flags.gpuModel, "|"))
+	}
+}
+
+func (e *roleEditor) setGPUShare() {
+	r := e.resources()
+	r.GpuShareMilli = int32(e.quantity("gpu_share", e.flags.gpuShare, jobspec.ParseGPUShare))
+	if r.GpuShareMilli > 0 {
+		r.Gpus = 1
+	}
+}
+
+func (e *roleEditor) setTasks() {
+	low, high, err := jobspec.ParseIntRange(e.flags.tasks)
+	e.record("count", err)
+	e.role.CountMin, e.role.Count = 0, high
+	if low < high {
+		e.role.CountMin = low
+	}
+}
+
+func (e *roleEditor) setGPUs() {
+	r, text := e.resources(), e.flags.gpus
+	if text == "" {
+		if r.GpuShareMilli == 0 {
+			r.Gpus = 0
+		}
+		return
+	}
+	low, high, err := jobspec.ParseIntRange(text)
+	switch {
+	case err != nil:
+	case low == high:
+		r.Gpus = high
+	case e.set.Changed("tasks"):
+		err = invalidInputf("the GPU range %s sets the number of tasks (one GPU each), so it cannot be used with --tasks", text).
+			Hint("use --tasks %s --gpus 1, or omit --tasks", text)
+	default:
+		e.role.CountMin, e.role.Count = low, high
+		r.Gpus = 1
+	}
+	e.record("resources.gpus", err)
+}
+
+// mergeEnv applies --env. NAME=VALUE sets a value, and a bare NAME copies the value from the CLI's
+// environment.
+func (e *roleEditor) mergeEnv() {
+	if e.role.Env == nil {
+		e.role.Env = map[string]string{}
+	}
+	for _, text := range e.flags.env {
+		name, value, found := strings.Cut(text, "=")
+		if !found {
+			value, found = e.a.lookupEnv(name)
+		}
+		if !found {
+			e.record("env", invalidInputf("the environment variable %q is not set in your shell", name).
+				Hint("specify a value with --env %s=VALUE", name))
+			continue
+		}
+		e.role.Env[name] = value
+	}
+}
+
+func (e *roleEditor) mergeMounts() {
+	mounts, err := jobspec.ParseMounts(e.flags.mounts)
+	e.record("mounts", err)
+	target := func(m *pb.MountSpec) string { return path.Clean(cmp.Or(m.Target, m.Source)) }
+	e.role.Mounts = mergeByKey(e.role.Mounts, mounts, target)
+}
+
+func (e *roleEditor) mergeSecrets() {
+	secrets, err := jobspec.ParseSecretUses(e.flags.secrets)
+	e.record("secrets", err)
+	e.role.Secrets = mergeByKey(e.role.Secrets, secrets, (*pb.SecretUse).GetName)
+}
+
+func (e *roleEditor) mergeInputs() {
+	target := func(in *pb.InputSpec) string { return path.Clean(cmp.Or(in.Path, in.Artifact.GetName())) }
+	var inputs []*pb.InputSpec
+	for _, text := range e.flags.inputs {
+		in, imports, err := jobspec.ParseInput(text)
+		if err != nil {
+			e.record("inputs", err)
+			continue
+		}
+		for _, old := range e.role.Inputs {
+			if target(old) == target(in) { // the flag has no syntax for these fields
+				in.Shard, in.Use = old.Shard, old.Use
+			}
+		}
+		inputs = append(inputs, in)
+		e.flags.imports = append(e.flags.imports, imports...)
+	}
+	e.role.Inputs = mergeByKey(e.role.Inputs, inputs, target)
+}
+
+func (e *roleEditor) setWorkdir() {
+	if path.IsAbs(e.flags.workdir) { // a POSIX path is on the nodes, on every platform
+		e.role.Workdir = e.flags.workdir
+		return
+	}
+	dir, err := e.a.absPath(e.flags.workdir)
+	e.record("workdir", err)
+	e.role.Workdir = dir
+}
+
+func (e *roleEditor) setGrace() {
+	ms, err := jobspec.ParseDuration(e.flags.grace)
+	e.record("grace", err)
+	e.role.GraceMs = ms
+}
+
+func (e *roleEditor) setStopSignal() {
+	e.role.StopSignal = taskconventions.CanonicalSignalName(e.flags.stopSignal)
+}
+
+// mergeByKey replaces each element of old with the element of added that has the same key, and
+// appends the rest of added. Duplicates in added remain, so that validation reports them.
+func mergeByKey[T any](old, added []T, key func(T) string) []T {
+	var merged []T
+	rest := slices.Clone(added)
+	for _, element := range old {
+		if i := slices.IndexFunc(rest, func(a T) bool { return key(a) == key(element) }); i >= 0 {
+			element = rest[i]
+			rest = slices.Delete(rest, i, i+1)
+		}
+		merged = append(merged, element)
+	}
+	return append(merged, rest...)
+}
