@@ -108,3 +108,13 @@ func TestUploadHasGitsFilesWithoutOwnSecrets(t *testing.T) {
 	l.runCLI("run", "--follow", "--", "find", ".").checkOutput(0, "./data/tracked.json", "./data/vocab.json", "!big.bin", "!./hello.key", "!./ci.token", "!./best",
 		"looks like credentials: ci.token, hello.key", "to upload best, add the line !/data/run to .llmosignore")
 }
+
+func TestRepositoryIgnoreFileAppliesToSubdirectory(t *testing.T) {
+	if _, err := exec.LookPath("git"); err != nil {
+		t.Skip("git is not installed")
+	}
+	l := startLaptop(t, 1)
+	l.writeProjectFiles(".llmosignore", "*.ckpt\n/sub/data\n", "sub/train.py", "", "sub/old.ckpt", "", "sub/data/rows", "")
+	l.runProgram("", "git", "init", "-q").checkOutput(0)
+	l.runCLI("run", "--follow", "--workdir", "sub", "--", "find", ".").checkOutput(0, "./train.py", "!old.ckpt", "!rows")
+}

@@ -161,3 +161,36 @@ func TestSnapshotEqualsGitListOnGeneratedTrees(t *testing.T) {
 		})
 	}
 }
+
+// The trees have no ! lines, because only llmos lets such a line reach into an excluded directory.
+func TestIgnoreFilesOfParentsApplyAsInGit(t *testing.T) {
+	requireGit(t)
+	trees := 150
+	if testing.Short() {
+		trees = 30
+	}
+	for seed := range trees {
+		g := &treeGenerator{Rand: rand.New(rand.NewPCG(uint64(seed), 1)), t: t, dir: t.TempDir()}
+		writeTree(t, g.dir, ".git/HEAD", "ref: refs/heads/main\n", ".git/objects/info/packs", "", ".git/refs/heads/.keep", "")
+		g.addEntries(".", 0)
+		for _, dir := range g.dirs {
+			text := ""
+			for range 3 {
+				text += strings.TrimLeft(g.randomIgnorePattern(dir), "!") + "\n"
+			}
+			text = strings.ReplaceAll(text, "\r", "?") // unlike git, llmos accepts CR as a line ending
+			writeTree(t, filepath.Join(g.dir, dir), IgnoreFile, text)
+			fmt.Fprintf(&g.log, "%q: %q\n", dir, text)
+		}
+		start := filepath.Join(g.dir, pickRandom(g, g.dirs...))
+		listed := runGit(t, start, "ls-files", "-z", "--others", "--exclude-per-directory="+IgnoreFile)
+		if listed == "" { // a line may exclude the directory itself
+			continue
+		}
+		want := strings.Split(strings.TrimSuffix(listed, "\x00"), "\x00")
+		slices.Sort(want)
+		if got := snapshotFiles(t, start); !slices.Equal(got, want) {
+			t.Errorf("seed %d: the snapshot of %q has\n%q, want\n%q\n%s", seed, start, got, want, &g.log)
+		}
+	}
+}

@@ -193,3 +193,16 @@ func TestPatternWithManyWildcardsDoesNotBacktrackExponentially(t *testing.T) {
 		t.Error("excludes() = true for a path without the pattern's letter b, want false")
 	}
 }
+
+func TestSnapshotOfSubdirectoryFollowsIgnoreFilesOfItsRepository(t *testing.T) {
+	requireGit(t)
+	outside := writeTree(t, realPath(t.TempDir()), IgnoreFile, "*.py")
+	dir := writeAndCommitFiles(t, filepath.Join(outside, "repo"),
+		IgnoreFile, "*.ckpt\n/main.py\n/a/b/data\n!a/b/data/vocab\n/scratch", "a/"+IgnoreFile, "!keep.ckpt",
+		"a/b/main.py", "", "a/b/x.ckpt", "", "a/b/keep.ckpt", "", "a/b/data/big", "", "a/b/data/vocab", "",
+		"scratch/try.py", "", "scratch/x.ckpt", "")
+	checkSnapshot(t, filepath.Join(dir, "a/b"), "data/vocab keep.ckpt main.py")
+	scratch := filepath.Join(dir, "scratch")
+	checkSnapshot(t, scratch, "try.py", "a .llmosignore file excludes "+scratch+", but the job runs there, "+
+		"so llmos omits only the paths inside it that a line matches; to list the uploaded files, use llmos plan")
+}

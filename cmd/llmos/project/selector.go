@@ -34,10 +34,10 @@ const (
 // directory has the rules for the entries of one directory.
 type directory struct {
 	name     string   // path in the snapshot; empty for the root
-	elements []string // name for the patterns, in Unicode normalization form C
+	elements []string // path from the repository's root, if any, in Unicode normalization form C
 	entries  map[string]fs.FileMode
 	git      gitRules
-	patterns []pattern // of all IgnoreFiles from the root to the directory
+	patterns []pattern // of all IgnoreFiles along elements
 	// active is patterns without the negations that do not lead into an excluded directory.
 	active []pattern
 	// exclusion is set if the walk enters the directory only for the paths that a ! line or
@@ -88,6 +88,7 @@ func newSelector(ctx context.Context, dir string, o Options) *selector {
 	root := &directory{git: s.newGitRules(s.root)}
 	s.foldCase = root.git.foldCase
 	root.entries, _ = readEntryTypes(s.root) // the walk reports the error
+	s.addParentPatterns(root)
 	s.addOwnPatterns(root)
 	s.addGitFiles(&root.git, s.root, s.excludedSubdirs(root))
 	s.addGitignore(&root.git, s.root)
@@ -290,6 +291,26 @@ func (s *selector) restrictToNamedPaths(parent, d *directory) (found bool) {
 		return p.leadsInto(d.elements) && (!mustMention || p.mentions(d.elements[len(d.elements)-1]))
 	})
 	return found || d.exclusion == byGit && slices.ContainsFunc(s.options.Required, func(file string) bool { return strings.HasPrefix(file, d.name+"/") })
+}
+
+// addParentPatterns adds the IgnoreFiles from the root of the repository down to the parent of the
+// snapshot's root. A line that excludes the snapshot's root does not empty the snapshot, because
+// the user has chosen that directory.
+func (s *selector) addParentPatterns(root *directory) {
+	dir := root.git.repository
+	if dir == "" {
+		return
+	}
+	for depth, name := range relativeElements(dir, s.root) {
+		root.patterns = append(root.patterns, s.readOwnPatterns(filepath.Join(dir, IgnoreFile), depth)...)
+		root.elements = append(root.elements, norm.NFC.String(name))
+		dir = filepath.Join(dir, name)
+		if excludes(root.patterns, root.elements, true) {
+			s.warn("a %s file excludes %s, but the job runs there, so llmos omits only the paths inside it that a line matches; "+
+				"to list the uploaded files, use llmos plan", IgnoreFile, dir)
+		}
+	}
+	root.active = root.patterns
 }
 
 // addOwnPatterns adds the patterns of d's IgnoreFile to d.
