@@ -51,7 +51,7 @@ func TestSharedWorkdirIsUsedInPlace(t *testing.T) {
 	l.env = []string{"PWD=" + l.dir}
 	l.writeProjectFiles("requirements.txt", "no-such-package\n")
 	l.runCLI("plan", "--", "true").checkOutput(0, "the nodes share the working directory")
-	l.runCLI("run", "--follow", "--name", "here", "--", "pwd").checkOutput(0, l.dir+"\n", "!uploaded", "!installing")
+	l.runCLI("run", "--follow", "--name", "here", "--", "pwd").checkOutput(0, l.dir+"\n", "!uploaded the", "!installing the dependencies from", "warning: not installing")
 	l.runCLI("ps", "-o", "json", "here").checkOutput(0, "!task_platform", "!INPUT_USE")
 	l.runCLI("pull", "here").checkOutput(2, "did not run in a copy of uploaded code")
 	l.runCLI("run", "--follow", "--code", "upload", "--requirements", "none", "--", "ls").checkOutput(0, "uploaded", "requirements.txt", "!installing")

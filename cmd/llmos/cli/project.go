@@ -105,12 +105,14 @@ type jobPreparer struct {
 	waitForBuilds bool
 
 	notes     []string
+	warnings  []string                              // already printed
 	inspected map[string]*pb.InspectWorkdirResponse // by request, without the probe
 	projects  map[string]*localProject              // by request
 	imported  map[string]*pb.ArtifactRef            // by request
 
 	sharedGitStates map[string]gitState // by directory
 	roles           map[*pb.RoleSpec]preparedRole
+	searched        []*pb.RoleSpec // roles for which project.Open has chosen the dependency file
 }
 
 func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPreparer {
@@ -165,6 +167,7 @@ func (p *jobPreparer) prepareJob(ctx context.Context, spec *pb.JobSpec, isInner 
 	if err := p.prepareInputs(ctx, spec); err != nil {
 		return p.s.diagnoseError(err)
 	}
+	p.warnOnce(submit.LiteralReferenceWarnings(spec)...)
 	var inPlace []*pb.RoleSpec
 	platform := ""
 	for _, role := range spec.Roles {
@@ -190,6 +193,9 @@ func (p *jobPreparer) prepareJob(ctx context.Context, spec *pb.JobSpec, isInner 
 		if note := submit.DetectPythonEnv(p.a.lookupEnv).ApplyToSpec(&pb.JobSpec{Roles: inPlace}); note != "" && !isInner {
 			p.notes = append(p.notes, note+"; to disable this, use --no-environment")
 		}
+	}
+	for _, role := range spec.Roles {
+		p.warnAboutUninstalledDependencies(role)
 	}
 	return nil
 }
@@ -255,6 +261,9 @@ func (p *jobPreparer) attachProject(ctx context.Context, r *environmentRequest, 
 	if local.Requirements != jobspec.NoRequirements && r.role.Image == "" {
 		req.Requirements, req.Detect = local.Requirements, upload || local.SelectsPackages()
 		req.Selection = selectionFlags(local, uvArgs)
+	}
+	if req.Detect {
+		p.searched = append(p.searched, r.role)
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.role.Env)) {
 		if isBuildVariable(name) {

@@ -78,6 +78,9 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	if err := r.validateWaitFlags(b); err != nil {
 		return err
 	}
+	if cmd.Flags().Changed("env") {
+		a.printWarnings(submit.LiteralReferenceWarnings(spec))
+	}
 	a.warnIfCodeChanged(cmd.Context(), s, id, spec)
 	return a.submitAll(cmd.Context(), s, r, b)
 }

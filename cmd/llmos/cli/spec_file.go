@@ -34,6 +34,12 @@ func (a *app) parseJobFileWithFlags(ctx context.Context, set changedFlags, flags
 	}
 	flags.fromFile = true
 	flags.imports = append(flags.imports, f.Imports()...)
+	if flags.fileDirs == nil {
+		flags.fileDirs = map[*pb.RoleSpec]string{}
+	}
+	for _, role := range f.Spec.Roles {
+		flags.fileDirs[role] = dir
+	}
 	var errs jobspec.ErrorList
 	for _, role := range subjobs.Roles(f.Spec) {
 		local := f.Project(role)

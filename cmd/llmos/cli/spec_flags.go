@@ -43,6 +43,7 @@ type specFlags struct {
 
 	// These fields are set while the specs are built, and used by prepareJobs.
 	projects     map[*pb.RoleSpec]jobspec.Project
+	fileDirs     map[*pb.RoleSpec]string // the directory of each role's job file
 	imports      []jobspec.Import
 	maxCodeBytes int64
 	fromFile     bool

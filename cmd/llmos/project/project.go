@@ -69,7 +69,12 @@ func Open(ctx context.Context, r Request) (*Project, error) {
 		if r.Requirements != "" {
 			return nil, p.missingRequirementsError()
 		}
+		excluded := p.Requirements
 		p.findDependencies(p.Code.has)
+		if excluded != "uv.lock" { // uv installs the project without its lock file
+			p.Notices = append(p.Notices, "not installing "+excluded+", because the file is not uploaded; "+
+				"to install it, add the line !"+excluded+" to "+IgnoreFile)
+		}
 	}
 	if err := p.listWorkspace(ctx); err != nil {
 		return nil, err

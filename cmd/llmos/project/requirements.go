@@ -80,6 +80,13 @@ func detectRequirements(r Request, has func(name string) bool) (file string, not
 	return file, notices
 }
 
+// DependencyFile returns the file that llmos would install if it uploaded dir, or "".
+func DependencyFile(dir string) string {
+	has := func(name string) bool { return isFile(filepath.Join(dir, name)) }
+	file, _ := detectRequirements(Request{Dir: dir}, has)
+	return file
+}
+
 // unusedFileNotices names the dependencies that llmos does not install if it uses file.
 func unusedFileNotices(dir, file string, needsPoetry bool, p *pyproject, has func(string) bool) (notices []string) {
 	for _, m := range otherManagers {

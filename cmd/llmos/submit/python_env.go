@@ -110,11 +110,7 @@ func (e PythonEnv) ApplyToSpec(spec *pb.JobSpec) string {
 	for _, r := range spec.GetRoles() {
 		path, ownPath := r.Env["PATH"]
 		own := ownPath && !strings.Contains(path, "${PATH}") || r.Image != ""
-		for _, k := range pythonEnvKinds {
-			_, named := r.Env[k.prefixVar]
-			own = own || named
-		}
-		if own || len(e.binDirs) == 0 {
+		if own || NamesPythonEnv(r) || len(e.binDirs) == 0 {
 			continue
 		}
 		if applied = true; !ownPath {
@@ -129,4 +125,14 @@ func (e PythonEnv) ApplyToSpec(spec *pb.JobSpec) string {
 		return ""
 	}
 	return fmt.Sprintf("the tasks use your active %s", strings.Join(e.descriptions, " and "))
+}
+
+// NamesPythonEnv reports whether a role's variables select a virtual or conda environment.
+func NamesPythonEnv(r *pb.RoleSpec) bool {
+	for _, k := range pythonEnvKinds {
+		if _, named := r.Env[k.prefixVar]; named {
+			return true
+		}
+	}
+	return false
 }

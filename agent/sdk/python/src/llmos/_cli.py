@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 import sysconfig
 from collections import deque
 from contextlib import contextmanager
@@ -40,11 +41,15 @@ def run_cli(arguments: Sequence[str], timeout: Optional[float] = None) -> "subpr
         raise _binary_not_found_error() from None
 
 
-def cli_output(arguments: Sequence[str]) -> str:
+def cli_output(arguments: Sequence[str], *, print_warnings: bool = False) -> str:
     """Run the CLI and return its standard output. Raise `LlmosError` if the CLI fails."""
     completed = run_cli(arguments)
     if completed.returncode != 0:
         raise LlmosError(completed.stderr.strip() or f"llmos {arguments[0]} exited with code {completed.returncode}", completed.returncode)
+    if print_warnings:
+        for line in completed.stderr.splitlines():
+            if line.startswith("warning: "):
+                print(f"llmos: {line}", file=sys.stderr)
     return completed.stdout
 
 

@@ -329,4 +329,4 @@ def run(
         if not job:
             raise ValueError("nothing to run: pass a command as a list of arguments, the path of a job file, or again=JOB")
         arguments += ["--", *job]
-    return Job(str(json.loads(cli_output(arguments))["job_id"]))
+    return Job(str(json.loads(cli_output(arguments, print_warnings=True))["job_id"]))

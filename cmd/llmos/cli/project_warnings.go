@@ -1,0 +1,74 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"llmos/cmd/llmos/project"
+	"llmos/cmd/llmos/submit"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobspec"
+)
+
+// warnOnce prints the warnings that no earlier role or job of the command has caused.
+func (p *jobPreparer) warnOnce(warnings ...string) {
+	for _, text := range warnings {
+		if !slices.Contains(p.warnings, text) {
+			p.warnings = append(p.warnings, text)
+			p.a.printWarnings([]string{sanitizeLine(text)})
+		}
+	}
+}
+
+// warnAboutUninstalledDependencies warns if a prepared role has a dependency file that nothing
+// installs, and the user has not chosen another source of packages.
+func (p *jobPreparer) warnAboutUninstalledDependencies(role *pb.RoleSpec) {
+	local := p.flags.projects[role]
+	dir := cmp.Or(local.Dir, role.Workdir, p.flags.fileDirs[role])
+	switch {
+	case dir == "", role.Image != "" && local.Code != jobspec.CodeUpload:
+		return // the role uses no local directory
+	case p.s.taskSocket != "", local.InheritsFrom != nil:
+		return // the role inherits its dependencies
+	case local.Requirements != "", slices.Contains(p.searched, role):
+		return
+	case submit.NamesPythonEnv(role):
+		return
+	case local.Setup == "" && jobspec.FindInput(role, pb.InputUse_INPUT_USE_ENVIRONMENT) != nil:
+		return
+	}
+	file := project.DependencyFile(dir)
+	if file == "" || installsDependencies(role, local.Setup, file) {
+		return
+	}
+	cause := "the job's code is not uploaded"
+	fix := "use --requirements " + file
+	home, _ := os.UserHomeDir()
+	switch {
+	case role.Image != "":
+		cause = "the job has an image"
+		fix = "add the packages to the image"
+	case project.IsHomeOrAbove(dir, cmp.Or(p.a.getenv("HOME"), home)):
+		fix = "move the project into a directory of its own and " + fix
+	case local.Dir == "" && role.Workdir == "":
+		cause = "the job file has no workdir"
+		fix = "set workdir: . and requirements: " + file
+	case local.Dir == "":
+		cause = "the working directory is an absolute path"
+		fix = "use a relative working directory and --requirements " + file
+	}
+	p.warnOnce(fmt.Sprintf("not installing the dependencies in %s, because %s; to install them, %s; "+
+		"to hide this warning, use --requirements none", filepath.Join(dir, file), cause, fix))
+}
+
+// installsDependencies reports whether a role's command or setup script appears to install file.
+func installsDependencies(role *pb.RoleSpec, setup, file string) bool {
+	if project.IsUVProject(file) && len(uvArguments(role.Command)) > 0 {
+		return true
+	}
+	return strings.Contains(setup+" "+strings.Join(role.Command, " "), file)
+}
