@@ -49,12 +49,9 @@ func toSchedulerNode(st *state.State, n *pb.Node, a *pb.NodeAccount) scheduler.N
 		if alloc == nil {
 			continue
 		}
-		h := scheduler.JobHolding{JobID: t.JobId, CPU: alloc.CpuMilli, Disk: alloc.DiskBytes}
+		h := scheduler.JobHolding{JobID: t.JobId}
 		if alloc.HoldsRendezvous && len(alloc.Ports) > 0 {
 			h.RendezvousPort = alloc.Ports[0]
-		}
-		for _, g := range alloc.Devices {
-			h.Share += int64(g.ShareMilli)
 		}
 		v.Holdings = append(v.Holdings, h)
 	}

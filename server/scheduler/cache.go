@@ -137,12 +137,7 @@ func (p *Plan) capacityView(v capacityMode) *freeCapacity {
 func (p *Plan) capacityAfterPlan() *freeCapacity {
 	p.explained.once.Do(func() {
 		r := newFreeCapacity(p.nodes, p.policy.Weights, p.cpuPerGPU, modeFree)
-		byJob := make(map[string]*Job, len(p.placed))
-		for i := range p.jobs {
-			if p.placed[i] {
-				byJob[p.jobs[i].ID] = &p.jobs[i]
-			}
-		}
+		byJob := p.placedJobsByID()
 		for i := range p.Placements {
 			r.applyPlacement(byJob[p.Placements[i].JobID], &p.Placements[i])
 		}

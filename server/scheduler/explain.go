@@ -170,7 +170,7 @@ func (fc *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingRe
 func (p *Plan) explainRoleShortage(job *Job, role *Role, g *taskGroup) PendingReason {
 	r, s := p.capacityAfterPlan(), &g.shape
 	if s.gpus > 0 {
-		if reason := p.explainGPUShortage(role, g); reason.Cause != CauseNone {
+		if reason := p.explainGPUShortage(job, role, g); reason.Cause != CauseNone {
 			return reason
 		}
 	}
@@ -195,7 +195,7 @@ func (p *Plan) explainRoleShortage(job *Job, role *Role, g *taskGroup) PendingRe
 			continue
 		}
 		if r.countFitsByResource(s, i) < int64(g.count) {
-			return p.explainResourceShortage(i, g)
+			return p.explainResourceShortage(job, i, g)
 		}
 	}
 	return PendingReason{Cause: CauseFragmented, Text: "enough resources are free in total, but no node has both the requested CPUs and memory free",
@@ -253,10 +253,10 @@ func (fc *freeCapacity) nodeOfDevice(device int) int {
 	return node
 }
 
-func (p *Plan) explainGPUShortage(role *Role, g *taskGroup) PendingReason {
+func (p *Plan) explainGPUShortage(job *Job, role *Role, g *taskGroup) PendingReason {
 	r, s := p.capacityAfterPlan(), &g.shape
 	if s.share != 0 {
-		return p.explainGPUShareShortage(role, g)
+		return p.explainGPUShareShortage(job, role, g)
 	}
 	free, need := r.countFreeDevices(s), int64(g.count)*int64(s.gpus)
 	if free < need {
@@ -265,7 +265,7 @@ func (p *Plan) explainGPUShortage(role *Role, g *taskGroup) PendingReason {
 			available = "only " + humanize.CountIsFree(free)
 		}
 		return PendingReason{Cause: CauseCapacity,
-			Text:   fmt.Sprintf("needs %s, but %s%s", humanize.GPUCount(need, role.Task.describeDeviceType()), available, p.topHolders(s, filterDevices)),
+			Text:   fmt.Sprintf("needs %s, but %s%s", humanize.GPUCount(need, role.Task.describeDeviceType()), available, p.topHolders(job, s, filterDevices)),
 			Remedy: fmt.Sprintf("wait until %s released, or raise the job's priority to move ahead of other pending jobs", humanize.GPUCountWithVerb(need-free, role.Task.describeDeviceType()))}
 	}
 	fits := r.countFitsByResource(s, filterDevices)
@@ -280,7 +280,7 @@ func (p *Plan) explainGPUShortage(role *Role, g *taskGroup) PendingReason {
 	return PendingReason{}
 }
 
-func (p *Plan) explainGPUShareShortage(role *Role, g *taskGroup) PendingReason {
+func (p *Plan) explainGPUShareShortage(job *Job, role *Role, g *taskGroup) PendingReason {
 	r, s := p.capacityAfterPlan(), &g.shape
 	fits := r.countFitsByResource(s, filterDevices)
 	if fits >= int64(g.count) {
@@ -294,17 +294,17 @@ func (p *Plan) explainGPUShareShortage(role *Role, g *taskGroup) PendingReason {
 	if g.count > 1 {
 		text = fmt.Sprintf("needs %d tasks with %s each, but the GPUs have free capacity for only %d", g.count, perTask, fits)
 	}
-	return PendingReason{Cause: CauseCapacity, Text: text + p.topHolders(s, filterDevices),
+	return PendingReason{Cause: CauseCapacity, Text: text + p.topHolders(job, s, filterDevices),
 		Remedy: "wait for GPU shares to be released, or raise the job's priority to move ahead of other pending jobs"}
 }
 
 // explainResourceShortage explains a task without GPUs that lacks CPU, memory, ports or disk.
-func (p *Plan) explainResourceShortage(filter int, g *taskGroup) PendingReason {
+func (p *Plan) explainResourceShortage(job *Job, filter int, g *taskGroup) PendingReason {
 	q, s := scalarResources[filter], &g.shape
 	highest, total := p.capacityAfterPlan().maxAndTotalFree(q)
 	need := int64(g.count) * q.requested(s)
 	if total < need {
-		return PendingReason{Cause: CauseCapacity, Text: fmt.Sprintf("needs %s, but only %s free%s", q.format(need), humanize.AppendIsOrAre(q.format(total)), p.topHolders(s, filter)),
+		return PendingReason{Cause: CauseCapacity, Text: fmt.Sprintf("needs %s, but only %s free%s", q.format(need), humanize.AppendIsOrAre(q.format(total)), p.topHolders(job, s, filter)),
 			Remedy: p.capacityAfterPlan().prependDiskCleanupHint(filter, "wait for other jobs to release resources, or raise the job's priority to move ahead of other pending jobs")}
 	}
 	return PendingReason{Cause: CauseFragmented, Text: fmt.Sprintf("%s free in total, but fragmented: each task needs %s, and the most free on one node is %s", humanize.AppendIsOrAre(q.format(total)), q.format(q.requested(s)), q.format(highest)),
@@ -324,59 +324,4 @@ func (fc *freeCapacity) prependDiskCleanupHint(filter int, remedy string) string
 		return remedy
 	}
 	return "free disk space by deleting files that belong to no task on " + humanize.TruncatedList(nodes, maxNamesShown) + ", or " + remedy
-}
-
-// shortageKey identifies a shape and the resource that the shape lacks.
-type shortageKey struct {
-	shape  taskShape
-	filter int
-}
-
-// topHolders returns text that names the jobs with the largest allocations of the missing resource,
-// including jobs that this plan places. The result is cached, because a job listing explains many
-// jobs with the same shape.
-func (p *Plan) topHolders(s *taskShape, filter int) string {
-	key := shortageKey{*s, filter}
-	if _, known := p.explained.holders[key]; !known {
-		if len(p.explained.holders) == 0 || len(p.explained.holders) >= maxCachedHolderLists {
-			p.explained.holders = map[shortageKey]string{}
-		}
-		p.explained.holders[key] = p.computeTopHolders(s, filter)
-	}
-	return p.explained.holders[key]
-}
-
-func (p *Plan) computeTopHolders(s *taskShape, filter int) string {
-	r, amount := p.capacityAfterPlan(), func(h *JobHolding) int64 { return h.Share }
-	if filter != filterDevices {
-		amount = scalarResources[filter].held
-	}
-	counts := make([]bool, len(r.nodes)) // by node: whether the shape could use the node's resources
-	var all []JobHolding
-	for node := range r.nodes {
-		if counts[node] = r.nodes[node].usable && (s.gpus == 0 || slices.ContainsFunc(r.nodeDevices(node), func(d deviceCapacity) bool { return d.matchesShape(s) })); counts[node] {
-			all = append(all, r.specs[node].Holdings...)
-		}
-	}
-	all = append(all, p.plannedHoldingsOn(counts)...)
-	names := jobsByAmountHeld(all, amount)
-	if len(names) == 0 {
-		return ""
-	}
-	return "; in use by " + humanize.TruncatedList(names, maxNamesShown)
-}
-
-// jobsByAmountHeld sums amount per job and returns the job IDs, largest sum first.
-func jobsByAmountHeld(all []JobHolding, amount func(*JobHolding) int64) []string {
-	sums := map[string]int64{}
-	var names []string
-	for i := range all {
-		id, n := all[i].JobID, amount(&all[i])
-		if n > 0 && sums[id] == 0 {
-			names = append(names, id)
-		}
-		sums[id] += n
-	}
-	slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(sums[b], sums[a]), cmp.Compare(a, b)) })
-	return names
 }

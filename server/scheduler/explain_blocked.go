@@ -172,16 +172,23 @@ func (p *Plan) addTimingDetails(i, more int, reason PendingReason) PendingReason
 }
 
 // firstVictimUnderMinRun considers the lower-priority attempts that are protected from preemption
-// only by the minimum run time. It returns the attempt whose protection ends first, or nil if there
-// is none.
+// only by the minimum run time. Of the attempts that have resources that job needs, it returns the
+// attempt whose protection ends first, or nil if there is none.
 func (p *Plan) firstVictimUnderMinRun(job *Job) (first *RunningAttempt) {
+	var isHolder func(*RunningAttempt) bool // built on first use
 	for i := range p.running {
 		run := &p.running[i]
 		may := run.StartedMS + p.policy.minRunMS(run)
 		if p.policy.NoPreempt || run.NoPreempt || run.Ending || run.Priority >= job.Priority || may <= p.nowMS {
 			continue
 		}
-		if first == nil || may < first.StartedMS+p.policy.minRunMS(first) {
+		if first != nil && may >= first.StartedMS+p.policy.minRunMS(first) {
+			continue
+		}
+		if isHolder == nil {
+			isHolder = p.newHolderFilter(job)
+		}
+		if isHolder(run) {
 			first = run
 		}
 	}

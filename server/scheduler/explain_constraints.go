@@ -245,29 +245,6 @@ func (p *Plan) placerAfterPlan() *gangPlacer {
 	return pl
 }
 
-// plannedHoldingsOn returns the resources that the plan's placements allocate on each node i for
-// which nodes[i] is true.
-func (p *Plan) plannedHoldingsOn(nodes []bool) []JobHolding {
-	jobs := map[string]*Job{}
-	for i := range p.jobs {
-		if p.placed[i] {
-			jobs[p.jobs[i].ID] = &p.jobs[i]
-		}
-	}
-	var all []JobHolding
-	for i := range p.Placements {
-		placement := &p.Placements[i]
-		for _, g := range p.capacityAfterPlan().taskGroupsWithCounts(jobs[placement.JobID], placement.Counts) {
-			for rank := g.firstRank; rank < g.firstRank+g.count; rank++ {
-				if node := p.capacityAfterPlan().nodeIndex(placement.Tasks[rank].NodeID); node >= 0 && nodes[node] {
-					all = append(all, JobHolding{JobID: placement.JobID, CPU: g.shape.cpu, Share: g.shape.totalDeviceShare(), Disk: g.shape.disk})
-				}
-			}
-		}
-	}
-	return all
-}
-
 // describeNodeConstraints formats the job's where, near and apart constraints. It omits the where
 // conditions that all nodes meet.
 func describeNodeConstraints(job *Job, nodes []Node) string {

@@ -369,19 +369,19 @@ type scalarResource struct {
 	requested func(*taskShape) int64
 	free      func(*nodeCapacity) int64
 	format    func(int64) string
-	held      func(*JobHolding) int64
+	held      func(*Slot) int64
 }
 
 // scalarResources has the same indexes as resourceFilters. The entry for filterDevices is unused.
 var scalarResources = [...]scalarResource{
 	filterCPU: {CauseCPU, func(s *taskShape) int64 { return s.cpu }, func(n *nodeCapacity) int64 { return n.cpu }, humanize.CPUCount,
-		func(h *JobHolding) int64 { return h.CPU }},
+		func(h *Slot) int64 { return h.CPU }},
 	filterMemory: {CauseMemory, func(s *taskShape) int64 { return s.memory }, func(n *nodeCapacity) int64 { return n.memory },
-		func(n int64) string { return humanize.Bytes(n) + " of memory" }, func(h *JobHolding) int64 { return h.CPU + h.Share }},
+		func(n int64) string { return humanize.Bytes(n) + " of memory" }, func(h *Slot) int64 { return h.Memory }},
 	filterDisk: {CauseDisk, func(s *taskShape) int64 { return s.disk }, func(n *nodeCapacity) int64 { return n.disk },
-		func(n int64) string { return humanize.Bytes(n) + " of disk" }, func(h *JobHolding) int64 { return h.Disk }},
+		func(n int64) string { return humanize.Bytes(n) + " of disk" }, func(h *Slot) int64 { return h.Disk }},
 	filterPorts: {CausePorts, func(s *taskShape) int64 { return int64(s.ports) }, func(n *nodeCapacity) int64 { return int64(n.ports) }, humanize.PortCount,
-		func(h *JobHolding) int64 { return h.CPU + h.Share }},
+		func(h *Slot) int64 { return int64(h.Ports) }},
 }
 
 // maxAndTotalFree returns the largest free amount of q on one usable node, and the sum over all

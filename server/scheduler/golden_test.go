@@ -223,13 +223,12 @@ func (w *simulatedCluster) adjustAllocation(job scheduler.Job, p scheduler.Place
 			n.MemFree -= sign * requests[rank].GPUMemory * int64(requests[rank].GPUs)
 		}
 		n.DiskFree -= sign * requests[rank].Disk
-		holding := scheduler.JobHolding{JobID: job.ID, CPU: requests[rank].CPU, Disk: requests[rank].Disk}
+		holding := scheduler.JobHolding{JobID: job.ID}
 		n.Devices = slices.Clone(n.Devices)
 		for _, g := range task.Devices {
 			d := &n.Devices[slices.IndexFunc(n.Devices, func(d scheduler.Device) bool { return d.ID == g.DeviceID })]
 			d.ShareFree -= int32(sign) * g.Share
 			d.MemFree -= sign * g.Memory
-			holding.Share += int64(g.Share)
 		}
 		if sign > 0 {
 			n.Ports = append(slices.Clone(n.Ports), task.Ports...)

@@ -104,13 +104,9 @@ type Device struct {
 	Profile   string // MIG profile of a slice, or ProfileTPU; empty for a whole GPU
 }
 
-// JobHolding is the resources allocated to one job on one node.
+// JobHolding is an allocation of a job on one node.
 type JobHolding struct {
-	JobID string
-	CPU   int64 // millicores
-	Share int64 // thousandths of a device, summed
-	Disk  int64 // bytes
-
+	JobID          string
 	RendezvousPort int32 // 0 if the allocation has none
 }
 

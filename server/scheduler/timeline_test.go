@@ -221,7 +221,7 @@ func placementSlots(job scheduler.Job, p scheduler.Placement) []scheduler.Slot {
 	var slots []scheduler.Slot
 	requests := requestsByRank(job, p.Counts)
 	for rank, task := range p.Tasks {
-		slots = append(slots, scheduler.Slot{NodeID: task.NodeID, CPU: requests[rank].CPU, Memory: requests[rank].Memory,
+		slots = append(slots, scheduler.Slot{NodeID: task.NodeID, CPU: requests[rank].CPU, Memory: requests[rank].Memory, Disk: requests[rank].Disk,
 			Ports: int32(len(task.Ports)), Devices: task.Devices})
 	}
 	return slots

@@ -3,6 +3,7 @@ package scheduler
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"llmos/proto/humanize"
 )
@@ -26,10 +27,6 @@ func (fc *freeCapacity) adjustFreeForAttempt(run *RunningAttempt, sign int64) {
 	}
 }
 
-// maxBlockersChecked limits the unbounded attempts that explainBlockedByUnbounded tests
-// individually.
-const maxBlockersChecked = 16
-
 // explainBlockedByUnbounded explains a job that can start only after a user stops an unbounded
 // attempt, such as a service replica. It returns the zero reason for other jobs.
 func (p *Plan) explainBlockedByUnbounded(job *Job) PendingReason {
@@ -51,27 +48,114 @@ func (p *Plan) explainBlockedByUnbounded(job *Job) PendingReason {
 	if fits(r) || !fits(empty) {
 		return PendingReason{}
 	}
-	var alone, all []string
-	for i := range p.running {
-		run := &p.running[i]
-		name := cmp.Or(run.Group, run.JobID)
-		if !run.Unbounded || run.Ending || slices.Contains(all, name) {
+	search := blockerSearch{free: r, fits: fits}
+	names := search.find(groupUnboundedAttempts(p.running))
+	subject := humanize.TruncatedList(names, maxNamesShown)
+	verb, stop := "run", "llmos stop"
+	switch {
+	case len(names) == 0:
+		return PendingReason{}
+	case search.incomplete:
+		subject = strings.Join(names[:min(len(names), maxNamesShown)], ", ") + " and possibly other services"
+	case len(names) == 1:
+		verb, stop = "runs", "llmos stop "+subject
+	}
+	return PendingReason{
+		Cause: CauseCapacity,
+		Text:  "needs resources in use by " + subject + ", which " + verb + " indefinitely",
+		Remedy: "request fewer resources, or free capacity with " + stop + " or llmos scale; " +
+			"no capacity is reserved for this job in the meantime",
+	}
+}
+
+// unboundedGroup holds the unbounded attempts that a user stops together, such as the replicas of
+// a service.
+type unboundedGroup struct {
+	name     string
+	attempts []*RunningAttempt
+}
+
+func groupUnboundedAttempts(running []RunningAttempt) (groups []unboundedGroup) {
+	indexByName := map[string]int{}
+	for i := range running {
+		run := &running[i]
+		if !run.Unbounded || run.Ending {
 			continue
 		}
-		if all = append(all, name); len(all) > maxBlockersChecked {
-			break
+		name := cmp.Or(run.Group, run.JobID)
+		at, ok := indexByName[name]
+		if !ok {
+			at = len(groups)
+			indexByName[name] = at
+			groups = append(groups, unboundedGroup{name: name})
 		}
-		if r.adjustFreeForAttempt(run, 1); fits(r) {
-			alone = append(alone, name)
+		groups[at].attempts = append(groups[at].attempts, run)
+	}
+	return groups
+}
+
+// Limits on the trial placements of a blockerSearch.
+const (
+	maxSingleBlockerTrials = 16
+	maxBisectionTrials     = 48
+)
+
+// blockerSearch finds the groups that must stop before a job fits.
+type blockerSearch struct {
+	free       *freeCapacity // the capacity that the groups leave free
+	fits       func(*freeCapacity) bool
+	trials     int
+	blockers   []string
+	released   []unboundedGroup // groups whose resources bisect has left free
+	incomplete bool             // the search reached maxBisectionTrials
+}
+
+// find returns the names of a minimal set of groups without which the job fits. It prefers a single
+// group, and leaves s.free unchanged.
+func (s *blockerSearch) find(groups []unboundedGroup) []string {
+	for i := range min(len(groups), maxSingleBlockerTrials) {
+		s.adjustFree(groups[i:i+1], 1)
+		fits := s.fits(s.free)
+		s.adjustFree(groups[i:i+1], -1)
+		if fits {
+			return []string{groups[i].name}
 		}
-		r.adjustFreeForAttempt(run, -1)
 	}
-	if len(alone) == 0 {
-		return PendingReason{Cause: CauseCapacity, Text: "needs resources in use by " + humanize.TruncatedList(all, maxNamesShown) + ", which run indefinitely",
-			Remedy: "request fewer resources, or free capacity with llmos stop or llmos scale; no capacity is reserved for this job in the meantime"}
+	s.adjustFree(groups, 1)
+	s.bisect(groups)
+	s.adjustFree(s.released, -1)
+	return s.blockers
+}
+
+// bisect allocates the resources of the released groups again, as long as the job still fits. The
+// remaining groups are blockers.
+func (s *blockerSearch) bisect(groups []unboundedGroup) {
+	if s.trials == maxBisectionTrials {
+		s.incomplete = true
+		s.released = append(s.released, groups...)
+		return
 	}
-	return PendingReason{Cause: CauseCapacity, Text: "needs resources in use by " + alone[0] + ", which runs indefinitely",
-		Remedy: "request fewer resources, or free capacity with llmos stop " + alone[0] + " or llmos scale; no capacity is reserved for this job in the meantime"}
+	s.trials++
+	s.adjustFree(groups, -1)
+	if len(groups) == 0 || s.fits(s.free) {
+		return
+	}
+	s.adjustFree(groups, 1)
+	if len(groups) == 1 {
+		s.blockers = append(s.blockers, groups[0].name)
+		s.released = append(s.released, groups[0])
+		return
+	}
+	s.bisect(groups[:len(groups)/2])
+	s.bisect(groups[len(groups)/2:])
+}
+
+func (s *blockerSearch) adjustFree(groups []unboundedGroup, sign int64) {
+	for _, group := range groups {
+		for _, run := range group.attempts {
+			s.free.adjustFreeForAttempt(run, sign)
+		}
+	}
 }
 
 // remainingLifeDivisor estimates the minimum remaining time of an attempt with no predicted end, as
