@@ -143,7 +143,7 @@ func (p *gangPlacer) resolveConstraints(job *Job, counts []int32) (d placementCo
 		}
 	}
 	for _, name := range job.Near {
-		d.nodes = intersectNodeSets(d.nodes, p.nodesRunningJob(name)[0])
+		d.nodes = intersectNodeSets(d.nodes, p.nodesNear(job, name))
 	}
 	if len(job.Apart) > 0 {
 		d.nodes = p.excludeNodesRunning(d.nodes, job.Apart)
@@ -161,7 +161,7 @@ func (p *gangPlacer) resolveConstraints(job *Job, counts []int32) (d placementCo
 func (p *gangPlacer) excludeNodesRunning(nodes nodeSet, names []string) nodeSet {
 	free := p.free.excludeNodes(nodes, nil)
 	for _, name := range names {
-		for i, w := range p.nodesRunningJob(name)[1] {
+		for i, w := range p.nodesRunningJob(jobSelector{name: name})[1] {
 			free[i] &^= w
 		}
 	}
@@ -171,6 +171,7 @@ func (p *gangPlacer) excludeNodesRunning(nodes nodeSet, names []string) nodeSet 
 // placedGang records the nodes of a gang that was placed in this pass.
 type placedGang struct {
 	name  string
+	owner string // see batchOwner
 	group string
 	nodes []int32
 }
@@ -178,14 +179,18 @@ type placedGang struct {
 // recordPlacedGang records the final placement of job, so that near, apart and anti-affinity take
 // the job into account for the rest of the pass.
 func (p *gangPlacer) recordPlacedGang(job *Job, entries []int) {
-	at := placedGang{name: jobNameFromID(job.ID), group: job.Group}
+	at := placedGang{name: jobNameFromID(job.ID), owner: job.batchOwner(), group: job.Group}
 	for _, e := range entries {
 		if node := p.free.undoLog[e].node; len(at.nodes) == 0 || at.nodes[len(at.nodes)-1] != node {
 			at.nodes = append(at.nodes, node)
 		}
 	}
 	p.placed = append(p.placed, at)
-	if sets := p.nodesByJobName[at.name]; sets != nil {
+	for _, owner := range [...]string{"", at.owner} {
+		sets := p.nodesByJobName[jobSelector{at.name, owner}]
+		if sets == nil {
+			continue
+		}
 		for _, node := range at.nodes {
 			sets[0].add(p.free, int(node))
 			sets[1].add(p.free, int(node))
@@ -212,16 +217,36 @@ func jobNameFromID(id string) string {
 	return id[:at]
 }
 
-// nodesRunningJob returns two sets of nodes that run a job with the given name. Set 0 excludes
-// attempts that are being stopped, and set 1 includes such attempts.
-func (p *gangPlacer) nodesRunningJob(name string) *[2]nodeSet {
-	if sets := p.nodesByJobName[name]; sets != nil {
+// jobSelector selects the jobs with a name. If owner is set, it selects only that user's batch jobs.
+type jobSelector struct{ name, owner string }
+
+// batchOwner returns the owner of a batch job, or "" for a service replica.
+func (j *Job) batchOwner() string {
+	if j.AntiAffinity { // set only for services
+		return ""
+	}
+	return j.User
+}
+
+// nodesNear returns the nodes that a name in job.Near allows. The running jobs of the same user take
+// precedence over those of other users.
+func (p *gangPlacer) nodesNear(job *Job, name string) nodeSet {
+	if own := p.nodesRunningJob(jobSelector{name, job.User}); !own[1].isEmpty() {
+		return own[0]
+	}
+	return p.nodesRunningJob(jobSelector{name: name})[0]
+}
+
+// nodesRunningJob returns two sets of nodes that run a selected job. Set 0 excludes attempts that
+// are being stopped, and set 1 includes such attempts.
+func (p *gangPlacer) nodesRunningJob(want jobSelector) *[2]nodeSet {
+	if sets := p.nodesByJobName[want]; sets != nil {
 		return sets
 	}
 	sets := &[2]nodeSet{p.free.emptyNodeSet(), p.free.emptyNodeSet()}
 	for i := range p.running {
 		run := &p.running[i]
-		if run.Name != name {
+		if run.Name != want.name || want.owner != "" && (run.User != want.owner || run.Unbounded) {
 			continue
 		}
 		for j := range run.Slots {
@@ -235,16 +260,16 @@ func (p *gangPlacer) nodesRunningJob(name string) *[2]nodeSet {
 	}
 	for i := range p.placed {
 		for _, node := range p.placed[i].nodes {
-			if p.placed[i].name == name {
+			if p.placed[i].name == want.name && (want.owner == "" || p.placed[i].owner == want.owner) {
 				sets[0].add(p.free, int(node))
 				sets[1].add(p.free, int(node))
 			}
 		}
 	}
 	if p.nodesByJobName == nil {
-		p.nodesByJobName = map[string]*[2]nodeSet{}
+		p.nodesByJobName = map[jobSelector]*[2]nodeSet{}
 	}
-	p.nodesByJobName[name] = sets
+	p.nodesByJobName[want] = sets
 	return sets
 }
 

@@ -199,7 +199,7 @@ func (p *Plan) explainConstraints(job *Job) PendingReason {
 	r := p.capacityAfterPlan()
 	pl := p.placerAfterPlan()
 	for _, name := range job.Near {
-		if pl.nodesRunningJob(name)[0].isEmpty() {
+		if pl.nodesNear(job, name).isEmpty() {
 			return PendingReason{Cause: CauseConstraint, Field: fieldNear, Text: fmt.Sprintf("must run on the same nodes as job %s, which is not running", name),
 				Remedy: "wait for that job to start"}
 		}
@@ -234,7 +234,8 @@ func (p *Plan) placerAfterPlan() *gangPlacer {
 	pl := newGangPlacer(p.capacityAfterPlan())
 	pl.running = p.running
 	for i := range p.Placements {
-		at := placedGang{name: jobNameFromID(p.Placements[i].JobID)}
+		job := &p.jobs[p.jobIndex(p.Placements[i].JobID)]
+		at := placedGang{name: jobNameFromID(job.ID), owner: job.batchOwner()}
 		for j := range p.Placements[i].Tasks {
 			if node := pl.free.nodeIndex(p.Placements[i].Tasks[j].NodeID); node >= 0 {
 				at.nodes = append(at.nodes, int32(node))

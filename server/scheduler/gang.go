@@ -14,7 +14,7 @@ type gangPlacer struct {
 	limit          func(job *Job) nodeSet               // allowed nodes; a nil func or nil result allows all
 	counts         []int32                              // tasks per role of the last gang; nil if not elastic
 	placed         []placedGang                         // gangs placed in this pass
-	nodesByJobName map[string]*[2]nodeSet               // cached results of nodesRunningJob
+	nodesByJobName map[jobSelector]*[2]nodeSet          // cached results of nodesRunningJob
 	artifactNodes  map[string][]int32                   // nodes that store each artifact; nil until first use
 	shortlist      nodeShortlist                        // reused between gangs
 	failed         []taskGroup
