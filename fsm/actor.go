@@ -53,7 +53,7 @@ func (a *applier) findReferencedJob(idOrName string, by actor) *pb.Job {
 	if !a.txn.Supports(stateversion.Tenants) {
 		return a.txn.FindJob(idOrName)
 	}
-	return access.FindReferencedJob(a.txn, idOrName, by.queue, func() *access.User { return a.rightsOf(by) })
+	return access.FindReferencedJob(a.txn, idOrName, by.queue, by.user, func() *access.User { return a.rightsOf(by) })
 }
 
 // checkCanUseData returns an error unless the actor may read the checkpoints of jobs in queue.

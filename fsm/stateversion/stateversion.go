@@ -121,6 +121,7 @@ const (
 	LateParts            = 9 // the late parts of a rank do not displace newer incomplete recovery points
 	NamedPrunes          = 9 // PruneCheckpoints.steps also limits the pruning of checkpoints on disk
 	HiddenArtifacts      = 9 // an artifact that the actor may not list is reported as missing
+	OwnJobNames          = 9 // a job name in a spec prefers the submitter's own job
 	SavedModels          = 9 // CheckpointSpec.model, and the models in a CheckpointTree
 	ServiceKeyRevocation = 9 // RemoveAccessKey also revokes the key of a job's services
 	WeightsNames         = 9 // a service reserves the name of its weights artifact

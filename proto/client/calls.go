@@ -40,8 +40,8 @@ func (c *Client) SubmitJobs(ctx context.Context, req *pb.SubmitJobsRequest, opts
 	return c.ClusterServiceClient.SubmitJobs(ctx, req, opts...)
 }
 
-// StopJob stops the job with the given ID, or the newest job with the given name. The name is
-// resolved to an ID first, so that a retry cannot stop a newer job that has taken the name.
+// StopJob stops the job with the given ID or name. The name is resolved to an ID first, so that a
+// retry cannot stop a newer job that has taken the name.
 func (c *Client) StopJob(ctx context.Context, req *pb.StopJobRequest, opts ...grpc.CallOption) (*pb.StopJobResponse, error) {
 	view, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: req.GetJobId()}, opts...)
 	if err != nil {

@@ -35,7 +35,9 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 			defer cancel()
 			ctx = timed
 		}
-		return false, conn.Invoke(ctx, method, args, reply, opts...)
+		return false, c.withNotices(opts, func(opts ...grpc.CallOption) error {
+			return conn.Invoke(ctx, method, args, reply, opts...)
+		})
 	})
 }
 

@@ -45,7 +45,7 @@ func (c *Client) ReadLogs(ctx context.Context, req *pb.ReadLogsRequest, fn func(
 // looked up on any server. A name is looked up on the leader if there is one, and otherwise on any
 // server. The result may be stale.
 func (c *Client) FindJob(ctx context.Context, job string) (*pb.JobView, error) {
-	local, localErr := c.GetJob(ctx, &pb.GetJobRequest{JobId: job, Stale: true})
+	local, localErr := c.GetJob(ctx, &pb.GetJobRequest{JobId: job, Stale: true}, DiscardNotices())
 	if localErr == nil && local.GetJob().GetId() == job {
 		return local, nil
 	}

@@ -28,6 +28,7 @@ type options struct {
 	newID          func() string
 	jitter         func() float64 // returns a value in [0, 1)
 	sleep          func(ctx context.Context, d time.Duration)
+	handleNotice   func(text string) // may be nil
 	connectTimeout time.Duration
 	attemptTimeout time.Duration
 }

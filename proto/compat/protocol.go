@@ -22,6 +22,10 @@ const ProtocolMetadataKey = "llmos-protocol"
 // call. Servers trust the value only from agents.
 const TaskMetadataKey = "llmos-task"
 
+// NoticeMetadataKey is the key of the gRPC trailer that holds a server's notices for the user. The
+// suffix -bin allows text that is not ASCII.
+const NoticeMetadataKey = "llmos-notice-bin"
+
 // UnreachableMetadataKey is the gRPC metadata key in which an agent lists unreachable servers after
 // trying all other servers. A server that supports the key holds the request and responds as soon
 // as there is a new leader, so the agent need not poll.

@@ -84,6 +84,9 @@ func (s *clusterService) prepareTreeEntry(ctx context.Context, st *state.State, 
 // findPublishableCheckpoint returns the checkpoint that req names, if the caller could resume from it in
 // queue. The rules are those of the state machine's resolveResume.
 func findPublishableCheckpoint(ctx context.Context, st *state.State, req *pb.PublishArtifactRequest, queue string) (*state.SavedStep, error) {
+	if err := auth.CheckJobReference(ctx, st, req.CheckpointJob, queue); err != nil {
+		return nil, err
+	}
 	job := auth.FindReferencedJob(ctx, st, req.CheckpointJob, queue)
 	if job == nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %.80q", req.CheckpointJob).Hint("to list the jobs, run: llmos ps --all")

@@ -202,7 +202,10 @@ func (i *authInterceptor) forwardUnary(ctx context.Context, conn *grpc.ClientCon
 	ctx, cancel := context.WithTimeout(withForwardedCaller(ctx, c), limit)
 	defer cancel()
 	reply := i.types[method].out.New().Interface()
-	if err := conn.Invoke(ctx, method, req, reply); err != nil {
+	var trailer metadata.MD
+	err := conn.Invoke(ctx, method, req, reply, grpc.Trailer(&trailer))
+	sendNotices(ctx, trailer.Get(compat.NoticeMetadataKey))
+	if err != nil {
 		return nil, err
 	}
 	return reply, nil

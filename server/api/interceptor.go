@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -46,6 +48,7 @@ func newAuthInterceptor(b Backend, log *slog.Logger) *authInterceptor {
 		b: b, log: log, peerIdentity: transport.PeerIdentity,
 		joinLimiter: auth.NewJoinRateLimiter(b.Now), authorizer: auth.NewAuthorizer(b), types: buildMethodTypes(), leaderTimeout: leaderWaitTimeout,
 	}
+	g.authorizer.Archive = b.Archive
 	g.onUnregisteredUser = g.backfillUser
 	return g
 }
@@ -112,12 +115,21 @@ func (i *authInterceptor) interceptUnary(ctx context.Context, req any, info *grp
 
 // callHandler runs a unary handler on this server, and removes hidden jobs from the result.
 func (i *authInterceptor) callHandler(ctx context.Context, handler grpc.UnaryHandler, req any) (any, error) {
+	ctx, notices := auth.WithNotices(ctx)
 	resp, err := handler(ctx, req)
+	sendNotices(ctx, notices.Texts())
 	hider := newJobHider(ctx, i.b)
 	if err != nil {
 		return nil, hider.HideInError(err)
 	}
 	return hider.HideInMessage(resp), nil
+}
+
+// sendNotices adds notices for the user to the trailer of a unary call.
+func sendNotices(ctx context.Context, texts []string) {
+	if len(texts) > 0 {
+		_ = grpc.SetTrailer(ctx, metadata.MD{compat.NoticeMetadataKey: texts}) // the call may have ended
+	}
 }
 
 func (i *authInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {

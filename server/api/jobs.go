@@ -40,7 +40,7 @@ func (s *clusterService) SubmitJob(ctx context.Context, req *pb.SubmitJobRequest
 		return nil, err
 	}
 	st := s.b.LocalState()
-	cmd, err := buildSubmitCommand(ctx, st, s.nowMS(st), req, s.b.NewRequestID)
+	cmd, err := buildSubmitCommand(ctx, st, s.nowMS(st), req, nil, s.b.NewRequestID)
 	if err == nil {
 		err = cmp.Or(s.resolveStoreResume(ctx, st, cmd.GetSubmitJob()), s.sealPayload(req, cmd.GetSubmitJob()))
 	}
@@ -128,7 +128,7 @@ func checkFieldLength(field, name string, limit int) error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the value is %d bytes long; the limit is %d", len(name), limit).At(field, 0)
 }
 
-// GetJob returns the job with the given ID, or the latest job with the given name.
+// GetJob returns the job with the given ID or name.
 func (s *clusterService) GetJob(ctx context.Context, req *pb.GetJobRequest) (*pb.JobView, error) {
 	st, err := s.readState(ctx, req.GetStale())
 	if err != nil {
@@ -145,7 +145,11 @@ func (s *clusterService) GetJob(ctx context.Context, req *pb.GetJobRequest) (*pb
 // returns the state that contains the job. For an archived job, that is a temporary state built
 // from the archive.
 func (s *clusterService) findLiveOrArchivedJob(ctx context.Context, st *state.State, name string, action *access.Action) (*state.State, *pb.Job, error) {
-	job, err := auth.FindAuthorizedJob(ctx, st, name, action)
+	name, err := auth.ResolveJobName(ctx, st, name)
+	if err != nil {
+		return nil, nil, err
+	}
+	job, err := auth.FindResolvedJob(ctx, st, name, action)
 	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 		return st, job, err
 	}
@@ -215,7 +219,10 @@ func (s *clusterService) ListJobs(ctx context.Context, req *pb.ListJobsRequest) 
 		return nil, err
 	}
 	reasons, start := 0, s.b.Now()
-	return jobreport.ListJobs(s.b.Archive(), st, req, auth.JobVisibilityFilter(ctx), func(v *pb.JobView) {
+	resolve := func(name string, filter func(*pb.Job) bool) (string, error) {
+		return auth.PreferOwnJob(ctx, st, name, filter)
+	}
+	return jobreport.ListJobs(s.b.Archive(), st, req, auth.JobVisibilityFilter(ctx), resolve, func(v *pb.JobView) {
 		if auth.RedactJobEnv(ctx, v); req.GetStoredOnly() {
 			return
 		}

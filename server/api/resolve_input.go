@@ -33,7 +33,11 @@ func (s *clusterService) ResolveInput(ctx context.Context, req *pb.ResolveInputR
 	if req.Use == pb.InputUse_INPUT_USE_ENVIRONMENT {
 		return findEnvironment(auth.FromContext(ctx).UserRecord(), st, queue, req), nil
 	}
-	return s.resolveNumberedInput(ctx, st, queue, req.Artifact)
+	resp, err := s.resolveNumberedInput(ctx, st, queue, req.Artifact)
+	if err != nil || resp.JobId == "" {
+		return resp, err
+	}
+	return resp, auth.CheckJobReference(ctx, st, req.Artifact.Name, queue)
 }
 
 // findEnvironment returns the newest environment that user built with the rights that a job in queue

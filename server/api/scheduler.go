@@ -135,6 +135,9 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 	if err := completeSpec(ctx, st, req.Spec, false); err != nil {
 		return nil, err
 	}
+	if err := checkJobReferences(ctx, st, req.Spec, nil); err != nil {
+		return nil, err
+	}
 	if err := checkDryRunReferences(ctx, s.nowMS(st), st, req.Spec); err != nil {
 		return nil, err
 	}

@@ -19,12 +19,26 @@ const (
 )
 
 // resolveStoreResume looks up the checkpoint from which a submitted job starts, if the checkpoint is in a
-// store. The servers may lack the store's credentials or mount, so a node does the lookup.
+// store. A job name prefers the caller's own job.
 func (s *clusterService) resolveStoreResume(ctx context.Context, st *state.State, submit *pb.SubmitJob) error {
-	if submit.Spec.StoreResume == nil {
+	want := submit.Spec.StoreResume
+	if want == nil {
 		return nil
 	}
-	req := &pb.FindStoredRequest{Location: state.JobStore(st, submit.Spec), Queue: state.JobQueue(submit.Spec), Checkpoint: submit.Spec.StoreResume}
+	if err := s.lookUpStored(ctx, st, submit, want); err != nil {
+		return err
+	}
+	own, err := auth.OwnStoredJobID(ctx, st, want.Job, submit.Stored)
+	if err != nil || own == "" {
+		return err
+	}
+	return s.lookUpStored(ctx, st, submit, &pb.StoreResumeSpec{Job: own, Step: want.Step})
+}
+
+// lookUpStored sets submit.Stored to the checkpoint that want selects. The servers may lack the
+// store's credentials or mount, so a node does the lookup.
+func (s *clusterService) lookUpStored(ctx context.Context, st *state.State, submit *pb.SubmitJob, want *pb.StoreResumeSpec) error {
+	req := &pb.FindStoredRequest{Location: state.JobStore(st, submit.Spec), Queue: state.JobQueue(submit.Spec), Checkpoint: want}
 	if err := auth.FromContext(ctx).RequirePermission(access.UseData, req.Queue, ""); err != nil {
 		return err
 	}

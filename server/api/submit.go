@@ -131,8 +131,9 @@ func serviceToUpdate(st *state.State, spec *pb.JobSpec, update bool) *pb.Job {
 }
 
 // buildSubmitCommand validates and authorizes a submission at time now, and returns the command
-// that stores the job.
-func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb.SubmitJobRequest, newID func() string) (*pb.Command, error) {
+// that stores the job. earlier holds the preceding submissions of the same request.
+func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb.SubmitJobRequest,
+	earlier []*pb.SubmitJobRequest, newID func() string) (*pb.Command, error) {
 	keepReplicas := req.GetUpdate() && req.GetSpec().GetService().GetReplicasMax() == 0
 	if err := normalizeAndValidateSpec(req.GetSpec()); err != nil {
 		return nil, err
@@ -159,6 +160,9 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	// Skip these checks for a repeated request, which must return the original job ID even if the
 	// nodes have since been removed.
 	if key == "" || !isRepeatedRequest(st, p.UserID(), key) {
+		if err := checkJobReferences(ctx, st, req.Spec, earlier); err != nil {
+			return nil, err
+		}
 		if err := admitSpec(ctx, st, now, admission.Proposal, req.Spec, req.GetUpdate()); err != nil {
 			return nil, err
 		}
@@ -224,7 +228,7 @@ func buildSubmitCommands(ctx context.Context, st *state.State, now int64, req *p
 		if one.GetUpdate() {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a service update must be sent in a separate request").At(fmt.Sprintf("jobs[%d].update", i), 0)
 		}
-		cmd, err := buildSubmitCommand(ctx, st, now, one, newID)
+		cmd, err := buildSubmitCommand(ctx, st, now, one, req.Jobs[:i], newID)
 		if err != nil {
 			f := fault.From(err)
 			return nil, f.At(strings.TrimSuffix(fmt.Sprintf("jobs[%d].%s", i, f.Fault.Field), "."), int(f.Fault.Line))

@@ -91,6 +91,9 @@ func resolveJobsForUpdate(ctx context.Context, st *state.State, req *pb.UpdateJo
 		if err := auth.AuthorizeSubmit(ctx, st, spec, false); err != nil {
 			return nil, err
 		}
+		if err := checkJobReferences(ctx, st, spec, nil); err != nil {
+			return nil, err
+		}
 		if auth.FromContext(ctx).UserRecord().Limit() != nil {
 			if err := resolveDependencyNames(ctx, st, spec); err != nil {
 				return nil, err

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/fsm/access"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -110,7 +111,11 @@ func (s *taskAccessStream) SendMsg(m any) error {
 // recordStart records the start of the access, unless the job's owner is reading the job's logs.
 func (s *taskAccessStream) recordStart() {
 	s.start = s.w.now()
-	job := s.w.server.LocalState().FindJob(s.line.Job)
+	st := s.w.server.LocalState()
+	job := st.FindJob(s.line.Job)
+	if own := access.OwnJobID(s.line.Job, job, s.line.Actor, st.JobsMatching); own != "" {
+		job = st.Job(own)
+	}
 	if job != nil {
 		s.line.Job, s.line.Queue = job.Id, job.GetSpec().GetQueue()
 	}

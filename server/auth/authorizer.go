@@ -14,6 +14,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
+	"llmos/server/archive"
 	"llmos/transport"
 )
 
@@ -27,6 +28,9 @@ type StateSource interface {
 
 // Authorizer authenticates and authorizes callers using this server's local state.
 type Authorizer struct {
+	// Archive returns the archive in which job names are also looked up. It may be nil.
+	Archive func() *archive.Archive
+
 	src    StateSource
 	cached atomic.Pointer[cachedTable]
 

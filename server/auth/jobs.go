@@ -13,15 +13,29 @@ import (
 
 const maxJobNameLen = 2 * limits.IDBytes // maximum bytes of a job ID or name in a request
 
-// FindAuthorizedJob looks up a job and checks that the caller may perform action on the job. name
-// is a job ID, a job name (meaning the newest job with that name) or a child job such as sweep_3.
+// FindAuthorizedJob looks up a live job and checks that the caller may perform action on the job.
+// name is a job ID, a job name or a child job such as sweep_3. A name prefers the caller's own job.
 func FindAuthorizedJob(ctx context.Context, st *state.State, name string, action *access.Action) (*pb.Job, error) {
+	name, err := ResolveJobName(ctx, st, name)
+	if err != nil {
+		return nil, err
+	}
+	return FindResolvedJob(ctx, st, name, action)
+}
+
+// ResolveJobName validates the job ID or name in a request, and applies PreferOwnJob.
+func ResolveJobName(ctx context.Context, st *state.State, name string) (string, error) {
 	if name == "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a job name or ID is required").At("job_id", 0)
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a job name or ID is required").At("job_id", 0)
 	}
 	if len(name) > maxJobNameLen {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the job name is %d bytes long; the limit is %d", len(name), maxJobNameLen).At("job_id", 0)
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the job name is %d bytes long; the limit is %d", len(name), maxJobNameLen).At("job_id", 0)
 	}
+	return PreferOwnJob(ctx, st, name, JobVisibilityFilter(ctx))
+}
+
+// FindResolvedJob is like FindAuthorizedJob, for a result of ResolveJobName.
+func FindResolvedJob(ctx context.Context, st *state.State, name string, action *access.Action) (*pb.Job, error) {
 	job := newestVisibleJob(ctx, st, name)
 	if base, index, found := strings.Cut(name, "_"); job == nil && found { // sweep_3 is child 3 of the newest job named sweep
 		if parent := newestVisibleJob(ctx, st, base); parent != nil {

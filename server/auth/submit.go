@@ -64,7 +64,8 @@ func AuthorizeSubmit(ctx context.Context, st *state.State, spec *pb.JobSpec, upd
 // FindReferencedJob resolves the job ID or name in the after or resume field of the caller's job
 // in queue. It returns nil if the caller may see no such job.
 func FindReferencedJob(ctx context.Context, st *state.State, idOrName, queue string) *pb.Job {
-	return access.FindReferencedJob(st, idOrName, queue, FromContext(ctx).UserRecord)
+	p := FromContext(ctx)
+	return access.FindReferencedJob(st, idOrName, queue, p.UserID(), p.UserRecord)
 }
 
 // checkReferencedJobsVisible rejects a job that depends on or resumes from a job that the caller

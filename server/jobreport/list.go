@@ -24,7 +24,8 @@ const (
 // ListJobs returns one page of live and archived jobs in submission order. visible selects the jobs
 // that the caller may see. decorate adds data from outside the state to each view, before the view
 // counts toward the page size.
-func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job) bool, decorate func(*pb.JobView)) (*pb.ListJobsResponse, error) {
+func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job) bool,
+	resolve NameResolver, decorate func(*pb.JobView)) (*pb.ListJobsResponse, error) {
 	if req.GetLimit() < 0 {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid limit %d: must not be negative", req.GetLimit()).At("limit", 0)
 	}
@@ -47,7 +48,7 @@ func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visi
 	if p.After, err = resolveCursorJob(a, st, req); err != nil {
 		return nil, err
 	}
-	views, err := selectJobs(a, st, req, p)
+	views, err := selectJobs(a, st, req, resolve, p)
 	if err != nil {
 		return nil, err
 	}
@@ -75,9 +76,9 @@ func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visi
 }
 
 // selectJobs iterates over the live and archived jobs that follow p.After and pass p.Filter.
-func selectJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, p archive.ListOptions) (iter.Seq[*pb.JobView], error) {
+func selectJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, resolve NameResolver, p archive.ListOptions) (iter.Seq[*pb.JobView], error) {
 	if len(req.GetJobs()) > 0 {
-		return selectNamedJobs(a, st, req.Jobs, p)
+		return selectNamedJobs(a, st, req.Jobs, resolve, p)
 	}
 	var old []*state.ArchivedJob
 	if req.GetAll() {

@@ -16,15 +16,23 @@ const (
 	maxSelectedJobs = 200_000 // jobs, including array elements
 )
 
+// NameResolver returns the ID or name to look up for a job name in a request. It considers only the
+// jobs that pass filter.
+type NameResolver func(name string, filter func(*pb.Job) bool) (string, error)
+
 // selectNamedJobs iterates in submission order over the named jobs. An array is listed with its
 // elements, and an element with its array.
-func selectNamedJobs(a *archive.Archive, st *state.State, names []string, p archive.ListOptions) (iter.Seq[*pb.JobView], error) {
+func selectNamedJobs(a *archive.Archive, st *state.State, names []string, resolve NameResolver, p archive.ListOptions) (iter.Seq[*pb.JobView], error) {
 	if len(names) > maxNamedJobs {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request names %d jobs; the limit is %d", len(names), maxNamedJobs).At("jobs", 0)
 	}
 	s := &jobSelection{archive: a, st: st, filter: p.Filter, seen: map[string]bool{}, expanded: map[string]bool{}}
 	for _, name := range names {
-		job := s.add(name)
+		resolved, err := resolve(name, p.Filter)
+		if err != nil {
+			return nil, err
+		}
+		job := s.add(resolved)
 		if job.GetParent() != "" && job.Replica == nil {
 			s.add(job.Parent)
 		}

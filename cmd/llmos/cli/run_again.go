@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/submit"
+	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
@@ -88,7 +89,7 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 // resolveRerunJob returns the ID of the job that idOrName selects. A job that another user wrote must be
 // selected by its ID, because any user can submit a newer job with the same name.
 func resolveRerunJob(ctx context.Context, s *session, idOrName string) (string, error) {
-	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: idOrName})
+	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: idOrName}, client.DiscardNotices())
 	job := view.GetJob()
 	if err != nil || job.GetId() == idOrName || s.taskSocket != "" { // a task sees only the jobs that it submitted
 		return job.GetId(), err

@@ -55,7 +55,7 @@ const (
 func predictUpdateDowntime(ctx context.Context, c serviceQuerier, spec *pb.JobSpec, timeout time.Duration) (*updateDowntime, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	view, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: spec.GetName()})
+	view, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: spec.GetName()}, client.DiscardNotices())
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND || spec.GetName() == "" {
 		return nil, nil
 	}

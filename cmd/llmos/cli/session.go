@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -81,13 +82,27 @@ func (a *app) openSession(ctx context.Context, c *connectionFlags) (*session, er
 	s.dial = func(addr string) (*grpc.ClientConn, error) {
 		return transport.NewGRPCClient(addr, creds, pb.MemberRole_MEMBER_ROLE_SERVER)
 	}
-	s.Client = client.New(addrs, s.dial)
+	s.Client = client.New(addrs, s.dial, client.WithNotices(a.newNoticePrinter()))
 	learn, cancel := context.WithCancel(ctx)
 	s.cancel = cancel
 	if !s.serversPinned {
 		go s.refreshServersLoop(learn)
 	}
 	return s, nil
+}
+
+// newNoticePrinter returns a function that prints each distinct notice once to standard error.
+func (a *app) newNoticePrinter() func(text string) {
+	var mu sync.Mutex
+	printed := map[string]bool{}
+	return func(text string) {
+		mu.Lock()
+		defer mu.Unlock()
+		if !printed[text] {
+			printed[text] = true
+			a.eprintData("llmos: %s\n", sanitizeLine(text))
+		}
+	}
 }
 
 // newTaskSession returns a session that has the rights of the task with the given API socket.

@@ -2065,7 +2065,7 @@ func (x *RevokeCredentialResponse) GetCredential() *CredentialView {
 
 type GiveJobRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	JobId         string                 `protobuf:"bytes,540,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Job ID or name. A name selects the newest job with that name.
+	JobId         string                 `protobuf:"bytes,540,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Job ID or name. A name prefers the caller's own newest job.
 	Person        string                 `protobuf:"bytes,541,opt,name=person,proto3" json:"person,omitempty"`            // Name or ID of the new owner.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

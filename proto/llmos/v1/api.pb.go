@@ -508,7 +508,7 @@ func (x *SubmittedJob) GetRefused() *Fault {
 
 type GetJobRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Job ID or name. A name selects the newest job with that name.
+	// Job ID or name. A name prefers the caller's own newest job.
 	JobId string `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
 	// Read the receiving server's local state, which may lag behind the leader's state.
 	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
@@ -1362,7 +1362,7 @@ func (x *StopJobResponse) GetContinuingRuns() []string {
 
 type StopJobsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Job IDs or names, at most 256. A name selects the newest job with that name, so only a request
+	// Job IDs or names, at most 256. A name prefers the caller's own newest job, so only a request
 	// with IDs is safe to repeat.
 	JobIds []string `protobuf:"bytes,1,rep,name=job_ids,json=jobIds,proto3" json:"job_ids,omitempty"`
 	Reason string   `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -3344,7 +3344,7 @@ func (x *DrainNodeResponse) GetHookFailure() *HookFailure {
 
 type ListCheckpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Job ID or name. A name selects the newest job with that name.
+	// Job ID or name. A name prefers the caller's own newest job.
 	JobId string `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
 	// Read the receiving server's local state, which may lag behind the leader's state.
 	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
@@ -4211,7 +4211,7 @@ func (x *Changes) GetQueues() bool {
 
 type UpdateJobsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Job IDs or names. A name selects the newest job with that name. An array job selects all of the
+	// Job IDs or names. A name prefers the caller's own newest job. An array job selects all of the
 	// array's indices.
 	JobIds []string   `protobuf:"bytes,1,rep,name=job_ids,json=jobIds,proto3" json:"job_ids,omitempty"`
 	Change *JobChange `protobuf:"bytes,2,opt,name=change,proto3" json:"change,omitempty"`
@@ -4327,7 +4327,7 @@ func (x *UpdateJobsResponse) GetEffects() []string {
 
 type GetSeriesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Job ID or name. A name selects the newest job with that name.
+	// Job ID or name. A name prefers the caller's own newest job.
 	JobId string `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
 	// Series to return, such as "loss" and "gpu", as separate or comma-separated values. Empty means
 	// all series.
@@ -4838,7 +4838,7 @@ func (x *Run) GetFinishedMs() int64 {
 
 type GetReportRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Job ID or name. A name selects the newest job with that name.
+	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Job ID or name. A name prefers the caller's own newest job.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -2073,8 +2073,8 @@ func (x *CheckpointSpec) GetModel() []string {
 // ResumeSpec identifies a checkpoint of another job.
 type ResumeSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Job ID or job name. At submission, a name is replaced by the ID of the newest job with that
-	// name.
+	// Job ID or job name. At submission, a name is replaced by a job ID. A name prefers the
+	// submitter's own newest job.
 	Job           string `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
 	Step          int64  `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"` // Checkpoint step. At submission, 0 is replaced by the newest complete step.
 	unknownFields protoimpl.UnknownFields
@@ -2181,8 +2181,8 @@ func (x *TimeLimitWarning) GetBeforeMs() int64 {
 // Dependency keeps a job pending until another job finishes.
 type Dependency struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Job ID or job name. At submission, a name is replaced by the ID of the newest job with that
-	// name.
+	// Job ID or job name. At submission, a name is replaced by a job ID. A name prefers the
+	// submitter's own newest job.
 	Job  string         `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
 	Kind DependencyKind `protobuf:"varint,2,opt,name=kind,proto3,enum=llmos.v1.DependencyKind" json:"kind,omitempty"`
 	// Applies between two array jobs. If true, each array element waits only for the element with the

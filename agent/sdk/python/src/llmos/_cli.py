@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -32,13 +33,24 @@ def find_binary() -> str:
 
 _TEXT_DECODING: Dict[str, Any] = {"encoding": "utf-8", "errors": "replace"}  # a task's log can contain invalid UTF-8
 
+_OWNER_NOTICE = re.compile(r"^llmos: the name \S+ refers to job \S+ of user .*\n", re.MULTILINE)
+
+
+def _forward_notices(text: str) -> str:
+    """Print the CLI's notices about other users' jobs to standard error, and return the remaining text."""
+    for notice in _OWNER_NOTICE.findall(text):
+        sys.stderr.write(notice)
+    return _OWNER_NOTICE.sub("", text)
+
 
 def run_cli(arguments: Sequence[str], timeout: Optional[float] = None) -> "subprocess.CompletedProcess[str]":
     """Run the CLI and capture its output. A nonzero exit code does not raise an exception."""
     try:
-        return subprocess.run([find_binary(), *arguments], stdout=subprocess.PIPE, stderr=subprocess.PIPE, check=False, timeout=timeout, **_TEXT_DECODING)
+        completed = subprocess.run([find_binary(), *arguments], capture_output=True, check=False, timeout=timeout, **_TEXT_DECODING)
     except FileNotFoundError:
         raise _binary_not_found_error() from None
+    completed.stderr = _forward_notices(completed.stderr)
+    return completed
 
 
 def cli_output(arguments: Sequence[str], *, print_warnings: bool = False) -> str:
@@ -71,6 +83,8 @@ def _read_lines_and_check_exit(process: "subprocess.Popen[str]") -> Iterator[str
     assert process.stdout is not None
     last: Deque[str] = deque(maxlen=2)  # if the CLI fails, its last two lines are the error and the hint
     for line in process.stdout:
+        if not _forward_notices(line):
+            continue
         last.append(line)
         yield line
     if process.wait() != 0:
