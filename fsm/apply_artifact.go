@@ -73,6 +73,10 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	if f := checkTemporaryScope(artifact, next, by.scope); f != nil {
 		return f
 	}
+	tag, f := a.tagAtPublish(artifact, next, c.Tag)
+	if f != nil {
+		return f
+	}
 	// Also restores older, lost versions with this content.
 	for _, v := range a.txn.ArtifactVersions(artifact.Name) {
 		if bytes.Equal(v.ManifestSha256, next.ManifestSha256) {
@@ -82,7 +86,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	if known := a.findDuplicateVersion(artifact, next); known != nil {
 		r.Version = known.Version
 		a.recordUse(known)
-		return a.putArtifactWithTag(state.CopyArtifact(artifact), c.Tag, known.Version)
+		return a.putArtifactWithTag(state.CopyArtifact(artifact), tag, known.Version)
 	}
 	if f := a.evictOldestVersionIfFull(artifact, next); f != nil {
 		return f
@@ -95,7 +99,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	r.Version = next.Version
 	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.published", JobId: next.JobId,
 		Message: a.txn.Textf("version %d of artifact %s was published from %s", next.Version, next.Artifact, next.Source)})
-	return a.putArtifactWithTag(artifact, c.Tag, next.Version)
+	return a.putArtifactWithTag(artifact, tag, next.Version)
 }
 
 // artifactWriter is an actor that publishes a version. scope is the queue to which a newly created

@@ -89,6 +89,9 @@ func (a *applier) handleChildEnd(c *pb.Job) *pb.Fault {
 	if c.Unkept != "" && next.Unkept == "" {
 		next.Unkept = truncateText(a.txn.Textf("job %s: %s", c.Id, c.Unkept))
 	}
+	if a.ranksRuns(next) {
+		a.rankRun(next, c)
+	}
 	if next.Spec.Array == nil || next.CopiesUnfinished > 0 {
 		return a.txn.PutJob(next)
 	}

@@ -119,7 +119,10 @@ func (a *applier) recordEvaluationMetrics(evaluation *pb.Job) *pb.Fault {
 	}
 	run = state.CopyJob(run)
 	run.EvaluationMetrics = runmetrics.AddEvaluation(run.EvaluationMetrics, evaluation)
-	return a.txn.PutJob(run)
+	if f := a.txn.PutJob(run); f != nil {
+		return f
+	}
+	return a.rankEvaluatedRun(run)
 }
 
 // releaseEvaluatedCheckpoint deletes a finished evaluation's records of its checkpoint.

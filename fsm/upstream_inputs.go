@@ -114,12 +114,16 @@ func cutNumberSuffix(name string) (before string, n int32, ok bool) {
 // tasks from scanning the versions of all others.
 type outputIndex map[string]map[string]uint64
 
-// newestVersion returns the newest version of an artifact that a job has published, or 0.
-func (i outputIndex) newestVersion(txn *state.Txn, name, jobID string) uint64 {
+// newestVersion returns the newest version of an artifact that a job has published, or 0. For a
+// shared output of a sweep, the versions of diverged runs do not count.
+func (i outputIndex) newestVersion(a *applier, name, jobID string) uint64 {
 	if i[name] == nil {
 		i[name] = map[string]uint64{}
-		for _, v := range txn.ArtifactVersions(name) {
-			i[name][v.JobId], i[name][v.Array] = v.Version, v.Version
+		for _, v := range a.txn.ArtifactVersions(name) {
+			i[name][v.JobId] = v.Version
+			if !a.isRankedOutput(a.txn.Job(v.Array), name) || !a.hasDiverged(a.txn.Job(v.JobId)) {
+				i[name][v.Array] = v.Version
+			}
 		}
 	}
 	return i[name][jobID]
@@ -176,8 +180,13 @@ func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs 
 		if slices.Contains(job.BlockedBy, id) {
 			return nil, nil
 		}
-		if producerID = id; outputs.newestVersion(a.txn, name, id) > found.Version {
-			found.Name, found.Version = name, outputs.newestVersion(a.txn, name, id)
+		var f *pb.Fault
+		producerID, f = a.selectProducer(id, name)
+		if f != nil {
+			return nil, f
+		}
+		if version := outputs.newestVersion(a, name, producerID); version > found.Version {
+			found.Name, found.Version = name, version
 		}
 	}
 	switch {

@@ -337,6 +337,7 @@ func CopyJob(m *pb.Job) *pb.Job {
 		EvaluationMetrics: m.EvaluationMetrics,
 		WrittenRanks:      m.WrittenRanks,
 		FilesNotice:       m.FilesNotice,
+		BestRun:           m.BestRun,
 	}
 }
 

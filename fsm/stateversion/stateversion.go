@@ -103,6 +103,7 @@ const (
 const (
 	Admission   = 9 // the rights rules of package admission, Job.last_rejection and the transfer of spares
 	ArrayResume = 9 // each element of an array resumes from the same index of another array
+	BestRuns    = 9 // a sweep's tags and the inputs of its dependents come from the best run
 	// EvaluationMetrics adds Job.evaluation_metrics, and keeps a job until its evaluations finish.
 	EvaluationMetrics = 9
 	// InnerJobs resolves the inputs of services and evaluations with those of their owner, and passes the

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strings"
 
 	"llmos/fsm/state"
 	"llmos/proto/limits"
@@ -67,7 +66,7 @@ func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.Met
 	resp := &pb.ListRunsResponse{Runs: runs, MetricNames: metricNames(runs)}
 	for _, sweep := range sweeps {
 		metric = cmp.Or(metric, sweep.Metric)
-		if resolveMetric(resp.MetricNames, metric) == resolveMetric(resp.MetricNames, sweep.Metric) {
+		if runmetrics.ResolveName(resp.MetricNames, metric) == runmetrics.ResolveName(resp.MetricNames, sweep.Metric) {
 			goal = cmp.Or(goal, sweep.Goal)
 		}
 		for _, p := range sweep.Parameters {
@@ -76,8 +75,11 @@ func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.Met
 			}
 		}
 	}
-	resp.Metric = cmp.Or(resolveMetric(resp.MetricNames, metric), defaultMetric(resp.MetricNames))
-	resp.Goal = cmp.Or(goal, goalForName(resp.Metric))
+	for _, run := range runs {
+		resp.Metric = runmetrics.SelectMetric(resp.Metric, metric, run.Metrics)
+	}
+	resp.Metric = cmp.Or(resp.Metric, metric)
+	resp.Goal = runmetrics.Goal(resp.Metric, goal)
 
 	type rank struct {
 		group int // 0: eligible as the best run; 1: has a value; 2: has none
@@ -86,10 +88,7 @@ func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.Met
 	ranks := make(map[*pb.Run]rank, len(runs))
 	for _, run := range runs {
 		m := runmetrics.Find(run.Metrics, resp.Metric)
-		r := rank{value: m.GetMin()}
-		if resp.Goal == pb.MetricGoal_METRIC_GOAL_MAX {
-			r.value = -m.GetMax()
-		}
+		r := rank{value: runmetrics.Cost(m, resp.Goal)}
 		if m.GetCount() == 0 {
 			r.group = 2
 		} else if isDisqualified(run) {
@@ -105,15 +104,6 @@ func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.Met
 	}
 	dropExcessMetrics(resp)
 	return resp
-}
-
-// resolveMetric adds the evaluation prefix to name if only evaluations have reported the metric.
-func resolveMetric(reported []string, name string) string {
-	prefixed := runmetrics.EvaluationPrefix + name
-	if !slices.Contains(reported, name) && slices.Contains(reported, prefixed) {
-		return prefixed
-	}
-	return name
 }
 
 func isDisqualified(run *pb.Run) bool {
@@ -134,36 +124,6 @@ func metricNames(runs []*pb.Run) []string {
 		}
 	}
 	return slices.Sorted(maps.Keys(names))
-}
-
-// defaultMetric prefers a validation loss, then "loss", then another loss, and then the first metric.
-func defaultMetric(names []string) string {
-	for _, matches := range []func(string) bool{
-		func(name string) bool {
-			return runmetrics.IsLoss(name) && strings.Contains(strings.ToLower(name), "val")
-		},
-		func(name string) bool { return name == "loss" },
-		runmetrics.IsLoss,
-		func(string) bool { return true },
-	} {
-		if i := slices.IndexFunc(names, matches); i >= 0 {
-			return names[i]
-		}
-	}
-	return ""
-}
-
-// higherIsBetter lists the words that mark a metric whose higher values are better.
-var higherIsBetter = []string{"acc", "accuracy", "auc", "auroc", "bleu", "f1", "iou", "map", "precision", "recall", "return", "reward", "rouge", "score", "throughput", "top1", "top5"}
-
-func goalForName(name string) pb.MetricGoal {
-	name = strings.ToLower(name)
-	words := strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune("_/.-@:", r) })
-	isHigher := slices.ContainsFunc(words, func(word string) bool { return slices.Contains(higherIsBetter, word) })
-	if !runmetrics.IsLoss(name) && (isHigher || strings.HasSuffix(name, "_per_s")) {
-		return pb.MetricGoal_METRIC_GOAL_MAX
-	}
-	return pb.MetricGoal_METRIC_GOAL_MIN
 }
 
 func dropExcessMetrics(resp *pb.ListRunsResponse) {

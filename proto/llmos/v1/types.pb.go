@@ -3407,7 +3407,9 @@ type Job struct {
 	// 1 + the highest rank whose written files were stored in the cluster. 0 if there are none.
 	WrittenRanks int32 `protobuf:"varint,2360,opt,name=written_ranks,json=writtenRanks,proto3" json:"written_ranks,omitempty"`
 	// Describes written files that are only on a task's node.
-	FilesNotice   string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
+	FilesNotice string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
+	// For a sweep with an output that all runs share, the best of the runs that have finished.
+	BestRun       *BestRun `protobuf:"bytes,2340,opt,name=best_run,json=bestRun,proto3" json:"best_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3841,6 +3843,83 @@ func (x *Job) GetFilesNotice() string {
 	return ""
 }
 
+func (x *Job) GetBestRun() *BestRun {
+	if x != nil {
+		return x.BestRun
+	}
+	return nil
+}
+
+// BestRun identifies the run of a sweep that provides the sweep's outputs.
+type BestRun struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The metric by which the runs are ranked. Empty if no finished run has reported the metric.
+	Metric        string  `protobuf:"bytes,2340,opt,name=metric,proto3" json:"metric,omitempty"`
+	JobId         string  `protobuf:"bytes,2341,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Empty if no run qualifies.
+	ArrayIndex    int32   `protobuf:"varint,2342,opt,name=array_index,json=arrayIndex,proto3" json:"array_index,omitempty"`
+	Cost          float64 `protobuf:"fixed64,2343,opt,name=cost,proto3" json:"cost,omitempty"` // The run's best value, negated if higher values are better.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BestRun) Reset() {
+	*x = BestRun{}
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BestRun) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BestRun) ProtoMessage() {}
+
+func (x *BestRun) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BestRun.ProtoReflect.Descriptor instead.
+func (*BestRun) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *BestRun) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *BestRun) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *BestRun) GetArrayIndex() int32 {
+	if x != nil {
+		return x.ArrayIndex
+	}
+	return 0
+}
+
+func (x *BestRun) GetCost() float64 {
+	if x != nil {
+		return x.Cost
+	}
+	return 0
+}
+
 // The values that the evaluations of a job's checkpoints reported for one metric.
 type EvaluationMetric struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3854,7 +3933,7 @@ type EvaluationMetric struct {
 
 func (x *EvaluationMetric) Reset() {
 	*x = EvaluationMetric{}
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +3945,7 @@ func (x *EvaluationMetric) String() string {
 func (*EvaluationMetric) ProtoMessage() {}
 
 func (x *EvaluationMetric) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +3958,7 @@ func (x *EvaluationMetric) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluationMetric.ProtoReflect.Descriptor instead.
 func (*EvaluationMetric) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *EvaluationMetric) GetName() string {
@@ -3917,7 +3996,7 @@ type EvaluationScore struct {
 
 func (x *EvaluationScore) Reset() {
 	*x = EvaluationScore{}
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3929,7 +4008,7 @@ func (x *EvaluationScore) String() string {
 func (*EvaluationScore) ProtoMessage() {}
 
 func (x *EvaluationScore) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3942,7 +4021,7 @@ func (x *EvaluationScore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluationScore.ProtoReflect.Descriptor instead.
 func (*EvaluationScore) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *EvaluationScore) GetStep() int64 {
@@ -4004,7 +4083,7 @@ type JobChange struct {
 
 func (x *JobChange) Reset() {
 	*x = JobChange{}
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4016,7 +4095,7 @@ func (x *JobChange) String() string {
 func (*JobChange) ProtoMessage() {}
 
 func (x *JobChange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4029,7 +4108,7 @@ func (x *JobChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobChange.ProtoReflect.Descriptor instead.
 func (*JobChange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *JobChange) GetPriority() int32 {
@@ -4119,7 +4198,7 @@ type Dependencies struct {
 
 func (x *Dependencies) Reset() {
 	*x = Dependencies{}
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4131,7 +4210,7 @@ func (x *Dependencies) String() string {
 func (*Dependencies) ProtoMessage() {}
 
 func (x *Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4144,7 +4223,7 @@ func (x *Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependencies.ProtoReflect.Descriptor instead.
 func (*Dependencies) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Dependencies) GetAfter() []*Dependency {
@@ -4182,7 +4261,7 @@ type ServiceStatus struct {
 
 func (x *ServiceStatus) Reset() {
 	*x = ServiceStatus{}
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4194,7 +4273,7 @@ func (x *ServiceStatus) String() string {
 func (*ServiceStatus) ProtoMessage() {}
 
 func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4207,7 +4286,7 @@ func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceStatus.ProtoReflect.Descriptor instead.
 func (*ServiceStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ServiceStatus) GetReplicas() int32 {
@@ -4367,7 +4446,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4379,7 +4458,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4392,7 +4471,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Checkpoint) GetJobId() string {
@@ -4576,7 +4655,7 @@ type ResumePoint struct {
 
 func (x *ResumePoint) Reset() {
 	*x = ResumePoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4588,7 +4667,7 @@ func (x *ResumePoint) String() string {
 func (*ResumePoint) ProtoMessage() {}
 
 func (x *ResumePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4601,7 +4680,7 @@ func (x *ResumePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePoint.ProtoReflect.Descriptor instead.
 func (*ResumePoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ResumePoint) GetEpoch() uint64 {
@@ -4636,7 +4715,7 @@ type AvoidedNode struct {
 
 func (x *AvoidedNode) Reset() {
 	*x = AvoidedNode{}
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4648,7 +4727,7 @@ func (x *AvoidedNode) String() string {
 func (*AvoidedNode) ProtoMessage() {}
 
 func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4661,7 +4740,7 @@ func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvoidedNode.ProtoReflect.Descriptor instead.
 func (*AvoidedNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AvoidedNode) GetNodeId() string {
@@ -4695,7 +4774,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4707,7 +4786,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4720,7 +4799,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Claim) GetKind() ClaimKind {
@@ -4774,7 +4853,7 @@ type ClaimSlot struct {
 
 func (x *ClaimSlot) Reset() {
 	*x = ClaimSlot{}
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +4865,7 @@ func (x *ClaimSlot) String() string {
 func (*ClaimSlot) ProtoMessage() {}
 
 func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +4878,7 @@ func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimSlot.ProtoReflect.Descriptor instead.
 func (*ClaimSlot) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ClaimSlot) GetNodeId() string {
@@ -4892,7 +4971,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4904,7 +4983,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4917,7 +4996,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Attempt) GetJobId() string {
@@ -5109,7 +5188,7 @@ type EndReason struct {
 
 func (x *EndReason) Reset() {
 	*x = EndReason{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5121,7 +5200,7 @@ func (x *EndReason) String() string {
 func (*EndReason) ProtoMessage() {}
 
 func (x *EndReason) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5134,7 +5213,7 @@ func (x *EndReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndReason.ProtoReflect.Descriptor instead.
 func (*EndReason) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *EndReason) GetKind() EndKind {
@@ -5185,7 +5264,7 @@ type FoundImage struct {
 
 func (x *FoundImage) Reset() {
 	*x = FoundImage{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5197,7 +5276,7 @@ func (x *FoundImage) String() string {
 func (*FoundImage) ProtoMessage() {}
 
 func (x *FoundImage) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5210,7 +5289,7 @@ func (x *FoundImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundImage.ProtoReflect.Descriptor instead.
 func (*FoundImage) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FoundImage) GetId() string {
@@ -5275,7 +5354,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5287,7 +5366,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5300,7 +5379,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Task) GetId() string {
@@ -5483,7 +5562,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5495,7 +5574,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5508,7 +5587,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Device) GetId() string {
@@ -5741,7 +5820,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5753,7 +5832,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5766,7 +5845,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Node) GetId() string {
@@ -6158,7 +6237,7 @@ type NodeSandbox struct {
 
 func (x *NodeSandbox) Reset() {
 	*x = NodeSandbox{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6170,7 +6249,7 @@ func (x *NodeSandbox) String() string {
 func (*NodeSandbox) ProtoMessage() {}
 
 func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6183,7 +6262,7 @@ func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
 func (*NodeSandbox) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *NodeSandbox) GetFiles() bool {
@@ -6253,7 +6332,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6265,7 +6344,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6278,7 +6357,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -6308,7 +6387,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6320,7 +6399,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6333,7 +6412,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -6364,7 +6443,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6376,7 +6455,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6389,7 +6468,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -6433,7 +6512,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6445,7 +6524,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6458,7 +6537,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -6523,7 +6602,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6535,7 +6614,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6548,7 +6627,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -6592,7 +6671,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6604,7 +6683,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6617,7 +6696,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -6655,7 +6734,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6667,7 +6746,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6680,7 +6759,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -6754,7 +6833,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6766,7 +6845,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6779,7 +6858,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -6849,7 +6928,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6861,7 +6940,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6874,7 +6953,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -6980,7 +7059,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6992,7 +7071,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7005,7 +7084,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -7056,7 +7135,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7068,7 +7147,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7081,7 +7160,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -7222,7 +7301,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7234,7 +7313,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7247,7 +7326,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Queue) GetName() string {
@@ -7396,7 +7475,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7408,7 +7487,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7421,7 +7500,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -7456,7 +7535,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7468,7 +7547,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7481,7 +7560,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -7541,7 +7620,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7553,7 +7632,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7566,7 +7645,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -7693,7 +7772,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7705,7 +7784,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7718,7 +7797,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Reservation) GetName() string {
@@ -7855,7 +7934,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7867,7 +7946,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7880,7 +7959,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -8025,7 +8104,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8037,7 +8116,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8050,7 +8129,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *JoinToken) GetId() string {
@@ -8165,7 +8244,7 @@ type NodePresets struct {
 
 func (x *NodePresets) Reset() {
 	*x = NodePresets{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8177,7 +8256,7 @@ func (x *NodePresets) String() string {
 func (*NodePresets) ProtoMessage() {}
 
 func (x *NodePresets) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8190,7 +8269,7 @@ func (x *NodePresets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
 func (*NodePresets) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NodePresets) GetLabels() map[string]string {
@@ -8229,7 +8308,7 @@ type Enrollment struct {
 
 func (x *Enrollment) Reset() {
 	*x = Enrollment{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8241,7 +8320,7 @@ func (x *Enrollment) String() string {
 func (*Enrollment) ProtoMessage() {}
 
 func (x *Enrollment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8254,7 +8333,7 @@ func (x *Enrollment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
 func (*Enrollment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Enrollment) GetNodeId() string {
@@ -8330,7 +8409,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8342,7 +8421,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8355,7 +8434,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -8457,7 +8536,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8469,7 +8548,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8482,7 +8561,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -8628,7 +8707,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8640,7 +8719,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8653,7 +8732,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -8733,7 +8812,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8745,7 +8824,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8758,7 +8837,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -8869,7 +8948,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8881,7 +8960,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8894,7 +8973,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -8985,7 +9064,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8997,7 +9076,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9010,7 +9089,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -9046,7 +9125,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9058,7 +9137,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9071,7 +9150,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -9137,7 +9216,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9149,7 +9228,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9162,7 +9241,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -9205,7 +9284,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9217,7 +9296,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9230,7 +9309,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -9272,7 +9351,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9284,7 +9363,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9297,7 +9376,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -9367,7 +9446,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9379,7 +9458,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9392,7 +9471,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -9423,7 +9502,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9435,7 +9514,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9448,7 +9527,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -9668,7 +9747,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xe8\x10\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x9d\x11\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -9738,7 +9817,14 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0elast_rejection\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\rlastRejection\x12P\n" +
 	"\x12evaluation_metrics\x18\xfc\x11 \x03(\v2\x1a.llmos.v1.EvaluationMetricB\x04\xc0\xf3\x18\tR\x11evaluationMetrics\x12*\n" +
 	"\rwritten_ranks\x18\xb8\x12 \x01(\x05B\x04\xc0\xf3\x18\tR\fwrittenRanks\x12(\n" +
-	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\"o\n" +
+	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\x123\n" +
+	"\bbest_run\x18\xa4\x12 \x01(\v2\x11.llmos.v1.BestRunB\x04\xc0\xf3\x18\tR\abestRun\"q\n" +
+	"\aBestRun\x12\x17\n" +
+	"\x06metric\x18\xa4\x12 \x01(\tR\x06metric\x12\x16\n" +
+	"\x06job_id\x18\xa5\x12 \x01(\tR\x05jobId\x12 \n" +
+	"\varray_index\x18\xa6\x12 \x01(\x05R\n" +
+	"arrayIndex\x12\x13\n" +
+	"\x04cost\x18\xa7\x12 \x01(\x01R\x04cost\"o\n" +
 	"\x10EvaluationMetric\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x121\n" +
@@ -10517,7 +10603,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -10561,94 +10647,95 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*MountSpec)(nil),          // 39: llmos.v1.MountSpec
 	(*Resources)(nil),          // 40: llmos.v1.Resources
 	(*Job)(nil),                // 41: llmos.v1.Job
-	(*EvaluationMetric)(nil),   // 42: llmos.v1.EvaluationMetric
-	(*EvaluationScore)(nil),    // 43: llmos.v1.EvaluationScore
-	(*JobChange)(nil),          // 44: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 45: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 46: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),         // 47: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 48: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 49: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 50: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 51: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 52: llmos.v1.Attempt
-	(*EndReason)(nil),          // 53: llmos.v1.EndReason
-	(*FoundImage)(nil),         // 54: llmos.v1.FoundImage
-	(*Task)(nil),               // 55: llmos.v1.Task
-	(*Device)(nil),             // 56: llmos.v1.Device
-	(*Node)(nil),               // 57: llmos.v1.Node
-	(*NodeSandbox)(nil),        // 58: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 59: llmos.v1.Departure
-	(*Stray)(nil),              // 60: llmos.v1.Stray
-	(*HostFolder)(nil),         // 61: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 62: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 63: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 64: llmos.v1.HugePages
-	(*Drain)(nil),              // 65: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 66: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 67: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 68: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 69: llmos.v1.Allocation
-	(*Queue)(nil),              // 70: llmos.v1.Queue
-	(*LogBounds)(nil),          // 71: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 72: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 73: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 74: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 75: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 76: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 77: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 78: llmos.v1.Enrollment
-	(*Event)(nil),              // 79: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 80: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 81: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 82: llmos.v1.Progress
-	(*Sample)(nil),             // 83: llmos.v1.Sample
-	(*Rate)(nil),               // 84: llmos.v1.Rate
-	(*NodeSample)(nil),         // 85: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 86: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 87: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 88: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 89: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 90: llmos.v1.XIDAction
-	nil,                        // 91: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 92: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 93: llmos.v1.Node.LabelsEntry
-	nil,                        // 94: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 95: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 96: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 97: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 98: llmos.v1.JobNotify
-	(*SlurmSpec)(nil),          // 99: llmos.v1.SlurmSpec
-	(*InputSpec)(nil),          // 100: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 101: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 102: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 103: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 104: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 105: llmos.v1.MetricSummary
-	(*SlurmStep)(nil),          // 106: llmos.v1.SlurmStep
-	(*SlurmChange)(nil),        // 107: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 108: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 109: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 110: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 111: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 112: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 113: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 114: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 115: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 116: llmos.v1.HookFailure
-	(*ChargedGpuMeter)(nil),    // 117: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 118: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 119: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 120: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 121: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 122: llmos.v1.GpuMeter
-	(Doing)(0),                 // 123: llmos.v1.Doing
+	(*BestRun)(nil),            // 42: llmos.v1.BestRun
+	(*EvaluationMetric)(nil),   // 43: llmos.v1.EvaluationMetric
+	(*EvaluationScore)(nil),    // 44: llmos.v1.EvaluationScore
+	(*JobChange)(nil),          // 45: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 46: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 47: llmos.v1.ServiceStatus
+	(*Checkpoint)(nil),         // 48: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 49: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 50: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 51: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 52: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 53: llmos.v1.Attempt
+	(*EndReason)(nil),          // 54: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 55: llmos.v1.FoundImage
+	(*Task)(nil),               // 56: llmos.v1.Task
+	(*Device)(nil),             // 57: llmos.v1.Device
+	(*Node)(nil),               // 58: llmos.v1.Node
+	(*NodeSandbox)(nil),        // 59: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 60: llmos.v1.Departure
+	(*Stray)(nil),              // 61: llmos.v1.Stray
+	(*HostFolder)(nil),         // 62: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 63: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 64: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 65: llmos.v1.HugePages
+	(*Drain)(nil),              // 66: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 67: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 68: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 69: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 70: llmos.v1.Allocation
+	(*Queue)(nil),              // 71: llmos.v1.Queue
+	(*LogBounds)(nil),          // 72: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 73: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 74: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 75: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 76: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 77: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 78: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 79: llmos.v1.Enrollment
+	(*Event)(nil),              // 80: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 81: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 82: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 83: llmos.v1.Progress
+	(*Sample)(nil),             // 84: llmos.v1.Sample
+	(*Rate)(nil),               // 85: llmos.v1.Rate
+	(*NodeSample)(nil),         // 86: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 87: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 88: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 89: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 90: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 91: llmos.v1.XIDAction
+	nil,                        // 92: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 93: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 94: llmos.v1.Node.LabelsEntry
+	nil,                        // 95: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 96: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 97: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 98: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 99: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 100: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 101: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 102: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 103: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 104: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 105: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 106: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 107: llmos.v1.SlurmStep
+	(*SlurmChange)(nil),        // 108: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 109: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 110: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 111: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 112: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 113: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 114: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 115: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 116: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 117: llmos.v1.HookFailure
+	(*ChargedGpuMeter)(nil),    // 118: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 119: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 120: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 121: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 122: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 123: llmos.v1.GpuMeter
+	(Doing)(0),                 // 124: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	37,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	91,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	92,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	29,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	30,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	32,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -10656,15 +10743,15 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	26,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	27,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	96,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	97,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	97,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	98,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	98,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	99,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
 	24,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
 	24,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
 	28,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
-	99,  // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	100, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
 	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
@@ -10677,96 +10764,97 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	34,  // 29: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	36,  // 30: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	34,  // 31: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	92,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	93,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
 	40,  // 33: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	100, // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	101, // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	101, // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	102, // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	39,  // 36: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	38,  // 37: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	6,   // 38: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
 	24,  // 39: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
 	10,  // 40: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	50,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	49,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	46,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	102, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	51,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	50,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	47,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	103, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	25,  // 45: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	103, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	104, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	53,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	105, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	106, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
-	42,  // 51: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
-	43,  // 52: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
-	45,  // 53: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	107, // 54: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	29,  // 55: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	24,  // 56: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	108, // 57: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	109, // 58: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	110, // 59: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	111, // 60: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	112, // 61: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	113, // 62: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	114, // 63: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	12,  // 64: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	51,  // 65: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	68,  // 66: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	13,  // 67: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	15,  // 68: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	48,  // 69: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	53,  // 70: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	115, // 71: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	14,  // 72: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	17,  // 73: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	16,  // 74: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	18,  // 75: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	19,  // 76: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	56,  // 77: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	93,  // 78: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	65,  // 79: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	63,  // 80: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	64,  // 81: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	62,  // 82: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	61,  // 83: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	60,  // 84: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	59,  // 85: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	11,  // 86: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	58,  // 87: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	116, // 88: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	66,  // 89: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	68,  // 90: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	117, // 91: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	72,  // 92: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	71,  // 93: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	118, // 94: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	20,  // 95: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	119, // 96: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	120, // 97: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	21,  // 98: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	34,  // 99: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	22,  // 100: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	77,  // 101: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	94,  // 102: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	77,  // 103: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	121, // 104: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	95,  // 105: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	83,  // 106: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	105, // 107: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	122, // 108: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	84,  // 109: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	84,  // 110: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	123, // 111: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	64,  // 112: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	87,  // 113: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	88,  // 114: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	86,  // 115: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	90,  // 116: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	117, // [117:117] is the sub-list for method output_type
-	117, // [117:117] is the sub-list for method input_type
-	117, // [117:117] is the sub-list for extension type_name
-	117, // [117:117] is the sub-list for extension extendee
-	0,   // [0:117] is the sub-list for field type_name
+	104, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	105, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	54,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	106, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	107, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	43,  // 51: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
+	42,  // 52: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
+	44,  // 53: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
+	46,  // 54: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	108, // 55: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	29,  // 56: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	24,  // 57: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	109, // 58: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	110, // 59: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	111, // 60: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	112, // 61: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	113, // 62: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	114, // 63: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	115, // 64: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	12,  // 65: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	52,  // 66: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	69,  // 67: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	13,  // 68: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	15,  // 69: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	49,  // 70: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	54,  // 71: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	116, // 72: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	14,  // 73: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	17,  // 74: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	16,  // 75: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	18,  // 76: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	19,  // 77: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	57,  // 78: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	94,  // 79: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	66,  // 80: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	64,  // 81: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	65,  // 82: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	63,  // 83: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	62,  // 84: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	61,  // 85: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	60,  // 86: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	11,  // 87: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	59,  // 88: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	117, // 89: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	67,  // 90: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	69,  // 91: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	118, // 92: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	73,  // 93: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	72,  // 94: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	119, // 95: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	20,  // 96: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	120, // 97: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	121, // 98: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	21,  // 99: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	34,  // 100: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	22,  // 101: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	78,  // 102: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	95,  // 103: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	78,  // 104: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	122, // 105: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	96,  // 106: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	84,  // 107: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	106, // 108: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	123, // 109: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	85,  // 110: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	85,  // 111: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	124, // 112: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	65,  // 113: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	88,  // 114: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	89,  // 115: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	87,  // 116: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	91,  // 117: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	118, // [118:118] is the sub-list for method output_type
+	118, // [118:118] is the sub-list for method input_type
+	118, // [118:118] is the sub-list for extension type_name
+	118, // [118:118] is the sub-list for extension extendee
+	0,   // [0:118] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -10794,14 +10882,14 @@ func file_llmos_v1_types_proto_init() {
 		(*Expr_Not)(nil),
 		(*Expr_Match)(nil),
 	}
-	file_llmos_v1_types_proto_msgTypes[21].OneofWrappers = []any{}
+	file_llmos_v1_types_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      23,
-			NumMessages:   73,
+			NumMessages:   74,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

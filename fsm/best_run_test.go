@@ -1,0 +1,125 @@
+package fsm
+
+import (
+	"fmt"
+	"testing"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+func reported(name string, value float64) string {
+	return fmt.Sprintf(`, metrics {metrics {name: %q, count: 1, min: %g, max: %[2]g, last: %[2]g}}`, name, value)
+}
+
+func sweepSpec(metric string) *pb.JobSpec {
+	spec := redSpec("tune")
+	parameter := &pb.SweepParameter{Name: "lr", Values: []string{"1", "2", "3"}}
+	spec.Array = &pb.ArraySpec{Count: 3, Metric: metric, Parameters: []*pb.SweepParameter{parameter}}
+	spec.Roles[0].Outputs = []*pb.OutputSpec{{Path: "out", Artifact: "model", Tag: "best"}}
+	return spec
+}
+
+// startRun starts a run of a sweep, publishes its output and returns the task's ID.
+func (s *teamState) startRun(id string) string {
+	s.must(textCommand(`apply_plan {gangs {job_id: %q, epoch: 1, tasks {node_id: "n-a"}}}`, id))
+	version := weightsContent("model", int64(s.State().Index()))
+	version.JobId = id
+	version.Epoch = 1
+	publish := &pb.PublishArtifact{NodeId: "n-a", Tag: "best", Version: version}
+	s.must(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
+	return state.TaskID(id, 1, 0)
+}
+
+func (s *teamState) checkTaggedRun(want string) {
+	s.t.Helper()
+	got := ""
+	for _, tag := range s.State().Artifact("model").Tags {
+		got = s.State().ArtifactVersion("model", tag.Version).JobId
+	}
+	if got != want {
+		s.t.Errorf("the tag selects the run %q, want %q", got, want)
+	}
+}
+
+func TestSweepProvidesOutputOfBestRun(t *testing.T) {
+	const ok = "SUCCEEDED"
+	const diverged = ok + `, metrics {metrics {name: "loss", count: 1, non_finite: "NaN"}}`
+	loss := func(value float64) string { return ok + reported("loss", value) }
+	accuracy := func(value float64) string { return ok + reported("accuracy", value) }
+	for name, c := range map[string]struct {
+		version uint32
+		metric  string
+		reports [3]string // by index; the runs end in the order 1, 0, 2
+		want    string
+	}{
+		"lowest":            {9, "", [3]string{loss(2), loss(1), diverged}, "tune-1_1"},
+		"released":          {8, "", [3]string{loss(2), loss(1), diverged}, "tune-1_2"},
+		"highest":           {9, "", [3]string{accuracy(3), accuracy(1), accuracy(2)}, "tune-1_0"},
+		"tie":               {9, "", [3]string{loss(1), loss(1), loss(1)}, "tune-1_0"},
+		"failed":            {9, "", [3]string{loss(2), loss(3), "FAILED, exit_code: 1" + reported("loss", 1)}, "tune-1_0"},
+		"preferred metric":  {9, "", [3]string{ok + reported("val_loss", 5), loss(1), loss(0)}, "tune-1_0"},
+		"no metric":         {9, "", [3]string{ok, ok, ok}, "tune-1_2"},
+		"unreported metric": {9, "f1", [3]string{loss(2), loss(1), diverged}, "tune-1_0"},
+		"all diverged":      {9, "", [3]string{diverged, diverged, diverged}, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newTeamState(t, c.version)
+			s.must(submitAs("ann", sweepSpec(c.metric)))
+			spec := redSpec("export")
+			spec.After = []*pb.Dependency{{Job: "tune-1", Kind: pb.DependencyKind_DEPENDENCY_KIND_ANY}}
+			spec.Roles[0].Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "model"}}}
+			s.must(submitAs("ann", spec))
+			for _, index := range []int32{1, 0, 2} {
+				s.must(taskReport(s.startRun(state.ChildJobID("tune-1", index)), c.reports[index]))
+			}
+			s.checkTaggedRun(c.want)
+			checkInput := func(id string) {
+				input := s.State().Job(id).Spec.Roles[0].Inputs[0].Artifact
+				if got := s.State().ArtifactVersion("model", input.Version).GetJobId(); got != c.want {
+					t.Errorf("%s reads the output of %q, want %q", id, got, c.want)
+				}
+			}
+			checkInput("export-1")
+			if c.want != "" {
+				s.must(textCommand(`collect {job_ids: "tune-1", limit: 2}`))
+				spec.Name = "late"
+				checkInput(s.must(submitAs("ann", spec)))
+			}
+		})
+	}
+}
+
+func TestPartialRerunTakesTagOnlyIfBetter(t *testing.T) {
+	s := newTeamState(t, 9)
+	s.must(submitAs("ann", sweepSpec("")))
+	s.must(taskReport(s.startRun("tune-1_0"), "SUCCEEDED"+reported("loss", 2)))
+	s.must(textCommand(`stop_job {job_id: "tune-1"}`))
+	rerun := sweepSpec("")
+	rerun.Array = &pb.ArraySpec{Count: 2, Indices: "1-2", Whole: "0-2", Parameters: rerun.Array.Parameters}
+	s.must(submitAs("ann", rerun))
+	s.must(taskReport(s.startRun("tune-2_1"), "SUCCEEDED"+reported("loss", 3)))
+	s.checkTaggedRun("tune-1_0")
+	s.must(taskReport(s.startRun("tune-2_2"), "SUCCEEDED"+reported("loss", 1)))
+	s.checkTaggedRun("tune-2_2")
+}
+
+func TestLateEvaluationMovesSweepTag(t *testing.T) {
+	s := newTeamState(t, 9)
+	spec := sweepSpec("score")
+	trainer := trainerWith(redSpec("eval"))
+	spec.Checkpoint = trainer.Checkpoint
+	spec.EachCheckpoint = trainer.EachCheckpoint
+	s.must(submitAs("ann", spec))
+	for index := range int32(3) {
+		task := s.startRun(state.ChildJobID("tune-1", index))
+		s.must(saveStep(task, 10))
+		s.must(taskReport(task, "SUCCEEDED"))
+	}
+	scores := map[string]float64{"tune-1_0": 1, "tune-1_1": 3, "tune-1_2": 2}
+	for job := range s.State().UnfinishedJobs() {
+		s.must(textCommand(`apply_plan {gangs {job_id: %q, epoch: 1, tasks {node_id: "n-a"}}}`, job.Id))
+		s.must(taskReport(state.TaskID(job.Id, 1, 0), "SUCCEEDED"+reported("score", scores[job.Evaluates])))
+	}
+	s.checkTaggedRun("tune-1_1")
+}
