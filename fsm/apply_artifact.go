@@ -185,6 +185,9 @@ func (a *applier) retentionReason(artifact *pb.Artifact, v *pb.ArtifactVersion) 
 	if i := slices.IndexFunc(artifact.Tags, func(t *pb.ArtifactTag) bool { return t.Version == v.Version }); i >= 0 {
 		return "the version has the tag " + artifact.Tags[i].Name
 	}
+	if state.IsFromBestRun(a.txn, v) {
+		return "the version is from the best run of " + v.Array
+	}
 	return a.inUseReason(v)
 }
 

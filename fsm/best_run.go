@@ -46,14 +46,10 @@ func (a *applier) hasDiverged(run *pb.Job) bool {
 	return a.txn.Attempt(run.GetId(), run.GetEpoch()).GetDivergence() != nil
 }
 
-func (a *applier) isFromBestRun(v *pb.ArtifactVersion) bool {
-	return v.Array != "" && a.txn.Job(v.Array).GetBestRun().GetJobId() == v.JobId
-}
-
 // tagAtPublish returns the tag that a new version gets immediately. The version of a sweep's run
 // gets none, because the run's metrics arrive later. The artifact must still have space for the tag.
 func (a *applier) tagAtPublish(artifact *pb.Artifact, v *pb.ArtifactVersion, tag string) (string, *pb.Fault) {
-	if tag == "" || !a.isRankedOutput(a.txn.Job(v.Array), v.Artifact) || a.isFromBestRun(v) {
+	if tag == "" || !a.isRankedOutput(a.txn.Job(v.Array), v.Artifact) || state.IsFromBestRun(a.txn, v) {
 		return tag, nil
 	}
 	return "", setTag(state.CopyArtifact(artifact), tag, 0)
@@ -161,7 +157,7 @@ func (a *applier) keepsTag(sweep *pb.Job, tagged, candidate *pb.ArtifactVersion)
 	if sweep.BestRun.Metric == "" {
 		return tagged.Version > candidate.Version
 	}
-	if tagged.Array == sweep.Id || !a.isFromBestRun(tagged) {
+	if tagged.Array == sweep.Id || !state.IsFromBestRun(a.txn, tagged) {
 		return false
 	}
 	earlier := a.txn.Job(tagged.Array)

@@ -104,6 +104,22 @@ func TestPartialRerunTakesTagOnlyIfBetter(t *testing.T) {
 	s.checkTaggedRun("tune-2_2")
 }
 
+func TestOutputOfBestRunDoesNotExpire(t *testing.T) {
+	s := newTeamState(t, 9)
+	spec := sweepSpec("")
+	spec.Roles[0].Outputs = []*pb.OutputSpec{{Path: "out", Artifact: "model", KeepMs: 1000}}
+	s.must(submitAs("ann", spec))
+	s.must(taskReport(s.startRun("tune-1_0"), "SUCCEEDED"+reported("loss", 1)))
+	s.must(taskReport(s.startRun("tune-1_1"), "SUCCEEDED"+reported("loss", 2)))
+	s.nowMS += state.DayMS
+	for version, want := range map[uint64]bool{1: true, 2: false} {
+		s.must(textCommand(`collect {expired_versions {name: "model", version: %d}}`, version))
+		if got := s.State().ArtifactVersion("model", version) != nil; got != want {
+			t.Errorf("version %d is kept: %t, want %t", version, got, want)
+		}
+	}
+}
+
 func TestLateEvaluationMovesSweepTag(t *testing.T) {
 	s := newTeamState(t, 9)
 	spec := sweepSpec("score")

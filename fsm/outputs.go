@@ -46,9 +46,6 @@ func (a *applier) evictOldestVersionIfFull(artifact *pb.Artifact, next *pb.Artif
 		if v.Version == artifact.Newest || a.retentionReason(artifact, v) != "" || v.Array != "" && v.Array == next.Array {
 			continue
 		}
-		if a.isFromBestRun(v) {
-			continue
-		}
 		a.txn.DeleteArtifactVersion(v)
 		if v.Array != "" {
 			a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.forgotten",

@@ -12,6 +12,12 @@ func IsVersionExpired(v *pb.ArtifactVersion, nowMS int64) bool {
 	return v.GetKeepMs() > 0 && nowMS-v.UsedMs-UseResolutionMS > v.KeepMs
 }
 
+// IsFromBestRun reports whether a version is from the best run of a sweep that is not archived. Such
+// a version does not expire, because a job can still depend on the sweep.
+func IsFromBestRun(r TaskReader, v *pb.ArtifactVersion) bool {
+	return v.GetArray() != "" && r.Job(v.Array).GetBestRun().GetJobId() == v.JobId
+}
+
 // IsVersionInUse reports whether an artifact version is an input of an unfinished job.
 func (s *State) IsVersionInUse(v *pb.ArtifactVersion) bool {
 	for range s.inputJobs.Root().WithPrefix(artifactVersionKey(v.Artifact, v.Version)) {
