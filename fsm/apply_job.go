@@ -148,7 +148,8 @@ func replayRequestResult(seen *pb.RequestRecord, digest []byte, r *pb.Result) *p
 // createJob admits and stores a new job for a validated and resolved spec. For an array job, createJob
 // also creates the array tasks.
 func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []string, r *pb.Result) *pb.Fault {
-	ticket, f := a.admit(admission.Request{Origin: request.origin, Spec: spec, Owner: request.by.user, Limit: request.by.limit, TaskID: request.taskID})
+	ticket, f := a.admit(admission.Request{Origin: request.origin, Spec: spec, Owner: request.by.user, Limit: request.by.limit,
+		TaskID: request.taskID, Source: request.by.job})
 	if f != nil {
 		return f
 	}

@@ -20,7 +20,7 @@ func (a *applier) giveJob(c *pb.GiveJob, r *pb.Result) *pb.Fault {
 	if transfer.Owner == job.User {
 		return nil
 	}
-	ticket, f := a.admit(admission.Request{Origin: admission.Transfer, Spec: job.Spec, Owner: transfer.Owner, Limit: transfer.Limit})
+	ticket, f := a.admit(admission.Request{Origin: admission.Transfer, Spec: job.Spec, Owner: transfer.Owner, Limit: transfer.Limit, Source: job})
 	if f != nil {
 		f.Message = "cannot transfer job " + job.Id + ": " + f.Message
 		return f
@@ -33,6 +33,11 @@ func (a *applier) giveJob(c *pb.GiveJob, r *pb.Result) *pb.Fault {
 	}
 	for _, id := range ids {
 		next := state.CopyJob(a.txn.Job(id))
+		if len(next.PersonalSecrets) > 0 && next.Epoch > 0 {
+			return conflictError("stop the job, and let the other user continue it or submit it again",
+				"cannot transfer job %s: the tasks and files of %s can contain the personal secret %s",
+				job.Id, id, next.PersonalSecrets[0])
+		}
 		ticket.SetOwner(next)
 		if f := a.txn.PutJob(next); f != nil {
 			return f

@@ -18,9 +18,9 @@ var passiveFields = []string{
 	"Reservation.user", "Secret.user", "UsageDay.user", "ArtifactProvenance.owner", "ArtifactProvenance.user",
 	// A revocation removes the user from the access policy.
 	"AccessGrant.to", "AccessTest.who",
-	// These name a Unix account, a job or a certificate.
+	// These name a Unix account, a job, a secret or a certificate.
 	"ArtifactOrigin.unix_user", "Node.task_user", "RoleSpec.user", "SlurmSpec.user", "SMTPServer.username", "Job.blocked_by", "ReplicaStatus.owner_id",
-	"JoinToken.used_by",
+	"JoinToken.used_by", "Job.personal_secrets",
 }
 
 var userFieldPattern = regexp.MustCompile(`user|owner|creator|person|people|author|actor|submitter|principal|(^|_)by$|^who$|^to$`)

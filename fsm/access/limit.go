@@ -200,14 +200,19 @@ func CredentialWarnings(r Reader, before, after *Table, nowMS int64) (out []stri
 	return out
 }
 
+// HasOtherAuthor reports whether a job can run code that its owner did not choose. job may be nil.
+func HasOtherAuthor(job *pb.Job) bool {
+	return job.GetOtherAuthor() || job.GetLimit().GetOtherAuthor()
+}
+
 // CacheOwner returns a value that is equal for two jobs only if either may run what the other left in a
 // cache. A job with another user's code shares a cache only with its own tasks and child jobs.
 func CacheOwner(job *pb.Job) string {
 	switch limit := job.Limit; {
+	case HasOtherAuthor(job):
+		return job.User + " job " + cmp.Or(job.Parent, job.Id)
 	case limit == nil:
 		return job.User
-	case limit.OtherAuthor:
-		return job.User + " job " + cmp.Or(job.Parent, job.Id)
 	default:
 		return job.User + " limit " + limit.Account + " " + strings.Join(limit.Queues, " ")
 	}

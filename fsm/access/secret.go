@@ -3,6 +3,7 @@ package access
 import (
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 
 	"llmos/fsm/state"
@@ -43,6 +44,9 @@ func IsValidSecretName(name string) bool {
 // FindSecret resolves a secret name for a job in queue. It returns the secret of that queue or of
 // the nearest ancestor that has the name, or nil.
 func FindSecret(r SecretReader, queue, name string) *pb.Secret {
+	if state.IsPersonalScope(queue) { // a request can name any queue
+		queue = ""
+	}
 	for ; queue != ""; queue = state.QueueParent(queue) {
 		if k := r.Secret(queue, name); k != nil {
 			return k
@@ -52,7 +56,8 @@ func FindSecret(r SecretReader, queue, name string) *pb.Secret {
 }
 
 // CheckJobSecrets returns an error if a spec refers to a secret that is invalid or does not exist.
-func CheckJobSecrets(r SecretReader, spec *pb.JobSpec) *pb.Fault {
+// personal lists the names that refer to personal secrets.
+func CheckJobSecrets(r SecretReader, spec *pb.JobSpec, personal []string) *pb.Fault {
 	if !r.Supports(stateversion.Secrets) {
 		return nil
 	}
@@ -66,7 +71,7 @@ func CheckJobSecrets(r SecretReader, spec *pb.JobSpec) *pb.Fault {
 			if !IsValidSecretName(use.GetSecret()) || !IsValidSecretName(use.GetName()) {
 				return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "", "invalid secret reference: secret %.80q with the name %.80q", use.GetSecret(), use.GetName())
 			}
-			if FindSecret(r, queue, use.Secret) == nil {
+			if !slices.Contains(personal, use.Secret) && FindSecret(r, queue, use.Secret) == nil {
 				return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field+"."+use.Name, "to create the secret, run: llmos secret set "+SecretPath(queue, use.Secret)+" < FILE",
 					"queue %s and its parent queues have no secret %s", queue, use.Secret)
 			}
@@ -101,10 +106,14 @@ func ChangeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
 	}
 	set := c.Set
 	now := txn.Secret(set.Queue, set.Name)
+	isPersonal := txn.Supports(stateversion.PersonalSecrets) && set.Queue == state.PersonalScope(c.User)
 	switch {
 	case !IsValidSecretName(set.Name):
 		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "name", "use letters and digits, optionally separated by . _ or -", "invalid secret name %.80q", set.Name)
-	case set.Queue != RootQueue && txn.Queue(set.Queue) == nil:
+	case isPersonal && now == nil && len(txn.PersonalSecrets(c.User)) >= limits.PersonalSecrets:
+		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "to remove a secret, run: llmos secret rm --personal NAME",
+			"you have reached the limit of %d personal secrets", limits.PersonalSecrets)
+	case !isPersonal && set.Queue != RootQueue && txn.Queue(set.Queue) == nil:
 		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "queue", "to list the queues, run: llmos queue ls", "there is no queue %.80q", set.Queue)
 	case len(set.Sealed) == 0:
 		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "value", "", "the secret has no encrypted value")
@@ -119,6 +128,11 @@ func ChangeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
 	stored := state.CopySecret(set)
 	stored.User = c.User
 	stored.SetMs = txn.TimeMS()
+	if isPersonal {
+		txn.PutSecret(stored)
+		return nil // other users can read events
+	}
+	stored.Limit = nil
 	txn.PutSecret(stored)
 	addEvent(txn, "secret.set", "secret %s was set%s", SecretPath(set.Queue, set.Name), byUserNameSuffix(txn, c.User))
 	return nil
@@ -147,6 +161,9 @@ func removeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
 		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "name", "to list the secrets, run: llmos secret ls", "there is no secret %.200s", strings.ToValidUTF8(path, "?"))
 	}
 	txn.DeleteSecret(c.RemoveQueue, c.RemoveName)
+	if state.IsPersonalScope(c.RemoveQueue) {
+		return nil
+	}
 	addEvent(txn, "secret.removed", "secret %s was removed%s", path, byUserNameSuffix(txn, c.User))
 	return nil
 }

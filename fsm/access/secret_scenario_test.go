@@ -75,7 +75,7 @@ func (s *secretScenario) runScenarioLine(w []string) (output string) {
 			name, secret, _ := strings.Cut(use, "=")
 			role.Secrets = append(role.Secrets, &pb.SecretUse{Name: name, Secret: secret})
 		}
-		return formatFault(CheckJobSecrets(s.now, &pb.JobSpec{Queue: w[1], Roles: []*pb.RoleSpec{{}, role}}))
+		return formatFault(CheckJobSecrets(s.now, &pb.JobSpec{Queue: w[1], Roles: []*pb.RoleSpec{{}, role}}, nil))
 	case "means": // arguments: QUEUE NAME
 		return SecretPath(FindSecret(s.now, w[1], w[2]).GetQueue(), w[2])
 	case "events":

@@ -20,7 +20,7 @@ func HasManagePermission(spec *pb.JobSpec) bool {
 // permission has no effect if other users wrote the job or can run commands in it.
 func ManagesJob(st *state.State, task *pb.Task, other *pb.Job) bool {
 	job := st.Job(task.GetJobId())
-	if !HasManagePermission(job.GetSpec()) || job.Spec.Shared || JobLimit(job).GetOtherAuthor() {
+	if !HasManagePermission(job.GetSpec()) || job.Spec.Shared || HasOtherAuthor(job) {
 		return false
 	}
 	if other.GetUser() != job.User || state.JobQueue(other.GetSpec()) != state.JobQueue(job.Spec) {

@@ -238,7 +238,8 @@ func addGrant(p *pb.AccessPolicy, name string, role pb.AccessRole, queue string)
 }
 
 // revokeUser revokes a user's credentials, join tokens and roles. The record is kept, so that the
-// user's certificates are not treated as unregistered while access is open.
+// user's certificates are not treated as unregistered while access is open. Personal secrets are
+// deleted, because another user can later get the same name.
 func (a *accessChange) revokeUser(name string) *pb.Fault {
 	p, f := a.resolveUser(name)
 	if f != nil {
@@ -259,6 +260,9 @@ func (a *accessChange) revokeUser(name string) *pb.Fault {
 		if k.Person == p.ID {
 			a.txn.DeleteToken(k.Id)
 		}
+	}
+	for _, k := range a.txn.PersonalSecrets(p.ID) {
+		a.txn.DeleteSecret(k.Queue, k.Name)
 	}
 	policy := a.clonePolicy()
 	policy.Grants = removeFromGrants(policy.Grants, p.Name, func(*pb.AccessGrant) bool { return true })

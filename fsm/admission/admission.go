@@ -62,21 +62,32 @@ type Request struct {
 	Owner  string          // user ID
 	Limit  *pb.RightsLimit // see Job.limit
 
+	// Source is the job that changes, or the job whose spec defines the new job. It is nil for a
+	// Submission.
+	Source *pb.Job
+
 	Actor  string // for a change: the user who requests it
 	TaskID string // the task that submits the spec, if any
 
 	FromQueue string // for a Move: the queue that the job leaves
 	Pending   int    // for a Move: the number of pending jobs that move
+
+	personal personalGrant // set by Admit
 }
 
 // For returns the request for spec with the owner and the limit of a stored job.
 func For(origin Origin, job *pb.Job, spec *pb.JobSpec) Request {
-	return Request{Origin: origin, Spec: spec, Owner: job.User, Limit: job.Limit}
+	return Request{Origin: origin, Spec: spec, Owner: job.User, Limit: job.Limit, Source: job}
 }
 
 // Admit returns a ticket for a job, or the first rule that the job violates. A submission is also
 // rejected if a job that is defined inside it could never be admitted.
 func Admit(cluster Cluster, request Request) (Ticket, *pb.Fault) {
+	personal, f := grantPersonalSecrets(cluster.State, request)
+	if f != nil {
+		return Ticket{}, f
+	}
+	request.personal = personal
 	rules, innerRules := selectRules(cluster, request.Origin)
 	if f := newCheck(cluster, request).run(rules); f != nil {
 		return Ticket{}, f
@@ -86,7 +97,7 @@ func Admit(cluster Cluster, request Request) (Ticket, *pb.Fault) {
 			return Ticket{}, f
 		}
 	}
-	return Ticket{spec: request.Spec, owner: request.Owner, limit: request.Limit}, nil
+	return Ticket{spec: request.Spec, owner: request.Owner, limit: request.Limit, personal: personal}, nil
 }
 
 // selectRules returns the rules for a job and for the jobs that are defined inside it.

@@ -134,7 +134,7 @@ func (c *check) runRule(rule ruleSet) *pb.Fault {
 	case deadlineRule:
 		return c.checkDeadline()
 	case secretsRule:
-		return access.CheckJobSecrets(c.State, c.Spec)
+		return access.CheckJobSecrets(c.State, c.Spec, c.personal.names)
 	case destinationRule:
 		return c.checkDestination()
 	case queueRule:

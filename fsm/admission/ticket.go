@@ -11,6 +11,8 @@ type Ticket struct {
 	spec  *pb.JobSpec
 	owner string
 	limit *pb.RightsLimit
+
+	personal personalGrant
 }
 
 // Spec returns the admitted spec, which must not be modified.
@@ -18,19 +20,23 @@ func (t Ticket) Spec() *pb.JobSpec { return t.spec }
 
 // NewJob returns the record of a new pending job.
 func (t Ticket) NewJob(id string) *pb.Job {
-	return &pb.Job{Id: id, Spec: t.spec, User: t.owner, Limit: t.limit, State: pb.JobState_JOB_STATE_PENDING, RetriesLeft: t.spec.Retries}
+	job := &pb.Job{Id: id, Spec: t.spec, User: t.owner, Limit: t.limit, State: pb.JobState_JOB_STATE_PENDING, RetriesLeft: t.spec.Retries}
+	t.personal.store(job)
+	return job
 }
 
 // SetSpec stores the admitted spec and limit in job, which must be a mutable copy.
 func (t Ticket) SetSpec(job *pb.Job) {
 	job.Spec = t.spec
 	job.Limit = t.limit
+	t.personal.store(job)
 }
 
 // SetOwner stores the admitted owner and limit in job, which must be a mutable copy.
 func (t Ticket) SetOwner(job *pb.Job) {
 	job.User = t.owner
 	job.Limit = t.limit
+	t.personal.store(job)
 }
 
 // ForElements returns the ticket that all elements of an admitted array share.

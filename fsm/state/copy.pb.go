@@ -338,6 +338,8 @@ func CopyJob(m *pb.Job) *pb.Job {
 		WrittenRanks:      m.WrittenRanks,
 		FilesNotice:       m.FilesNotice,
 		BestRun:           m.BestRun,
+		PersonalSecrets:   m.PersonalSecrets,
+		OtherAuthor:       m.OtherAuthor,
 	}
 }
 
@@ -583,6 +585,7 @@ func CopySecret(m *pb.Secret) *pb.Secret {
 		Sealed:  m.Sealed,
 		User:    m.User,
 		SetMs:   m.SetMs,
+		Limit:   m.Limit,
 	}
 }
 

@@ -56,7 +56,7 @@ var invariants = []struct {
 		"a revision of a service, and is ready if and only if all tasks of its live attempt are running and the first task is ready", checkServices},
 	{"I27", "an API key has a secret and refers to an existing queue; API key names are unique within a queue", checkAccessKeys},
 	{"I28", "a credential belongs to one user, and user names are unique", checkUsers},
-	{"I29", "a secret is encrypted, has a name and a version, and belongs to the root or an existing queue", checkSecrets},
+	{"I29", "a secret is encrypted, has a name and a version, and belongs to its user, the root or an existing queue", checkSecrets},
 	{"I30", "an enrollment is marked as absent exactly while its node is not registered, and a node has the queue limit of its enrollment", checkEnrollments},
 	{"I31", "a notification belongs to a destination, whose count matches the outbox; the outbox is within its limits", checkOutbox},
 	{"I32", "a pool host belongs to a pool, and has a registered node exactly while it is in the state JOINED", checkPoolHosts},

@@ -95,7 +95,8 @@ func checkAccessKeys(c *invariantChecker) {
 
 func checkSecrets(c *invariantChecker) {
 	for k := range c.s.Secrets() {
-		if len(k.Sealed) == 0 || k.Name == "" || k.Version == 0 || k.Queue != QueueSeparator && c.s.Queue(k.Queue) == nil {
+		hasScope := k.Queue == QueueSeparator || k.Queue == PersonalScope(k.User) || c.s.Queue(k.Queue) != nil
+		if len(k.Sealed) == 0 || k.Name == "" || k.Version == 0 || !hasScope {
 			c.fail("secret %q has an invalid name, queue (%q), version (%d) or encrypted value (%d bytes)", k.Name, k.Queue, k.Version, len(k.Sealed))
 		}
 	}

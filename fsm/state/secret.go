@@ -2,9 +2,25 @@ package state
 
 import (
 	"iter"
+	"slices"
+	"strings"
 
 	pb "llmos/proto/llmos/v1"
 )
+
+// personalScopePrefix cannot occur in the name of a queue.
+const personalScopePrefix = "~"
+
+// PersonalScope returns the value of Secret.queue for the personal secrets of a user.
+func PersonalScope(user string) string { return personalScopePrefix + user }
+
+// IsPersonalScope reports whether a value of Secret.queue denotes a user.
+func IsPersonalScope(queue string) bool { return strings.HasPrefix(queue, personalScopePrefix) }
+
+// PersonalSecrets returns the personal secrets of a user.
+func (t *Txn) PersonalSecrets(user string) []*pb.Secret {
+	return slices.Collect(t.secrets.recordsWithPrefix(nulTerminatedKey(PersonalScope(user))))
+}
 
 // Secret returns the named secret of a queue, or nil. Ancestor queues are not searched.
 func (s *State) Secret(queue, name string) *pb.Secret {

@@ -123,6 +123,7 @@ const (
 	NamedPrunes          = 9 // PruneCheckpoints.steps also limits the pruning of checkpoints on disk
 	HiddenArtifacts      = 9 // an artifact that the actor may not list is reported as missing
 	OwnJobNames          = 9 // a job name in a spec prefers the submitter's own job
+	PersonalSecrets      = 9 // secrets that only the jobs of one user receive
 	SavedModels          = 9 // CheckpointSpec.model, and the models in a CheckpointTree
 	ServiceKeyRevocation = 9 // RemoveAccessKey also revokes the key of a job's services
 	WeightsNames         = 9 // a service reserves the name of its weights artifact

@@ -48,6 +48,7 @@ const (
 // Limits on secrets.
 const (
 	SecretBytes         = 64 << 10 // one value
+	PersonalSecrets     = 100      // fsm: number per user
 	ClusterSecrets      = 10_000   // fsm: number in the cluster
 	ClusterSecretsBytes = 64 << 20 // fsm: all encrypted values together
 )

@@ -44,6 +44,12 @@ func (s *clusterService) authorizeImport(ctx context.Context, req *pb.FetchConte
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid secret name %.80q", req.Secret).Hint("use the secret's name without the queue, such as hf-token; select the queue with --as-queue")
 	}
 	secret := access.FindSecret(s.b.LocalState(), req.AsQueue, req.Secret)
+	if caller := auth.FromContext(ctx); caller.TaskID() == "" {
+		own := access.FindPersonalSecret(s.b.LocalState(), caller.UserID(), caller.UserRecord().Limit(), req.AsQueue, req.Secret)
+		if own != nil {
+			secret = own
+		}
+	}
 	if secret == nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "queue %s and its parent queues have no secret %s", req.AsQueue, req.Secret).
 			Hint("to create the secret, run: llmos secret set %s < FILE", access.SecretPath(req.AsQueue, req.Secret))

@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"unicode/utf8"
 
 	"google.golang.org/grpc"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -28,6 +30,9 @@ const (
 	maxSetSecretAttempts = 3  // in case of concurrent updates to the same secret
 	maxSecretUsersListed = 20 // jobs listed per secret
 )
+
+// PersonalQueue replaces the queue of a personal secret in requests and responses.
+const PersonalQueue = "~"
 
 // SecretsBackend is the interface through which the secret services use the server.
 type SecretsBackend interface {
@@ -61,21 +66,26 @@ func secretAssociatedData(k *pb.Secret) []byte {
 
 // SetSecret creates or replaces a secret. Running tasks keep the old value.
 func (s *secretService) SetSecret(ctx context.Context, req *pb.SetSecretRequest) (*pb.SetSecretResponse, error) {
-	queue, err := authorizeSecretQueue(ctx, req.GetQueue(), req.GetName())
+	queue, err := s.authorizeSecretQueue(ctx, req.GetQueue(), req.GetName())
 	if err != nil {
 		return nil, err
 	}
 	if n := len(req.GetValue()); n == 0 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the secret's value is empty").Hint("to read the value from a file, run: llmos secret set %s < FILE", access.SecretPath(queue, req.Name)).At("value", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the secret's value is empty").Hint("to read the value from a file, run: llmos secret set %s < FILE", secretArguments(queue, req.Name)).At("value", 0)
 	} else if n > limits.SecretBytes {
 		return nil, SecretTooLongError(int64(n))
 	}
+	caller := auth.FromContext(ctx)
 	for try := 1; ; try++ {
 		st, err := s.server.ConsistentState(ctx)
 		if err != nil {
 			return nil, err
 		}
-		set := &pb.Secret{Queue: queue, Name: req.Name, Version: st.Secret(queue, req.Name).GetVersion() + 1}
+		old := st.Secret(queue, req.Name)
+		set := &pb.Secret{Queue: queue, Name: req.Name, Version: old.GetVersion() + 1}
+		if state.IsPersonalScope(queue) {
+			set.Limit = caller.UserRecord().Limit()
+		}
 		if set.Sealed, err = s.server.KeyManager().EncryptSecret(req.Value, secretAssociatedData(set)); err != nil {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot encrypt the secret: %w", err)
 		}
@@ -86,7 +96,11 @@ func (s *secretService) SetSecret(ctx context.Context, req *pb.SetSecretRequest)
 		if err != nil {
 			return nil, err
 		}
-		return &pb.SetSecretResponse{Version: set.Version, Index: index}, nil
+		resp := &pb.SetSecretResponse{Version: set.Version, Index: index}
+		if old != nil && old.User != caller.UserID() {
+			resp.ReplacedUser = cmp.Or(st.User(old.User).GetName(), old.User)
+		}
+		return resp, nil
 	}
 }
 
@@ -102,17 +116,53 @@ func SecretTooLongError(n int64) *fault.Error {
 }
 
 // authorizeSecretQueue validates a secret's name and checks that the caller may set secrets in
-// queue. It returns queue, or the caller's default queue if queue is empty.
-func authorizeSecretQueue(ctx context.Context, queue, name string) (string, error) {
+// queue. It returns queue, or the caller's default queue if queue is empty. For PersonalQueue, it
+// returns the caller's personal scope.
+func (s *secretService) authorizeSecretQueue(ctx context.Context, queue, name string) (string, error) {
 	if len(queue) > limits.IDBytes || !utf8.ValidString(queue) || !access.IsValidSecretName(name) {
 		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid secret name %.80q", access.SecretPath(queue, name)).
 			Hint("use QUEUE/NAME, such as vision/hf-token; NAME consists of letters and digits, with . _ - allowed between them").At("name", 0)
 	}
 	principal := auth.FromContext(ctx)
+	if queue == PersonalQueue {
+		return state.PersonalScope(principal.UserID()), s.authorizePersonalSecret(ctx, name)
+	}
+	if state.IsPersonalScope(queue) {
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no queue %.80q", queue).
+			Hint("to change one of your personal secrets, use --personal NAME").At("queue", 0)
+	}
 	if queue == "" {
 		queue = access.DefaultQueueFor(principal.UserRecord(), access.SetSecrets)
 	}
 	return queue, principal.RequirePermission(access.SetSecrets, queue, "")
+}
+
+// authorizePersonalSecret checks that the caller may set or remove the named personal secret. The
+// method's policy has already checked that the caller is a member of some queue.
+func (s *secretService) authorizePersonalSecret(ctx context.Context, name string) error {
+	st, err := s.server.ConsistentState(ctx)
+	if err != nil {
+		return err
+	}
+	if !st.Supports(stateversion.PersonalSecrets) {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the cluster's state version does not support personal secrets yet").
+			Hint("upgrade every server, then run: llmos upgrade finish")
+	}
+	caller := auth.FromContext(ctx)
+	old := st.Secret(state.PersonalScope(caller.UserID()), name)
+	if old != nil && !access.OwnsSecret(caller.UserID(), caller.UserRecord().Limit(), old) {
+		return permissionDenied("personal secret %s was set with a login that has more rights than this login", name).
+			Hint("use that login, or choose another name")
+	}
+	return nil
+}
+
+// secretArguments returns the command-line arguments that select a secret.
+func secretArguments(queue, name string) string {
+	if state.IsPersonalScope(queue) {
+		return "--personal " + name
+	}
+	return access.SecretPath(queue, name)
 }
 
 func (s *secretService) proposeSecretChange(ctx context.Context, c *pb.ChangeSecrets) (index uint64, err error) {
@@ -130,7 +180,7 @@ func (s *secretService) proposeSecretChange(ctx context.Context, c *pb.ChangeSec
 // RemoveSecret deletes a secret. Running tasks keep the value. Tasks that start later fail with an
 // error that names the secret.
 func (s *secretService) RemoveSecret(ctx context.Context, req *pb.RemoveSecretRequest) (*pb.RemoveSecretResponse, error) {
-	queue, err := authorizeSecretQueue(ctx, req.GetQueue(), req.GetName())
+	queue, err := s.authorizeSecretQueue(ctx, req.GetQueue(), req.GetName())
 	if err != nil {
 		return nil, err
 	}
@@ -150,10 +200,16 @@ func (s *secretService) ListSecrets(ctx context.Context, req *pb.ListSecretsRequ
 	}
 	used, principal, resp := jobsUsingSecrets(ctx, st), auth.FromContext(ctx), &pb.ListSecretsResponse{}
 	for k := range st.Secrets() {
-		if req.GetQueue() != "" && req.Queue != access.RootQueue && !state.IsQueueWithin(k.Queue, req.Queue) || !principal.IsAllowed(access.ViewJobs, k.Queue, "") {
+		queue := k.Queue
+		isVisible := principal.IsAllowed(access.ViewJobs, queue, "")
+		if state.IsPersonalScope(queue) {
+			queue = PersonalQueue
+			isVisible = access.OwnsSecret(principal.UserID(), principal.UserRecord().Limit(), k)
+		}
+		if !isVisible || req.GetQueue() != "" && req.Queue != access.RootQueue && !state.IsQueueWithin(queue, req.Queue) {
 			continue
 		}
-		resp.Secrets = append(resp.Secrets, &pb.SecretView{Queue: k.Queue, Name: k.Name, Version: k.Version, SetMs: k.SetMs, UsedBy: used[k],
+		resp.Secrets = append(resp.Secrets, &pb.SecretView{Queue: queue, Name: k.Name, Version: k.Version, SetMs: k.SetMs, UsedBy: used[k],
 			User: cmp.Or(st.User(k.User).GetName(), k.User)})
 	}
 	return resp, nil
@@ -170,7 +226,7 @@ func jobsUsingSecrets(ctx context.Context, st *state.State) map[*pb.Secret][]str
 		seen := map[*pb.Secret]bool{nil: true}
 		for _, role := range job.Spec.GetRoles() {
 			for _, use := range role.Secrets {
-				if k := access.FindSecret(st, state.JobQueue(job.Spec), use.Secret); !seen[k] && len(used[k]) < maxSecretUsersListed {
+				if k := access.FindJobSecret(st, job, use.Secret); !seen[k] && len(used[k]) < maxSecretUsersListed {
 					seen[k], used[k] = true, append(used[k], job.Id)
 				}
 			}
@@ -207,7 +263,11 @@ func (s *secretService) decryptTaskSecrets(st *state.State, node string, req *pb
 			continue
 		}
 		for _, use := range role.Secrets {
-			k := access.FindSecret(st, state.JobQueue(job.Spec), use.Secret)
+			k := access.FindJobSecret(st, job, use.Secret)
+			if k == nil && slices.Contains(job.PersonalSecrets, use.Secret) {
+				return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "personal secret %s was removed, or is no longer available to this job", use.Secret).
+					Hint("to create the secret again, run: llmos secret set --personal %s < FILE", use.Secret)
+			}
 			if k == nil {
 				return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "secret %s of queue %s was removed", use.Secret, state.JobQueue(job.Spec)).
 					Hint("to create the secret again, run: llmos secret set %s < FILE", access.SecretPath(state.JobQueue(job.Spec), use.Secret))
@@ -226,7 +286,7 @@ func decryptSecret(keys *keyring.Manager, k *pb.Secret) ([]byte, error) {
 	value, err := keys.DecryptSecret(k.Sealed, secretAssociatedData(k))
 	if err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot decrypt secret %s: %w", access.SecretPath(k.Queue, k.Name), err).
-			Hint("to set the secret again, run: llmos secret set %s < FILE", access.SecretPath(k.Queue, k.Name))
+			Hint("to set the secret again, run: llmos secret set %s < FILE", secretArguments(k.Queue, k.Name))
 	}
 	return value, nil
 }

@@ -67,6 +67,7 @@ func newUsers(c *cluster) *users {
 	must(`set_queues {queues {name: %q, weight: 1, limits {resource: %q, nominal: %d, borrow: -1, lend: -1}}}`,
 		ownerQueue, Pick(c.World, "gpu", "gpu:H100"), 1000*ownerQuota)
 	must(`change_access {role {person: "ada", role: ACCESS_ROLE_MEMBER, queue: %q}}`, ownerQueue)
+	must(`change_secrets {user: "bob", set {queue: "~bob", name: "token", version: 1, sealed: "x"}}`)
 	must(`create_access_key {key {id: "key", user: "bob", secret_sha256: "%032d"}}`, 0)
 	if c.OneIn(3) {
 		must(`change_pool {set {name: "cloud", max_hosts: 2, gpus: 2, gpu_model: "H100-80GB", cpu_milli: 8000, memory_bytes: %d, create_command: "create",
@@ -174,10 +175,10 @@ func (u *users) submitRun() {
 func (u *users) submitOtherJob() {
 	kinds := [][2]string{
 		{"urgent", "priority: high, count: 3, resources: {gpus: 1}"},
-		{"array", "array: 3, inputs: [base]"},
+		{"array", "array: 3, inputs: [base], secrets: {T: token}"},
 		{"sweep", "sweep: {grid: {lr: [1, 2]}}, resources: {gpus: 1}, checkpoint: {path: out}"},
 		{"elastic", "count: 1..3, resources: {gpus: 1}"},
-		{"nightly", `cron: "@every 90s", inputs: [base]`},
+		{"nightly", `cron: "@every 90s", inputs: [base], secrets: {T: token}`},
 	}
 	kind := Pick(u.c.World, kinds...)
 	u.submit(u.pickUser(), kind[0], kind[1])

@@ -26,7 +26,7 @@ var flagModes = []string{
 	"run -- true", "run job.yaml", "run --again done", "run --continue done", "plan -- true",
 	"shell", "notebook", "notebook done", "serve --no-wait -- true", "serve --no-wait service.yaml", "rollback web --no-wait", "scale web 2",
 	"stop done", "stop --stray", "stop --label study=lr", "update done --priority low", "signal done USR1", "give done bob",
-	"key create", "key rm web", "secret set /token", "secret rm /token",
+	"key create", "key rm web", "secret set /token", "secret rm /token", "secret set token", "secret rm token",
 	"notify add team https://example.com/hook", "notify add team --url-file run.log", "notify rm team", "notify test team",
 	"notify allow https://example.com", "notify smtp localhost:25", "notify smtp --remove",
 	"data push run.log file", "data push . dir", "data push --from https://example.com/f file", "data push --from hf://org/model file", "data adopt 616263646566 file",

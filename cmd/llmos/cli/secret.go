@@ -32,7 +32,8 @@ const secretExample = "  llmos secret set vision/hf-token < ~/.cache/huggingface
 func (a *app) secretCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "secret", Short: "Manage secrets, such as access tokens, for jobs", Args: requireArgCount(0, 0, "a subcommand"), Example: secretExample,
 		Long: `Manage secrets, such as access tokens and passwords. A secret belongs to a queue, and jobs in that
-queue and its child queues can use the secret. The servers store secrets encrypted.
+queue and its child queues can use the secret. A personal secret belongs to you, and only your own
+jobs receive it. The servers store secrets encrypted.
 
 To pass a secret to a job, use "llmos run --secret" or the "secrets" field of the job file.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
@@ -50,14 +51,22 @@ The secret's path determines which jobs can use the secret:
   /NAME       all jobs
   NAME        jobs in your own queue
 
+With --personal, only the jobs that you submit afterwards receive the secret NAME. For those jobs, it
+overrides a queue's secret of the same name. Operators and administrators can still read the value
+with "llmos exec" in such a job. If you share the job, so can the members of its queue.
+
 No command displays a secret's value. Only tasks that request the secret receive the value. After
 you update a secret, running tasks keep the previous value.`}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
+	personal := cmd.Flags().Bool("personal", false, "store a personal secret, which only your own jobs receive")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		queue, name := splitSecretPath(args[0])
+		queue, name, err := parseSecretArgument(args[0], *personal)
+		if err != nil {
+			return err
+		}
 		value, err := a.readSecretValue(cmd.Context())
 		if err != nil {
 			return err
@@ -65,12 +74,40 @@ you update a secret, running tasks keep the previous value.`}
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			resp, err := pb.NewSecretServiceClient(s).SetSecret(ctx, &pb.SetSecretRequest{Queue: queue, Name: name, Value: value})
 			if err != nil {
-				return err
+				return explainSecretError(err, queue)
+			}
+			if resp.ReplacedUser != "" {
+				a.eprintf("note: you replaced the value that %s set, for all jobs that use secret %s\n", resp.ReplacedUser, args[0])
+				a.eprintf("to store a secret for only your own jobs, run: llmos secret set --personal %s < FILE\n", name)
 			}
 			return a.printResult(&output, resp, func() { a.printf("stored secret %s, version %d\n", args[0], resp.Version) })
 		})
 	}
 	return cmd
+}
+
+// parseSecretArgument returns the queue and the name for a request.
+func parseSecretArgument(arg string, personal bool) (queue, name string, err error) {
+	queue, name = splitSecretPath(arg)
+	if !personal {
+		return queue, name, nil
+	}
+	if queue != "" {
+		return "", "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--personal cannot be used with a queue").
+			Hint("use only the secret's name: --personal %s", name)
+	}
+	return api.PersonalQueue, name, nil
+}
+
+// explainSecretError replaces the error of a server that mistakes api.PersonalQueue for a queue.
+func explainSecretError(err error, queue string) error {
+	message := fault.From(err).Fault.Message
+	namesQueue := strings.Contains(message, `queue "~"`) || strings.Contains(message, "in queue ~")
+	if queue != api.PersonalQueue || !namesQueue {
+		return err
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the server does not support personal secrets").
+		Hint("upgrade every server, then run: llmos upgrade finish")
 }
 
 // splitSecretPath splits QUEUE/NAME into queue and name. For /NAME, the queue is the root.
@@ -147,7 +184,11 @@ func (a *app) showSecrets(all []*pb.SecretView) {
 		if used == "" {
 			used = "-"
 		}
-		fmt.Fprintln(w, strings.Join([]string{strings.TrimSuffix(k.Queue, "/") + "/" + k.Name, strconv.FormatUint(k.Version, 10),
+		name := strings.TrimSuffix(k.Queue, "/") + "/" + k.Name
+		if k.Queue == api.PersonalQueue {
+			name = k.Name + " (personal)"
+		}
+		fmt.Fprintln(w, strings.Join([]string{name, strconv.FormatUint(k.Version, 10),
 			time.UnixMilli(k.SetMs).In(a.location).Format(time.DateOnly), k.User, used}, "\t"))
 	}
 }
@@ -162,12 +203,16 @@ If the secret has leaked, also revoke the credential with the provider that issu
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
+	personal := cmd.Flags().Bool("personal", false, "delete one of your personal secrets")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		queue, name := splitSecretPath(args[0])
+		queue, name, err := parseSecretArgument(args[0], *personal)
+		if err != nil {
+			return err
+		}
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			resp, err := pb.NewSecretServiceClient(s).RemoveSecret(ctx, &pb.RemoveSecretRequest{Queue: queue, Name: name})
 			if err != nil {
-				return err
+				return explainSecretError(err, queue)
 			}
 			return a.printResult(&output, resp, func() { a.printf("deleted secret %s\n", args[0]) })
 		})

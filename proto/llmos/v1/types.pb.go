@@ -3409,7 +3409,12 @@ type Job struct {
 	// Describes written files that are only on a task's node.
 	FilesNotice string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
 	// For a sweep with an output that all runs share, the best of the runs that have finished.
-	BestRun       *BestRun `protobuf:"bytes,2340,opt,name=best_run,json=bestRun,proto3" json:"best_run,omitempty"`
+	BestRun *BestRun `protobuf:"bytes,2340,opt,name=best_run,json=bestRun,proto3" json:"best_run,omitempty"`
+	// The secret names that refer to personal secrets of the job's owner, sorted.
+	PersonalSecrets []string `protobuf:"bytes,2341,rep,name=personal_secrets,json=personalSecrets,proto3" json:"personal_secrets,omitempty"`
+	// True if the job was transferred or another user has updated it, or if such a job created it.
+	// The job then gets no personal secrets. Unlike limit, this also applies to cluster operators.
+	OtherAuthor   bool `protobuf:"varint,2342,opt,name=other_author,json=otherAuthor,proto3" json:"other_author,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3848,6 +3853,20 @@ func (x *Job) GetBestRun() *BestRun {
 		return x.BestRun
 	}
 	return nil
+}
+
+func (x *Job) GetPersonalSecrets() []string {
+	if x != nil {
+		return x.PersonalSecrets
+	}
+	return nil
+}
+
+func (x *Job) GetOtherAuthor() bool {
+	if x != nil {
+		return x.OtherAuthor
+	}
+	return false
 }
 
 // BestRun identifies the run of a sweep that provides the sweep's outputs.
@@ -9747,7 +9766,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x9d\x11\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xf9\x11\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -9818,7 +9837,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x12evaluation_metrics\x18\xfc\x11 \x03(\v2\x1a.llmos.v1.EvaluationMetricB\x04\xc0\xf3\x18\tR\x11evaluationMetrics\x12*\n" +
 	"\rwritten_ranks\x18\xb8\x12 \x01(\x05B\x04\xc0\xf3\x18\tR\fwrittenRanks\x12(\n" +
 	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\x123\n" +
-	"\bbest_run\x18\xa4\x12 \x01(\v2\x11.llmos.v1.BestRunB\x04\xc0\xf3\x18\tR\abestRun\"q\n" +
+	"\bbest_run\x18\xa4\x12 \x01(\v2\x11.llmos.v1.BestRunB\x04\xc0\xf3\x18\tR\abestRun\x120\n" +
+	"\x10personal_secrets\x18\xa5\x12 \x03(\tB\x04\xc0\xf3\x18\tR\x0fpersonalSecrets\x12(\n" +
+	"\fother_author\x18\xa6\x12 \x01(\bB\x04\xc0\xf3\x18\tR\votherAuthor\"q\n" +
 	"\aBestRun\x12\x17\n" +
 	"\x06metric\x18\xa4\x12 \x01(\tR\x06metric\x12\x16\n" +
 	"\x06job_id\x18\xa5\x12 \x01(\tR\x05jobId\x12 \n" +
