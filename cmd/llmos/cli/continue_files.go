@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/spf13/cobra"
+
 	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -40,4 +42,32 @@ func (a *app) continueFrom(ctx context.Context, s *session, id string, spec *pb.
 	role.Inputs = slices.DeleteFunc(role.Inputs, func(in *pb.InputSpec) bool { return in.Path == taskconventions.WrittenFilesInput })
 	role.Inputs = append(role.Inputs, &pb.InputSpec{Artifact: files.Artifact, Path: taskconventions.WrittenFilesInput})
 	return nil
+}
+
+// prepareInteractiveJob returns the spec that `llmos shell` or `llmos notebook` submits: fresh with
+// its code uploaded, or with --continue the earlier job with the program of fresh.
+func (a *app) prepareInteractiveJob(cmd *cobra.Command, s *session, r *runFlags, fresh *pb.JobSpec) (*pb.JobSpec, error) {
+	if r.continued == "" {
+		return fresh, a.newJobPreparer(s, r, true).prepareJobs(cmd.Context(), fresh)
+	}
+	if err := r.rejectFlagsForRerun(cmd); err != nil {
+		return nil, err
+	}
+	spec, err := a.specForRerun(cmd, s, r)
+	if err != nil {
+		return nil, err
+	}
+	if !isInteractiveSpec(spec) {
+		return nil, invalidInputf("job %s is not a shell or a notebook", r.continued).Hint("to resume the job from its checkpoint, run: llmos run --continue %s", r.continued)
+	}
+	role, program := spec.Roles[0], fresh.Roles[0]
+	if cmd.Flags().Changed("idle") || !slices.Equal(role.Ports, program.Ports) {
+		role.IdleAfterMs = program.IdleAfterMs
+	}
+	role.Command, role.Ports = program.Command, program.Ports
+	return spec, nil
+}
+
+func (r *runFlags) addContinueFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&r.continued, "continue", "", "start with the settings and the files of the stopped shell or notebook `JOB`")
 }

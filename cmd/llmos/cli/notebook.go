@@ -66,7 +66,7 @@ func (a *app) notebookCommand() *cobra.Command {
 				return invalidInputf("%s takes at most one job", cmd.CommandPath()).Hint("omit the job to start a new notebook, or reconnect to a notebook, as in: llmos notebook notebook-1")
 			}
 			if len(args) == 1 {
-				return rejectFlags(cmd.Flags(), "when you reconnect to the job "+args[0], "omit the flag, or omit the job to start a new notebook", append(specFlagNames(), "idle")...)
+				return rejectFlags(cmd.Flags(), "when you reconnect to the job "+args[0], "omit the flag, or omit the job to start a new notebook", append(specFlagNames(), "idle", "continue")...)
 			}
 			if v.idleTimeout < 0 {
 				return invalidInputf("invalid --idle %s: must not be negative", v.idleTimeout).Hint("use a duration such as 2h, or omit --idle")
@@ -84,7 +84,7 @@ func (a *app) notebookCommand() *cobra.Command {
 			}
 			v.cluster = s.Client
 			if len(args) == 0 {
-				return s.diagnoseError(v.submitAndConnect(cmd, a.newJobPreparer(s, &v.flags, true)))
+				return s.diagnoseError(v.submitAndConnect(cmd, s))
 			}
 			v.job = args[0]
 			return s.diagnoseError(v.connectToExisting(cmd.Context()))
@@ -93,6 +93,7 @@ func (a *app) notebookCommand() *cobra.Command {
 	cmd.Flags().IntVar(&v.port, "port", 0, "local `PORT` for JupyterLab (default: 8888, or a free port if 8888 is in use)")
 	cmd.Flags().BoolVar(&v.noBrowser, "no-browser", false, "print the JupyterLab URL without opening a browser")
 	cmd.Flags().DurationVar(&v.idleTimeout, "idle", 0, "stop a new notebook job after `DURATION` without user activity, even if kernels are busy (default: never)")
+	v.flags.addContinueFlag(cmd)
 	v.flags.conn.addFlags(cmd)
 	v.flags.spec.addInteractiveFlags(cmd.Flags())
 	return cmd
@@ -102,14 +103,14 @@ func (s *notebookSession) logf(format string, args ...any) { s.a.eprintf(format+
 
 // submitAndConnect submits a notebook job and connects to it. If the wait for Jupyter fails or is
 // interrupted, the job is stopped.
-func (s *notebookSession) submitAndConnect(cmd *cobra.Command, preparer *jobPreparer) error {
+func (s *notebookSession) submitAndConnect(cmd *cobra.Command, cluster *session) error {
 	spec, err := s.a.specForInteractiveJob(cmd.Flags(), &s.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
 	if err != nil {
 		return err
 	}
 	spec.Roles[0].Ports, spec.Roles[0].IdleAfterMs = []string{notebookPortName}, s.idleTimeout.Milliseconds()
 	ctx := cmd.Context()
-	if err := preparer.prepareJobs(ctx, spec); err != nil {
+	if spec, err = s.a.prepareInteractiveJob(cmd, cluster, &s.flags, spec); err != nil {
 		return err
 	}
 	submitted, err := s.cluster.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: spec})

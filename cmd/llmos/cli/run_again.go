@@ -25,7 +25,28 @@ func (r *runFlags) earlierJob() (flag, job string) {
 // resubmitJob implements `llmos run --again` and `llmos run --continue`. It submits the spec of an
 // earlier job, modified by the flags.
 func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
-	flag, earlier := r.earlierJob()
+	if err := r.rejectFlagsForRerun(cmd); err != nil {
+		return err
+	}
+	s, err := a.openSession(cmd.Context(), &r.conn)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	spec, err := a.specForRerun(cmd, s, r)
+	if err != nil {
+		return err
+	}
+	b := &submission{specs: []*pb.JobSpec{spec}}
+	if err := r.validateWaitFlags(b); err != nil {
+		return err
+	}
+	return a.submitAll(cmd.Context(), s, r, b)
+}
+
+// rejectFlagsForRerun returns an error for a flag that cannot change an earlier job.
+func (r *runFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
+	flag, _ := r.earlierJob()
 	if err := rejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's environment", "submit the command or the job file again with --no-environment", "no-environment"); err != nil {
 		return err
 	}
@@ -38,52 +59,49 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's parameters", "submit the command or the job file again", "param", "param-file"); err != nil {
 		return err
 	}
-	s, err := a.openSession(cmd.Context(), &r.conn)
-	if err != nil {
-		return err
-	}
-	defer s.close()
+	return nil
+}
+
+// specForRerun returns the spec of the earlier job, modified by the flags.
+func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.JobSpec, error) {
+	_, earlier := r.earlierJob()
 	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.timeout)
 	defer cancel()
 	id, err := resolveRerunJob(ctx, s, earlier)
 	if err != nil {
-		return s.diagnoseError(err)
+		return nil, s.diagnoseError(err)
 	}
 	spec, err := submit.BuildRerunSpec(ctx, s, id, a.now())
 	if err != nil {
-		return s.diagnoseError(err)
+		return nil, s.diagnoseError(err)
 	}
 	if r.continued != "" {
 		if err := a.continueFrom(ctx, s, id, spec); err != nil {
-			return s.diagnoseError(err)
+			return nil, s.diagnoseError(err)
 		}
 	}
 	removeSharedGitLabels(spec)
 	if err := labelSweepRerun(ctx, s, id, spec); err != nil {
-		return s.diagnoseError(err)
+		return nil, s.diagnoseError(err)
 	}
 	if spec.Array != nil && (cmd.Flags().Changed("array") || cmd.Flags().Changed("after")) {
 		if err := submit.RestorePerIndexDependencies(ctx, s, id, spec); err != nil {
-			return s.diagnoseError(err)
+			return nil, s.diagnoseError(err)
 		}
 	}
-	b := &submission{specs: []*pb.JobSpec{spec}}
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
-		return err
+		return nil, err
 	}
 	if cmd.Flags().Changed("after") && slices.ContainsFunc(subjobs.Roles(spec), func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
 		if err := submit.UnpinUpstreamInputs(ctx, s, spec); err != nil {
-			return s.diagnoseError(err)
+			return nil, s.diagnoseError(err)
 		}
-	}
-	if err := r.validateWaitFlags(b); err != nil {
-		return err
 	}
 	if cmd.Flags().Changed("env") {
 		a.printWarnings(submit.LiteralReferenceWarnings(spec))
 	}
 	a.warnIfCodeChanged(cmd.Context(), s, id, spec)
-	return a.submitAll(cmd.Context(), s, r, b)
+	return spec, nil
 }
 
 // resolveRerunJob returns the ID of the job that idOrName selects. A job that another user wrote must be
@@ -95,7 +113,7 @@ func resolveRerunJob(ctx context.Context, s *session, idOrName string) (string, 
 		return job.GetId(), err
 	}
 	users, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{})
-	if err == nil && (job.GetUser() != users.Caller || job.GetLimit().GetOtherAuthor()) {
+	if err == nil && (job.GetUser() != users.Caller || job.GetOtherAuthor() || job.GetLimit().GetOtherAuthor()) {
 		err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the newest job named %s is %s, which another user wrote", idOrName, job.GetId()).
 			Hint("to run that job's program with your rights, run: llmos run --again %s; to find your own job, run: llmos ps --all", job.GetId())
 	}

@@ -49,6 +49,7 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 	flags.SortFlags = false
 	flags.DurationVar(&f.idle, "idle", defaultShellIdleTimeout, "stop the shell's job after `DURATION` with no user, CPU or GPU activity")
 	flags.BoolVar(&f.keep, "keep", false, "keep the job running after the shell exits")
+	f.run.addContinueFlag(cmd)
 	f.run.spec.addInteractiveFlags(flags)
 	return cmd
 }
@@ -68,7 +69,7 @@ func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
 		return err
 	}
 	defer s.close()
-	if err := a.newJobPreparer(s, &f.run, true).prepareJobs(ctx, spec); err != nil {
+	if spec, err = a.prepareInteractiveJob(cmd, s, &f.run, spec); err != nil {
 		return err
 	}
 	f.run.requestID = newRequestID()

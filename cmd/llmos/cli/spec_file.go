@@ -22,6 +22,11 @@ func (a *app) parseJobFileWithFlags(ctx context.Context, set changedFlags, flags
 	dir := filepath.Dir(path)
 	readFile := parameterFileReader(ctx)
 	f, err := jobspec.ParseWithOverride(name, path, src, readFile, func(f *jobspec.File) error {
+		// Clients call a service by the model name that follows from the name in the file.
+		if spec := f.Spec; spec.Service != nil {
+			name, generated := spec.Name, spec.GenerateName
+			defer func() { spec.Name, spec.GenerateName = name, generated }()
+		}
 		return flags.overrideFile(a, set, f, dir)
 	})
 	if errs, ok := errors.AsType[jobspec.ErrorList](err); ok {
@@ -31,6 +36,9 @@ func (a *app) parseJobFileWithFlags(ctx context.Context, set changedFlags, flags
 	}
 	if err != nil {
 		return nil, err
+	}
+	if f.Spec.Service != nil && set.Changed("name") {
+		f.Spec.Name, f.Spec.GenerateName = flags.name, ""
 	}
 	flags.fromFile = true
 	flags.imports = append(flags.imports, f.Imports()...)

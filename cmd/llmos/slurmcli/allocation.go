@@ -147,7 +147,7 @@ func (c *command) connectToNumber(ctx context.Context, number string) (job *slur
 	if err != nil {
 		return nil, false, err
 	}
-	isForeign = view.Job.User != caller || view.Job.Limit.GetOtherAuthor()
+	isForeign = view.Job.User != caller || view.Job.OtherAuthor || view.Job.Limit.GetOtherAuthor()
 	job, err = c.connectToJob(ctx, view)
 	return job, isForeign, err
 }
