@@ -48,10 +48,6 @@ func (a *applier) publishWrittenFiles(nodeID string, next *pb.ArtifactVersion) *
 	next.Version, next.CreatedMs, next.User = artifact.Made, a.txn.TimeMS(), job.User
 	next.Source = fmt.Sprintf("job %s, rank %d", job.Id, next.Rank)
 	next.BuildInputs = nil
-	next.Copies = 1
-	if role := job.Spec.Roles[0]; taskconventions.IsInteractive(role.Command, role.Ports) {
-		next.Copies = state.DefaultReplicaCount // the next attempt cannot start without the files
-	}
 	a.setRetention(next, taskconventions.WrittenFilesRetention.Milliseconds())
 	a.txn.PutArtifactVersion(next)
 	a.txn.PutArtifact(artifact)

@@ -102,6 +102,9 @@ func (p *promises) checkJobChange(old, job *pb.Job) {
 	if job.State == pb.JobState_JOB_STATE_FAILED && job.EndReason.GetKind() != pb.EndKind_END_KIND_DEPENDENCY_UNMET {
 		c.Failf("job %s failed without a fault: %s", job.Id, job.Reason)
 	}
+	if job.State == pb.JobState_JOB_STATE_SUCCEEDED && state.JobName(job.Spec) == writingJob && len(c.State().WrittenFiles(job, 0)) == 0 {
+		c.Failf("job %s has succeeded, but its written files are not stored", job.Id)
+	}
 	if reason := job.Serving.GetWeights().GetRejectedReason(); reason != "" && job.Spec.Service.Weights.Artifact == nil {
 		c.Failf("service %s rejected valid weights without a fault: %s", job.Id, reason)
 	}

@@ -13,10 +13,12 @@ import (
 	"llmos/agent/weights"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 const (
 	lastStep       = 6
+	writingJob     = "urgent" // name of the jobs that write files into their working directory
 	stagingTimeout = 2 * time.Minute
 )
 
@@ -224,6 +226,12 @@ func (t *task) publishAndExit() {
 		t.saves++
 		digest := t.n.store.addUnreported(content{producer: a.Task.JobId})
 		t.n.store.addAndReport(&pb.Checkpoint{JobId: a.Task.JobId, Epoch: a.Task.Epoch, Artifact: a.Outputs[0].Artifact, Name: "out", ManifestSha256: digest, SizeBytes: 1, Files: 1})
+	}
+	if a.JobName == writingJob && t.saves == 0 {
+		t.saves++
+		t.n.store.addAndReport(&pb.Checkpoint{JobId: a.Task.JobId, Epoch: a.Task.Epoch, Rank: a.Task.Rank, Name: "files", SizeBytes: 1, Files: 1,
+			Artifact:       taskconventions.WrittenFilesArtifact(a.Task.JobId, a.JobSubmittedMs, a.Task.Rank, ""),
+			ManifestSha256: t.n.store.addUnreported(content{producer: t.id()})})
 	}
 	for _, ref := range t.n.store.refs {
 		if ref.checkpoint.JobId == a.Task.JobId && !ref.acknowledged {

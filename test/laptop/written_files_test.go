@@ -1,0 +1,87 @@
+package laptop
+
+import (
+	"strings"
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
+)
+
+// waitForAttempt waits until an attempt of a job runs, and returns the ID of its node.
+func (l *laptop) waitForAttempt(job string, epoch uint64) string {
+	view := l.WaitForJob(job, "a running attempt", func(v *pb.JobView) bool {
+		return v.GetAttempt().GetEpoch() == epoch && v.GetAttempt().GetRunningMs() > 0
+	})
+	return view.Tasks[0].NodeId
+}
+
+func TestShellKeepsItsEditsAcrossAttemptsAndJobs(t *testing.T) {
+	l := startLaptop(t, 2, "--devices", "1xH100-80GB")
+	l.writeProjectFiles("code.txt", "original\n", "old/gone.txt", "x", "lib/same.txt", "same\n")
+	l.runCLI("config", "set", "min_run=off").checkOutput(0)
+	l.runCLI("shell", "--keep", "--name", "box", "--gpus", "1", "--", "sh", "-ec",
+		"echo one >code.txt; rm -r old; echo hidden >.rc; mkdir empty; ln -s /bin/sh lib/sh; chmod 700 lib/same.txt").checkOutput(0)
+	const check = "test ! -e old; test -x lib/sh; test -x lib/same.txt; test -w empty; cat .rc lib/same.txt code.txt; "
+
+	l.runCLI("run", "--wait", "--priority", "high", "-n", "2", "--gpus", "1", "--", "true").checkOutput(0)
+	second := l.waitForAttempt("box", 2)
+	l.runCLI("exec", "-n", "box", "--", "sh", "-ec", check+"echo two >>code.txt").checkOutput(0, "hidden\nsame\none\n")
+
+	l.runCLI("drain", "--now", second).checkOutput(0)
+	third := l.waitForAttempt("box", 3)
+	l.runCLI("exec", "-n", "box", "--", "sh", "-ec", check+"echo three >>code.txt").checkOutput(0, "hidden\nsame\none\ntwo\n")
+
+	l.runCLI("stop", "box").checkOutput(0)
+	l.runCLI("wait", "box")
+	l.runCLI("drain", "--undo", second).checkOutput(0)
+	l.runCLI("drain", third).checkOutput(0)
+	l.runCLI("shell", "--continue", "box", "--", "sh", "-ec", check+"rm .rc").checkOutput(0, "one", "two", "three")
+
+	l.runCLI("wait", "box")
+	l.runCLI("run", "--continue", "box").checkOutput(0)
+	l.waitForAttempt("box-3", 1)
+	l.runCLI("exec", "-n", "box", "--", "sh", "-ec", "test ! -e .rc; cat code.txt").checkOutput(0, "one\ntwo\nthree\n")
+	l.runCLI("notebook", "--continue", "true-1").checkOutput(2, "job true-1 is not a shell or a notebook")
+	l.runCLI("data", "ls").checkOutput(0, "!written")
+}
+
+func TestPullCoversEveryAttemptAndOutlivesTheNode(t *testing.T) {
+	l := startLaptop(t, 2)
+	l.writeProjectFiles("job.yaml", `name: job
+retries: 1
+command: |
+  echo $LLMOS_EPOCH | tee last only-$LLMOS_EPOCH
+  test $LLMOS_EPOCH = 2 || exit 1
+  echo waiting; exec sleep 600
+`)
+	l.runCLI("run", "job.yaml").checkOutput(0)
+	node := l.waitForAttempt("job", 2)
+	l.WaitForLog("job", "waiting")
+	pull := func(dir string, flags ...string) commandResult {
+		l.runCLI(append([]string{"pull", "job", dir}, flags...)...).checkOutput(0)
+		return l.runProgram("", "grep", "-r", ".", dir)
+	}
+	pull("running").checkOutput(0, "last:2", "only-1:1", "only-2:2")
+	pull("first", "--attempt", "1").checkOutput(0, "last:1", "!only-2")
+	l.runCLI("pull", "--attempt", "3", "job").checkOutput(3, "job job-1 has no attempt 3 with rank 0")
+
+	l.runCLI("exec", "-n", "job", "--", "truncate", "-s", "300M", "large").checkOutput(0)
+	l.runCLI("stop", "job").checkOutput(0)
+	l.runCLI("wait", "job")
+	l.runCLI("why", "job").checkOutput(0, "1 written file (300 MiB) is only on node", "declare an output, or run: llmos pull --rank 0 job-1")
+	l.runCLI("drain", node).checkOutput(0)
+	wait.For(t, "the copies", func() bool { return !strings.Contains(l.runCLI("nodes").stdout, "must still be copied") })
+	l.runCLI("nodes", "rm", "--revoke", node).checkOutput(0)
+	pull("moved").checkOutput(0, "last:2", "only-1:1", "only-2:2", "!large")
+}
+
+func TestMissingOutputKeepsTheFilesAndIsNotRetried(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("train.yaml", "{command: echo weights >model, retries: 2, outputs: [{path: modle, artifact: model}]}")
+	l.runCLI("run", "--wait", "train.yaml").checkOutput(1)
+	l.WaitForJob("train", "one attempt", func(v *pb.JobView) bool { return v.Job.Epoch == 1 })
+	l.runCLI("why", "train").checkOutput(0, "to download the files that the job wrote, run: llmos pull train-1")
+	l.runCLI("pull", "train", "saved").checkOutput(0)
+	l.runProgram("", "cat", "saved/model").checkOutput(0, "weights")
+}
