@@ -33,8 +33,8 @@ func (a *applier) giveJob(c *pb.GiveJob, r *pb.Result) *pb.Fault {
 	}
 	for _, id := range ids {
 		next := state.CopyJob(a.txn.Job(id))
-		if len(next.PersonalSecrets) > 0 && next.Epoch > 0 {
-			return conflictError("stop the job, and let the other user continue it or submit it again",
+		if len(next.PersonalSecrets) > 0 && (next.Epoch > 0 || continuesWrittenFiles(next)) {
+			return conflictError("stop the job, and let the other user submit it again",
 				"cannot transfer job %s: the tasks and files of %s can contain the personal secret %s",
 				job.Id, id, next.PersonalSecrets[0])
 		}

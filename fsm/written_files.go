@@ -86,3 +86,13 @@ func (a *applier) checkNotReservedName(name string) *pb.Fault {
 	}
 	return a.checkNotWeightsName(name)
 }
+
+// continuesWrittenFiles reports whether a job starts with the written files of another job.
+func continuesWrittenFiles(job *pb.Job) bool {
+	for in := range state.JobInputs(job.Spec) {
+		if in.Path == taskconventions.WrittenFilesInput {
+			return true
+		}
+	}
+	return false
+}

@@ -42,7 +42,7 @@ func Install(taskDir, staged string, hasCheckpointDir bool) error {
 			return err
 		}
 	}
-	x := index{Files: map[string]fileState{}, Modes: map[string]fs.FileMode{}}
+	x := index{Files: map[string]fileState{}, Identities: map[string]fileIdentity{}}
 	if hasCheckpointDir {
 		x.CheckpointDir = filepath.Base(exec.DefaultCheckpointDir(taskDir))
 	}
@@ -53,7 +53,7 @@ func Install(taskDir, staged string, hasCheckpointDir bool) error {
 		info, err := d.Info()
 		if err == nil {
 			x.Files[name] = stateOf(info)
-			x.Modes[name] = info.Mode().Perm()
+			x.Identities[name] = identityOf(info)
 		}
 		return err
 	})
@@ -129,7 +129,6 @@ func (c *cleaner) cleanEntry(name string, depth int) (kept bool, err error) {
 	if err != nil {
 		return true, err
 	}
-	installed, wasInstalled := c.index.Files[name]
 	switch {
 	case !c.keepAll && c.index.isNoResult(name):
 		return false, c.root.RemoveAll(name)
@@ -139,7 +138,7 @@ func (c *cleaner) cleanEntry(name string, depth int) (kept bool, err error) {
 		if kept, err = c.cleanDir(name, depth-1); kept || err != nil {
 			return true, err
 		}
-	case wasInstalled && stateOf(info) == installed && !c.index.hasOtherMode(name, info.Mode()):
+	case c.index.isUnchanged(name, stateOf(info), identityOf(info)):
 	case info.Mode().IsRegular(), c.keepAll:
 		return true, nil
 	}

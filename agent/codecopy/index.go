@@ -24,19 +24,33 @@ type index struct {
 	Files map[string]fileState // by slash-separated path; includes directories and links
 	// The directory with the checkpoints that llmos stores by itself, or "".
 	CheckpointDir string
-	Modes         map[string]fs.FileMode // permissions, by path
-	Stored        []string               // further paths that llmos stores by itself
-	Interactive   bool                   // the task is a shell or notebook, and its earlier files are restored
-	Scratch       bool                   // the files are large, and the node may delete them as soon as it needs the space
+	Identities    map[string]fileIdentity // by path; missing if an earlier release wrote the index
+	KeepHidden    bool                    // a missing output may be in a hidden directory
+	Stored        []string                // further paths that llmos stores by itself
+	Interactive   bool                    // the task is a shell or notebook, and its earlier files are restored
+	Scratch       bool                    // the files are large, and the node may delete them as soon as it needs the space
 }
 
 type fileState struct{ Size, ModifiedNS int64 }
 
 func stateOf(info fs.FileInfo) fileState { return fileState{info.Size(), info.ModTime().UnixNano()} }
 
-func (x *index) hasOtherMode(name string, mode fs.FileMode) bool {
-	installed, known := x.Modes[name]
-	return known && installed != mode.Perm()
+// fileIdentity reveals the changes that keep a file's size and time, such as a chmod or a rename.
+type fileIdentity struct {
+	Mode  uint32 // includes the file type
+	Inode uint64
+}
+
+func identityOf(info fs.FileInfo) fileIdentity {
+	stat := info.Sys().(*syscall.Stat_t)
+	return fileIdentity{uint32(stat.Mode), stat.Ino}
+}
+
+// isUnchanged reports whether a path is still as it was installed.
+func (x *index) isUnchanged(name string, state fileState, identity fileIdentity) bool {
+	installed, wasInstalled := x.Files[name]
+	original, known := x.Identities[name]
+	return wasInstalled && installed == state && (!known || original == identity)
 }
 
 // isNoResult reports whether a path is a cache, or is stored in another way.
@@ -49,7 +63,7 @@ func (x *index) isNoResult(name string) bool {
 	}
 	// The working directory is also HOME, so programs create hidden directories for their caches there.
 	isHidden := strings.HasPrefix(name, ".") && !strings.Contains(name, "/")
-	return isHidden && !x.Interactive || name == ".cache" || name == x.CheckpointDir || slices.Contains(x.Stored, name)
+	return isHidden && !x.Interactive && !x.KeepHidden || name == ".cache" || name == x.CheckpointDir || slices.Contains(x.Stored, name)
 }
 
 func readIndex(taskDir string) (x index, err error) {
@@ -77,11 +91,20 @@ func writeIndex(taskDir string, x index) error {
 // MarkInteractive records that the working directory of a shell or notebook is complete. Hidden
 // files, links and deletions then count as changes too.
 func MarkInteractive(taskDir string) error {
+	return updateIndex(taskDir, func(x *index) { x.Interactive = true })
+}
+
+// KeepHiddenFiles makes the hidden files of a task count as results.
+func KeepHiddenFiles(taskDir string) error {
+	return updateIndex(taskDir, func(x *index) { x.KeepHidden = true })
+}
+
+func updateIndex(taskDir string, change func(*index)) error {
 	x, err := readIndex(taskDir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	x.Interactive = true
+	change(&x)
 	return writeIndex(taskDir, x)
 }
 

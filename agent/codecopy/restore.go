@@ -19,9 +19,9 @@ const maxLayoutBytes = 64 << 20
 // RestoreOptions describes the task whose files Restore puts back.
 type RestoreOptions struct {
 	UID, GID int // owner of new directories and links; negative keeps the agent's
-	// Links allows symbolic links, which can point anywhere. It must be false if the agent will still
-	// prepare a path inside the working directory.
-	Links bool
+	// CheckpointDir is the relative path of the task's checkpoint directory, or "". The agent prepares
+	// that path later, so no restored link may redirect it.
+	CheckpointDir string
 }
 
 // Restore applies the written files of an earlier task, which are staged in a directory, to the
@@ -39,6 +39,7 @@ func Restore(taskDir, staged string, o RestoreOptions) error {
 		return err
 	}
 	defer home.Close()
+	inMemory, _ := home.Readlink(o.CheckpointDir)
 	for _, name := range l.Deleted {
 		if err := home.RemoveAll(name); err != nil {
 			return err
@@ -55,9 +56,6 @@ func Restore(taskDir, staged string, o RestoreOptions) error {
 			return err
 		}
 	}
-	if !o.Links {
-		return nil
-	}
 	for name, target := range l.Links {
 		if err := home.RemoveAll(name); err != nil {
 			return err
@@ -68,6 +66,18 @@ func Restore(taskDir, staged string, o RestoreOptions) error {
 		if err := home.Lchown(name, o.UID, o.GID); err != nil {
 			return err
 		}
+	}
+	return checkStaysInside(home, o.CheckpointDir, inMemory)
+}
+
+// checkStaysInside returns an error if a link leads the path out of home. The path itself may be a
+// link to allowedTarget.
+func checkStaysInside(home *os.Root, path, allowedTarget string) error {
+	if target, _ := home.Readlink(path); path == "" || target != "" && target == allowedTarget {
+		return nil
+	}
+	if _, err := home.Stat(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("the checkpoint path %s is not inside the working directory: %w", path, err)
 	}
 	return nil
 }

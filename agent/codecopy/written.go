@@ -48,13 +48,9 @@ type File struct {
 
 // Omitted counts the written files that a copy lacks.
 type Omitted struct {
-	Files int
-	Bytes int64
-}
-
-func (o *Omitted) add(f File) {
-	o.Files++
-	o.Bytes += f.Size
+	Files      int // above the limits
+	Bytes      int64
+	Unreadable int // files and directories
 }
 
 // layout holds the changes that regular files cannot express.
@@ -84,9 +80,13 @@ func Scan(taskDir string, excluded []string) (*Written, error) {
 		name := path.Join(e.Dir, e.Name)
 		delete(missing, name)
 		switch {
-		case e.Depth > maxScanDepth || len(w.Files)+len(w.layout.Links)+len(w.layout.Dirs) > maxScannedFiles:
-			return fmt.Errorf("the directory has more than %d files or %d levels", maxScannedFiles, maxScanDepth)
+		case len(w.Files)+len(w.layout.Links)+len(w.layout.Dirs) > maxScannedFiles:
+			return fmt.Errorf("the directory has more than %d files", maxScannedFiles)
 		case slices.Contains(excluded, name) || e.Depth > 0 && !isCleaned && x.isNoResult(name):
+			skipped = append(skipped, name+"/")
+			return fs.SkipDir
+		case e.IsDir() && (e.Depth == maxScanDepth || w.owner != 0 && e.Stat.Mode&0o500 != 0o500):
+			w.Omitted.Unreadable++
 			skipped = append(skipped, name+"/")
 			return fs.SkipDir
 		case e.Depth > 0:
@@ -98,7 +98,7 @@ func Scan(taskDir string, excluded []string) (*Written, error) {
 		w.Close()
 		return nil, err
 	}
-	if x.Interactive && !slices.Contains(excluded, ".") {
+	if x.Interactive && !slices.Contains(skipped, "./") {
 		for _, name := range slices.Sorted(maps.Keys(missing)) {
 			if !slices.ContainsFunc(skipped, func(dir string) bool { return strings.HasPrefix(name, dir) }) {
 				w.layout.Deleted = append(w.layout.Deleted, name)
@@ -124,8 +124,7 @@ func (w *Written) openHome(taskDir string) error {
 }
 
 func (w *Written) addEntry(x *index, name string, e *taskfs.Entry) {
-	installed, wasInstalled := x.Files[name]
-	if wasInstalled && installed == (fileState{e.Stat.Size, e.Stat.Mtim.Nano()}) && !x.hasOtherMode(name, fs.FileMode(e.Stat.Mode)) {
+	if x.isUnchanged(name, fileState{e.Stat.Size, e.Stat.Mtim.Nano()}, fileIdentity{e.Stat.Mode, e.Stat.Ino}) {
 		return
 	}
 	switch kind := e.Stat.Mode & syscall.S_IFMT; {
@@ -134,7 +133,10 @@ func (w *Written) addEntry(x *index, name string, e *taskfs.Entry) {
 	case !x.Interactive:
 	case kind == syscall.S_IFLNK:
 		w.layout.Links[name] = ""
-	case kind == syscall.S_IFDIR && !wasInstalled:
+	case kind == syscall.S_IFDIR && x.Identities[name].Mode&syscall.S_IFMT != kind:
+		if _, replacesFile := x.Files[name]; replacesFile {
+			w.layout.Deleted = append(w.layout.Deleted, name)
+		}
 		w.layout.Dirs = append(w.layout.Dirs, name)
 	}
 }
@@ -172,7 +174,8 @@ func (w *Written) Limit(files int, bytes int64) {
 		bytes -= candidates[kept].Size
 	}
 	for _, f := range w.Files[kept:] {
-		w.Omitted.add(f)
+		w.Omitted.Files++
+		w.Omitted.Bytes += f.Size
 	}
 	w.Files = w.Files[:kept]
 }
@@ -200,14 +203,14 @@ func (w *Written) copyFile(f File, dest string) error {
 		return nil
 	}
 	if err != nil {
-		w.Omitted.add(f)
+		w.Omitted.Unreadable++
 		return nil
 	}
 	defer in.Close()
 	info, err := in.Stat()
 	// A task can hard-link another user's file, so only the task's own files are read.
 	if err != nil || !info.Mode().IsRegular() || info.Sys().(*syscall.Stat_t).Uid != w.owner || !utf8.ValidString(f.Path) {
-		w.Omitted.add(f)
+		w.Omitted.Unreadable++
 		return nil
 	}
 	if err := os.MkdirAll(filepath.Dir(dest), 0o755); err != nil {

@@ -52,7 +52,11 @@ func (mgr *Manager) restoreWrittenFiles(a *pb.Assignment, inputsDir string) erro
 			return err
 		}
 		staged := filepath.Join(inputsDir, taskconventions.WrittenFilesInput)
-		if err := codecopy.Restore(dir, staged, codecopy.RestoreOptions{UID: uid, GID: gid, Links: a.GetCheckpoint() == nil}); err != nil {
+		options := codecopy.RestoreOptions{UID: uid, GID: gid}
+		if a.GetCheckpoint() != nil {
+			_, options.CheckpointDir = mgr.locateCheckpointDir(a)
+		}
+		if err := codecopy.Restore(dir, staged, options); err != nil {
 			return fmt.Errorf("cannot restore the files of the working directory: %w", err)
 		}
 		if err := os.RemoveAll(staged); err != nil {
@@ -78,15 +82,28 @@ func (mgr *Manager) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	case codecopy.IsHomeEmpty(dir):
 		return ""
 	}
+	if end.OutputMissing {
+		if err := codecopy.KeepHiddenFiles(dir); err != nil {
+			mgr.log.Warn("failed to retain the hidden files of a task", "task", a.GetTask().GetId(), "error", err)
+		}
+	}
 	stored := mgr.separatelyStoredPaths(a, end)
 	omitted, err := mgr.storeWithinLimits(ctx, a, stored, saving)
-	isScratch := (err != nil || omitted.Bytes > maxBatchBytes) && !end.OutputMissing
+	isScratch := err != nil || omitted.Bytes > maxBatchBytes
 	if err := codecopy.TrackPrivateDir(dir, stored, isScratch); err != nil {
 		mgr.log.Warn("failed to retain the written files of a task", "task", a.GetTask().GetId(), "error", err)
 	}
+	return mgr.describeOmittedFiles(a, omitted, err)
+}
+
+// describeOmittedFiles returns the notice for a result of storeWithinLimits, or "".
+func (mgr *Manager) describeOmittedFiles(a *pb.Assignment, omitted codecopy.Omitted, err error) string {
 	what, why := "the written files are", fmt.Sprint("they could not be stored: ", err)
 	switch {
 	case err != nil:
+	case omitted.Files == 0 && omitted.Unreadable > 0:
+		return fmt.Sprintf("llmos did not store %s that the task's user cannot read, or whose name or depth is not supported; see %s on node %s",
+			humanize.Plural(omitted.Unreadable, "written path"), mgr.site.Workdir(a), mgr.site.NodeName)
 	case omitted.Files == 0:
 		return ""
 	case a.GetTooManyArtifacts():
@@ -94,7 +111,7 @@ func (mgr *Manager) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	default:
 		files, bytes := writtenFileLimits(a)
 		what = fmt.Sprintf("%s (%s) %s", humanize.Plural(omitted.Files, "written file"), humanize.Bytes(omitted.Bytes), humanize.IsOrAre(omitted.Files))
-		why = fmt.Sprintf("llmos moves at most %s in %d readable files", humanize.Bytes(bytes), files)
+		why = fmt.Sprintf("llmos moves at most %s in %d files", humanize.Bytes(bytes), files)
 	}
 	return fmt.Sprintf("%s only on node %s, for up to %d days, because %s; to keep such files, declare an output, or run: llmos pull --rank %d %s",
 		what, mgr.site.NodeName, exec.WorkdirRetention/(24*time.Hour), why, a.GetTask().GetRank(), a.GetTask().GetJobId())
@@ -191,7 +208,7 @@ func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFil
 	}
 	written, err := codecopy.Scan(dir, nil)
 	if err != nil {
-		return nil, s.toAPIError(err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s cannot list the files in %s: %w", site.NodeName, exec.HomeDir(dir), err)
 	}
 	defer written.Close()
 	if len(written.Files) == 0 {
@@ -203,5 +220,5 @@ func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFil
 	}
 	d := m.Digest()
 	s.scheduleUnpin(d)
-	return &pb.StoreWrittenFilesResponse{ManifestSha256: d[:], Content: manifestToStat(m), OmittedFiles: int32(written.Omitted.Files)}, nil
+	return &pb.StoreWrittenFilesResponse{ManifestSha256: d[:], Content: manifestToStat(m), OmittedFiles: int32(written.Omitted.Unreadable)}, nil
 }

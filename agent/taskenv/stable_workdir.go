@@ -7,6 +7,7 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/exec/processsetup"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // This file decides which tasks get a working directory whose path is the same in every attempt.
@@ -22,7 +23,9 @@ func ProbeWorkdirMount(shortLinkDir string) bool {
 // or "" if the task has no such path. The path is the task's working directory, unless a container
 // starts in the working directory of its image.
 func (s Site) StableWorkdir(a *pb.Assignment) string {
-	if !a.GetAttempt().GetCheckpointTrees() || a.GetRole().GetWorkdir() != "" {
+	// The restored files of a shell can contain absolute paths, as a virtual environment does.
+	restoresFiles := a.GetJobSubmittedMs() != 0 && taskconventions.IsInteractive(a.GetRole().GetCommand(), a.GetRole().GetPorts())
+	if !a.GetAttempt().GetCheckpointTrees() && !restoresFiles || a.GetRole().GetWorkdir() != "" {
 		return ""
 	}
 	// Running processes keep their mounts, even if another agent or task started the processes.

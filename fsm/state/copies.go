@@ -10,6 +10,7 @@ import (
 
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // This file counts the copies of artifact versions and checkpoints.
@@ -48,6 +49,8 @@ func (c storedContent) addTo(s *pb.ContentSummary) *pb.ContentSummary {
 	s.SizeBytes += c.version.GetSizeBytes() + c.part.GetSizeBytes()
 	switch {
 	case len(s.Names) == maxSummaryNames:
+	case taskconventions.IsWrittenFilesArtifact(c.version.GetArtifact()) && c.version.Origin == nil: // a push has an origin
+		s.Names = append(s.Names, "written files of "+c.version.Source)
 	case c.version != nil:
 		s.Names = append(s.Names, fmt.Sprintf("artifact %s@%d", c.version.Artifact, c.version.Version))
 	default:

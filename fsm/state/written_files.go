@@ -44,3 +44,10 @@ func (s *State) IsVersionOfUnfinishedJob(v *pb.ArtifactVersion) bool {
 func WrittenFilesNameError(name string) *pb.Fault {
 	return NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "store the files under another name", "the artifact name %s is reserved for the written files of a job", name)
 }
+
+// RestoresWrittenFiles reports whether each attempt of a job starts with the files of the previous
+// attempt.
+func RestoresWrittenFiles(job *pb.Job) bool {
+	roles := job.GetSpec().GetRoles()
+	return len(roles) > 0 && roles[0].Workdir == "" && taskconventions.IsInteractive(roles[0].Command, roles[0].Ports)
+}

@@ -66,8 +66,8 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	if job.LastRejection != "" {
 		x.Reason += "; " + job.LastRejection
 	}
-	if job.FilesNotice != "" {
-		x.Reason += "; " + job.FilesNotice
+	for _, notice := range writtenFilesNotices(s.b.LocalState(), st, job) {
+		x.Reason += "; " + notice
 	}
 	if job.Unkept != "" {
 		x.Reason += "; " + job.Unkept

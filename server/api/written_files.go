@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -48,12 +49,17 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 	}
 	c := &fileCollector{clusterService: s, live: live, job: job, rank: req.GetRank(), stored: live.WrittenFiles(job, req.GetRank())}
 	c.resp = &pb.CollectFilesResponse{JobId: job.Id, Queue: state.JobQueue(job.Spec)}
+	notices := writtenFilesNotices(live, st, job)
 	if req.GetStoredOnly() {
+		c.resp.Warnings = notices
 		return c.resp, c.addNewestStored(ctx)
 	}
 	tasks, err := findTasksOfRank(st, job, req)
 	if err != nil {
 		return nil, err
+	}
+	if state.RestoresWrittenFiles(job) && job.WrittenRanks > 0 && len(notices) == 0 {
+		tasks = tasks[max(0, len(tasks)-1):] // the last attempt has all files that the user has not deleted
 	}
 	if len(tasks) > maxCollectedAttempts {
 		tasks = tasks[len(tasks)-maxCollectedAttempts:]
@@ -111,9 +117,6 @@ func findTasksOfRank(st *state.State, job *pb.Job, req *pb.CollectFilesRequest) 
 
 // addNewestStored adds the files with which a shell or notebook can continue.
 func (c *fileCollector) addNewestStored(ctx context.Context) error {
-	if c.job.FilesNotice != "" {
-		c.warnf("%s", c.job.FilesNotice)
-	}
 	if len(c.stored) == 0 && c.job.WrittenRanks == 0 {
 		return nil
 	}
@@ -135,7 +138,7 @@ func (c *fileCollector) addTask(ctx context.Context, task *pb.Task) error {
 	}
 	onNode, err := c.storeOnNode(ctx, task)
 	if n := onNode.GetOmittedFiles(); n > 0 {
-		c.warnf("skipped %s that the task's user cannot read or does not own", humanize.Plural(n, "file"))
+		c.warnf("skipped %s that the task's user cannot read, or whose name or depth is not supported", humanize.Plural(n, "path"))
 	}
 	switch digest := onNode.GetManifestSha256(); {
 	case len(digest) > 0 && !bytes.Equal(digest, version.GetManifestSha256()):
@@ -194,4 +197,34 @@ func (c *fileCollector) add(name string, version uint64) {
 		c.resp.Earlier = append(c.resp.Earlier, c.resp.Artifact)
 	}
 	c.resp.Artifact = &pb.ArtifactRef{Name: name, Version: version}
+}
+
+// writtenFilesNotices describes the written files that a later attempt or job does not get. st
+// contains the job, and live contains the artifacts.
+func writtenFilesNotices(live, st *state.State, job *pb.Job) (notices []string) {
+	if job.FilesNotice != "" {
+		notices = append(notices, job.FilesNotice)
+	}
+	if !state.RestoresWrittenFiles(job) {
+		return notices
+	}
+	stored := live.WrittenFiles(job, 0)
+	neededMS := int64(math.MaxInt64) // when the following attempt was placed
+	for _, attempt := range slices.Backward(slices.Collect(st.Attempts(job.Id))) {
+		task := st.Task(state.TaskID(job.Id, attempt.Epoch, 0))
+		if task.GetStartedMs() == 0 {
+			continue
+		}
+		isMissing := task.State == pb.TaskState_TASK_STATE_LOST
+		if i := slices.IndexFunc(stored, func(v *pb.ArtifactVersion) bool { return v.Epoch == attempt.Epoch }); i >= 0 {
+			isMissing = stored[i].CreatedMs > neededMS || len(stored[i].NodeIds) == 0
+		}
+		if isMissing {
+			return append(notices, fmt.Sprintf("the latest edits may be missing, because attempt %[1]d or its files were lost; "+
+				"when its node is back, run: llmos pull --attempt %[1]d %[2]s; after a restore, also run: llmos data quarantine",
+				compat.AttemptNumber(job, attempt.Epoch), job.Id))
+		}
+		neededMS = attempt.PlacedMs
+	}
+	return notices
 }

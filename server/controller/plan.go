@@ -307,7 +307,7 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 			resumes = earlierNonZero(resumes, c.now+time.Duration(e.job.RetryMs-nowMS)*time.Millisecond)
 			continue
 		}
-		if c.explainUnreachableResume(e.job) != nil {
+		if c.explainUnreachableResume(e.job) != nil || c.explainWaitForFiles(e.job) != nil {
 			resumes = earlierNonZero(resumes, c.now+c.cfg.PlanInterval)
 			continue
 		}

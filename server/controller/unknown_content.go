@@ -25,7 +25,9 @@ func findUnknownContent(st *state.State, reports []*pb.CheckpointReport, results
 // missing job does not count as expired if a restore may have lost the job.
 func isObsolete(st *state.State, k *pb.Checkpoint) bool {
 	if k.Artifact != "" {
-		return k.JobId != "" && taskconventions.IsWrittenFilesArtifact(k.Artifact) // the node keeps the originals
+		// llmos pull gets the original files from the node, unless a restore has lost the task.
+		isWritten := k.JobId != "" && taskconventions.IsWrittenFilesArtifact(k.Artifact)
+		return isWritten && !compat.ClusterGeneration(st.Cluster()).IsEarlierEpoch(k.Epoch)
 	}
 	if st.Job(k.JobId) == nil {
 		return !compat.ClusterGeneration(st.Cluster()).IsEarlierEpoch(k.Epoch)

@@ -3,6 +3,7 @@ package controller
 import (
 	"slices"
 
+	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -33,4 +34,18 @@ func (c *Controller) assignWrittenFiles(a *pb.Assignment, job *pb.Job) {
 		a.Inputs = append(a.Inputs, &pb.AssignedInput{Path: taskconventions.WrittenFilesInput, Name: "files of " + job.Id, Content: content})
 		return
 	}
+}
+
+// explainWaitForFiles returns why a shell or notebook must not restart yet, or nil. A node that has
+// returned stores the files of a lost task before it releases the task's resources.
+func (c *Controller) explainWaitForFiles(job *pb.Job) *pb.Explanation {
+	if job.Epoch == 0 || !state.RestoresWrittenFiles(job) {
+		return nil
+	}
+	for task := range c.st.JobTasks(job.Id, job.Epoch) {
+		if c.st.Allocation(task.Id) != nil && c.sessions[task.NodeId] != nil {
+			return &pb.Explanation{Reason: "waiting for the previous attempt to store its files", Remedy: "no action is needed"}
+		}
+	}
+	return nil
 }

@@ -18,11 +18,12 @@ func (l *laptop) waitForAttempt(job string, epoch uint64) string {
 
 func TestShellKeepsItsEditsAcrossAttemptsAndJobs(t *testing.T) {
 	l := startLaptop(t, 2, "--devices", "1xH100-80GB")
-	l.writeProjectFiles("code.txt", "original\n", "old/gone.txt", "x", "lib/same.txt", "same\n")
+	l.writeProjectFiles("code.txt", "original\n", "old/gone.txt", "x", "lib/same.txt", "same\n", "data", "x", "a.cfg", "1", "b.cfg", "2")
 	l.runCLI("config", "set", "min_run=off").checkOutput(0)
 	l.runCLI("shell", "--keep", "--name", "box", "--gpus", "1", "--", "sh", "-ec",
-		"echo one >code.txt; rm -r old; echo hidden >.rc; mkdir empty; ln -s /bin/sh lib/sh; chmod 700 lib/same.txt").checkOutput(0)
-	const check = "test ! -e old; test -x lib/sh; test -x lib/same.txt; test -w empty; cat .rc lib/same.txt code.txt; "
+		"echo one >code.txt; rm -r old; echo hidden >.rc; mkdir empty; ln -s /bin/sh lib/sh; chmod 700 lib/same.txt; "+
+"rm data; mkdir data; touch -r a.cfg b.cfg; mv b.cfg a.cfg").checkOutput(0)
+	const check = "test -d data; grep -q 2 a.cfg; test ! -e old; test -x lib/sh; test -x lib/same.txt; test -w empty; cat .rc lib/same.txt code.txt; "
 
 	l.runCLI("run", "--wait", "--priority", "high", "-n", "2", "--gpus", "1", "--", "true").checkOutput(0)
 	second := l.waitForAttempt("box", 2)
@@ -33,7 +34,6 @@ func TestShellKeepsItsEditsAcrossAttemptsAndJobs(t *testing.T) {
 	l.runCLI("exec", "-n", "box", "--", "sh", "-ec", check+"echo three >>code.txt").checkOutput(0, "hidden\nsame\none\ntwo\n")
 
 	l.runCLI("stop", "box").checkOutput(0)
-	l.runCLI("wait", "box")
 	l.runCLI("drain", "--undo", second).checkOutput(0)
 	l.runCLI("drain", third).checkOutput(0)
 	l.runCLI("shell", "--continue", "box", "--", "sh", "-ec", check+"rm .rc").checkOutput(0, "one", "two", "three")
@@ -52,7 +52,8 @@ func TestPullCoversEveryAttemptAndOutlivesTheNode(t *testing.T) {
 retries: 1
 command: |
   echo $LLMOS_EPOCH | tee last only-$LLMOS_EPOCH
-  test $LLMOS_EPOCH = 2 || exit 1
+  test $LLMOS_EPOCH = 2 || { mkdir kind; echo 1 >kind/x; exit 1; }
+  echo file >kind
   echo waiting; exec sleep 600
 `)
 	l.runCLI("run", "job.yaml").checkOutput(0)
@@ -62,7 +63,7 @@ command: |
 		l.runCLI(append([]string{"pull", "job", dir}, flags...)...).checkOutput(0)
 		return l.runProgram("", "grep", "-r", ".", dir)
 	}
-	pull("running").checkOutput(0, "last:2", "only-1:1", "only-2:2")
+	pull("running").checkOutput(0, "kind:file", "last:2", "only-1:1", "only-2:2")
 	pull("first", "--attempt", "1").checkOutput(0, "last:1", "!only-2")
 	l.runCLI("pull", "--attempt", "3", "job").checkOutput(3, "job job-1 has no attempt 3 with rank 0")
 
@@ -78,10 +79,10 @@ command: |
 
 func TestMissingOutputKeepsTheFilesAndIsNotRetried(t *testing.T) {
 	l := startLaptop(t, 1)
-	l.writeProjectFiles("train.yaml", "{command: echo weights >model, retries: 2, outputs: [{path: modle, artifact: model}]}")
+	l.writeProjectFiles("train.yaml", "{command: echo weights >.model, retries: 2, outputs: [{path: modle, artifact: model}]}")
 	l.runCLI("run", "--wait", "train.yaml").checkOutput(1)
 	l.WaitForJob("train", "one attempt", func(v *pb.JobView) bool { return v.Job.Epoch == 1 })
 	l.runCLI("why", "train").checkOutput(0, "to download the files that the job wrote, run: llmos pull train-1")
 	l.runCLI("pull", "train", "saved").checkOutput(0)
-	l.runProgram("", "cat", "saved/model").checkOutput(0, "weights")
+	l.runProgram("", "cat", "saved/.model").checkOutput(0, "weights")
 }

@@ -7,12 +7,26 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/submit"
+	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
 
 func isInteractiveSpec(spec *pb.JobSpec) bool {
 	return taskconventions.IsInteractive(spec.Roles[0].Command, spec.Roles[0].Ports)
+}
+
+// waitUntilFilesAreStored waits for the job to continue, if it is a shell or notebook that is stopping.
+func (a *app) waitUntilFilesAreStored(ctx context.Context, s *session, r *runFlags) error {
+	callCtx, cancel := context.WithTimeout(ctx, r.conn.timeout)
+	defer cancel()
+	view, err := s.GetJob(callCtx, &pb.GetJobRequest{JobId: r.continued}, client.DiscardNotices())
+	job := view.GetJob()
+	if job.GetState() != pb.JobState_JOB_STATE_STOPPING || !isInteractiveSpec(job.Spec) {
+		return err
+	}
+	a.eprintf("waiting for %s to stop and store its files\n", job.Id)
+	return s.WatchJob(ctx, job.Id, func(*pb.JobView) error { return nil })
 }
 
 // continueFrom makes spec start where the job with the given ID ended. A shell or notebook gets the
@@ -39,9 +53,13 @@ func (a *app) continueFrom(ctx context.Context, s *session, id string, spec *pb.
 		a.eprintf("note: the cluster has stored no files that %s wrote; to check its node, run: llmos pull %[1]s\n", id)
 		return nil
 	}
-	role.Inputs = slices.DeleteFunc(role.Inputs, func(in *pb.InputSpec) bool { return in.Path == taskconventions.WrittenFilesInput })
+	removeWrittenFilesInput(role)
 	role.Inputs = append(role.Inputs, &pb.InputSpec{Artifact: files.Artifact, Path: taskconventions.WrittenFilesInput})
 	return nil
+}
+
+func removeWrittenFilesInput(role *pb.RoleSpec) {
+	role.Inputs = slices.DeleteFunc(role.Inputs, func(in *pb.InputSpec) bool { return in.Path == taskconventions.WrittenFilesInput })
 }
 
 // prepareInteractiveJob returns the spec that `llmos shell` or `llmos notebook` submits: fresh with

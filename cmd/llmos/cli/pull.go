@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"io"
 	"os"
 	"path/filepath"
 	"time"
@@ -11,7 +10,6 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 )
 
 func (a *app) pullCommand() *cobra.Command {
@@ -70,29 +68,6 @@ with "llmos data pull".`,
 	cmd.Flags().Uint64Var(&attempt, "attempt", 0, "download only the files of attempt `N` (default: all attempts)")
 	cmd.Flags().BoolVar(&force, "force", false, "download into a directory that is not empty, and overwrite the files that differ")
 	return cmd
-}
-
-// downloadWrittenFiles downloads the files of each attempt into dest, oldest attempt first.
-func (a *app) downloadWrittenFiles(ctx context.Context, s *session, timeout time.Duration, files *pb.CollectFilesResponse, dest string) error {
-	flags := dataPullFlags{force: true, name: filepath.Base(dest)}
-	flags.queue = files.Queue
-	quiet := *a
-	quiet.out = io.Discard // the last download prints the path
-	for _, ref := range files.Earlier {
-		if err := quiet.downloadArtifact(ctx, s, timeout, &flags, ref, filepath.Dir(dest)); err != nil {
-			files.Warnings = append(files.Warnings, "cannot download the files of an earlier attempt: "+err.Error())
-		}
-	}
-	if err := a.downloadArtifact(ctx, s, timeout, &flags, files.Artifact, filepath.Dir(dest)); err != nil {
-		return err
-	}
-	_ = os.Remove(filepath.Join(dest, taskconventions.WrittenFilesLayout)) // exists only for a shell or notebook
-	a.printWarnings(files.Warnings)
-	if files.Incomplete {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s has only the files of earlier attempts of %s", dest, files.JobId).
-			Hint("if the node of the last attempt returns, repeat the command with --force")
-	}
-	return nil
 }
 
 // findArray returns the named job if the job is an array, and otherwise nil.

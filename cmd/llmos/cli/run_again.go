@@ -64,6 +64,11 @@ func (r *runFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
 
 // specForRerun returns the spec of the earlier job, modified by the flags.
 func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.JobSpec, error) {
+	if r.continued != "" {
+		if err := a.waitUntilFilesAreStored(cmd.Context(), s, r); err != nil {
+			return nil, s.diagnoseError(err)
+		}
+	}
 	_, earlier := r.earlierJob()
 	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.timeout)
 	defer cancel()
@@ -79,6 +84,8 @@ func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.Job
 		if err := a.continueFrom(ctx, s, id, spec); err != nil {
 			return nil, s.diagnoseError(err)
 		}
+	} else {
+		removeWrittenFilesInput(spec.Roles[0])
 	}
 	removeSharedGitLabels(spec)
 	if err := labelSweepRerun(ctx, s, id, spec); err != nil {

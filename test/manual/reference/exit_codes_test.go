@@ -112,6 +112,7 @@ var otherReasons = []pendingReason{
 	{"server/controller", "Cluster paused", "The cluster was restored from a backup and does not start jobs yet.", "Ask an administrator to run `llmos resume`."},
 	{"server/controller", "Start time", "The job's `start_after` is in the future.", "No action is needed."},
 	{"server/controller", "Requeued", "A user has just requeued the job. The job can start again after a second.", "No action is needed."},
+	{"server/controller", "Files not stored yet", "A lost node has returned, and is storing the files of a shell or notebook for the next attempt.", "No action is needed."},
 	{"server/controller", "Retry backoff", "Several consecutive attempts of the job failed without making progress. llmos delays the next attempt by up to 5 minutes.", "Run `llmos logs JOB` to find the cause of the failures."},
 	{"server/controller", "Checkpoint unreachable", "The only copy of the job's latest checkpoint is on an unreachable node. llmos waits up to 30 minutes before the job restarts without that checkpoint.", "Bring the node back. If the node is permanently lost, run `llmos nodes rm NODE --force` to give up the checkpoint and end the wait."},
 	{"server/controller", "Resume point unreachable", "The job starts from another job's checkpoint, and no reachable node has a copy. The job fails if the last copy is lost.", "Bring back a node that `llmos why` names."},

@@ -1,0 +1,96 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// downloadWrittenFiles downloads the files of all attempts into the existing directory dest.
+func (a *app) downloadWrittenFiles(ctx context.Context, s *session, timeout time.Duration, files *pb.CollectFilesResponse, dest string) error {
+	quiet := *a
+	quiet.out = io.Discard
+	download := func(ref *pb.ArtifactRef, to string) error {
+		if err := os.MkdirAll(to, 0o755); err != nil {
+			return err
+		}
+		flags := dataPullFlags{force: true, name: filepath.Base(to)}
+		flags.queue = files.Queue
+		return quiet.downloadArtifact(ctx, s, timeout, &flags, ref, filepath.Dir(to))
+	}
+	if err := mergeAttempts(ctx, files, dest, download); err != nil {
+		return err
+	}
+	_ = os.Remove(filepath.Join(dest, taskconventions.WrittenFilesLayout)) // exists only for a shell or notebook
+	a.printData("%s\n", dest)
+	a.printWarnings(files.Warnings)
+	if files.Incomplete {
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s has only the files of earlier attempts of %s", dest, files.JobId).
+			Hint("if the node of the last attempt returns, repeat the command with --force")
+	}
+	return nil
+}
+
+// mergeAttempts puts the latest version of each file into dest. It adds a warning to files for each
+// earlier attempt that it cannot download.
+func mergeAttempts(ctx context.Context, files *pb.CollectFilesResponse, dest string, download func(ref *pb.ArtifactRef, to string) error) error {
+	if len(files.Earlier) == 0 {
+		return download(files.Artifact, dest)
+	}
+	tmp, err := os.MkdirTemp(dest, ".llmos-pull-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(tmp)
+	merged := filepath.Join(tmp, "merged")
+	if err := download(files.Artifact, merged); err != nil {
+		return err
+	}
+	for i := len(files.Earlier) - 1; i >= 0 && ctx.Err() == nil; i-- {
+		earlier := filepath.Join(tmp, strconv.Itoa(i))
+		if err := download(files.Earlier[i], earlier); err != nil {
+			files.Warnings = append(files.Warnings, "cannot download the files of an earlier attempt: "+err.Error())
+			continue
+		}
+		if err := moveEntries(earlier, merged, false); err != nil {
+			return err
+		}
+		if err := os.RemoveAll(earlier); err != nil {
+			return err
+		}
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return moveEntries(merged, dest, true)
+}
+
+// moveEntries moves the contents of the directory from into to. It replaces an existing file only if
+// overwrite is true, and never replaces a directory.
+func moveEntries(from, to string, overwrite bool) error {
+	entries, err := os.ReadDir(from)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		source, target := filepath.Join(from, e.Name()), filepath.Join(to, e.Name())
+		existing, err := os.Lstat(target)
+		switch {
+		case err == nil && existing.IsDir() && e.IsDir():
+			err = moveEntries(source, target, overwrite)
+		case err != nil || overwrite:
+			err = os.Rename(source, target)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
