@@ -114,10 +114,16 @@ func IsInteractive(taskDir string) bool {
 	return err == nil && x.Interactive
 }
 
+// IsTracked reports whether KeepWrittenFiles will keep the files of a task.
+func IsTracked(taskDir string) bool {
+	_, err := os.Stat(filepath.Join(taskDir, indexFile))
+	return err == nil
+}
+
 // TrackPrivateDir makes KeepWrittenFiles keep the files of a task without uploaded code, except for
 // the stored paths. Scratch files get no minimum retention.
 func TrackPrivateDir(taskDir string, stored []string, scratch bool) error {
-	if _, err := os.Stat(filepath.Join(taskDir, indexFile)); err == nil || slices.Contains(stored, ".") {
+	if IsTracked(taskDir) || slices.Contains(stored, ".") {
 		return nil
 	}
 	return writeIndex(taskDir, index{Stored: stored, Scratch: scratch})

@@ -90,6 +90,10 @@ func (mgr *Manager) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	stored := mgr.separatelyStoredPaths(a, end)
 	omitted, err := mgr.storeWithinLimits(ctx, a, stored, saving)
 	isScratch := err != nil || omitted.Bytes > maxBatchBytes
+	// Leftover files would keep the next job with such a request off the node.
+	if omitted.Bytes > maxBatchBytes && a.GetRole().GetResources().GetDiskBytes() > 0 && end.UnsavedResults == "" && !codecopy.IsTracked(dir) {
+		return fmt.Sprintf("%s of written files were deleted with the job's requested disk space; to keep such files, declare an output", humanize.Bytes(omitted.Bytes))
+	}
 	if err := codecopy.TrackPrivateDir(dir, stored, isScratch); err != nil {
 		mgr.log.Warn("failed to retain the written files of a task", "task", a.GetTask().GetId(), "error", err)
 	}

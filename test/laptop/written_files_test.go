@@ -86,3 +86,12 @@ func TestMissingOutputKeepsTheFilesAndIsNotRetried(t *testing.T) {
 	l.runCLI("pull", "train", "saved").checkOutput(0)
 	l.runProgram("", "cat", "saved/.model").checkOutput(0, "weights")
 }
+
+func TestRequestedDiskSpaceIsFreedButSmallFilesAreKept(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("job.yaml", "{command: echo result >small; truncate -s 300M scratch, resources: {disk: 1Mi}}")
+	l.runCLI("run", "--wait", "job.yaml").checkOutput(0)
+	l.runCLI("why", "job").checkOutput(0, "300 MiB of written files were deleted with the job's requested disk space")
+	l.runCLI("pull", "job", "saved").checkOutput(0, "that were only on its node are missing")
+	l.runProgram("", "ls", "saved").checkOutput(0, "small", "!scratch")
+}
