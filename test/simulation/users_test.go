@@ -156,7 +156,7 @@ func (u *users) submitRun() {
 	evaluation := Pick(w, "", ", each: {command: x, retries: 1000, lost_after: 10s, inputs: [base], secrets: {T: token}, resources: {gpus: 1}}")
 	fields := fmt.Sprintf("labels: {%s: %s}, priority: %s, min_run: 1s, inputs: [base], count: %d, resources: {gpus: 1}, checkpoint: {path: out, ranks: first, keep: %d%s}",
 		runLabel, label, Pick(w, "low", "normal"), tasks, Pick(w, 1, 3), evaluation)
-	fields += Pick(w, "", ", repair: 2s")
+	fields += Pick(w, "", ", repair: 1ms") // the short claim expires before the next attempt
 	if replicas > 0 {
 		fields += fmt.Sprintf(", services: [{name: rollout, command: x, inputs: [base], resources: {gpus: 1}, service: {replicas: %d, weights: {initial: base, %s}}}%s]",
 			replicas, u.pickUpdate(), Pick(w, "", ", {name: reward, command: x, inputs: [base], resources: {cpu: 100m}}"))
