@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -107,15 +108,29 @@ func (s Site) RefreshShortLinks() {
 	links, _ := os.ReadDir(s.ShortLinkDir)
 	for _, l := range links {
 		path := filepath.Join(s.ShortLinkDir, l.Name())
-		target, err := os.Readlink(path)
-		if err != nil {
-			continue
-		}
-		_, err = os.Stat(target)
-		if errors.Is(err, fs.ErrNotExist) || filepath.Dir(target) == s.TasksDir && exec.HasExited(target) {
+		if s.isShortLinkStale(path) {
 			_ = os.Remove(path)
 		}
 	}
+}
+
+// abandonedLinkAge is the time without a refresh after which a dangling link counts as abandoned.
+const abandonedLinkAge = 24 * time.Hour
+
+// isShortLinkStale reports whether no task uses the link.
+func (s Site) isShortLinkStale(link string) bool {
+	target, err := os.Readlink(link)
+	if err != nil {
+		return false
+	}
+	_, err = os.Stat(target)
+	dangling := errors.Is(err, fs.ErrNotExist)
+	if filepath.Dir(target) == s.TasksDir {
+		return dangling || exec.HasExited(target)
+	}
+	// The link may belong to an agent in another mount namespace, where the target exists.
+	info, err := os.Lstat(link)
+	return dangling && err == nil && time.Since(info.ModTime()) > abandonedLinkAge
 }
 
 // RemoveShortLink removes the short link of an ended task.

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"llmos/agent/exec"
 	"llmos/agent/exec/processsetup"
 )
@@ -133,5 +135,24 @@ func TestSharedPythonDirIsRecreatedIfDeleted(t *testing.T) {
 	if _, found := os.Stat(filepath.Join(processsetup.Getenv(spec.Env, pythonPathEnvVar), siteCustomizeFile)); err != nil || found != nil {
 		t.Errorf("without a shared Python directory, Prepare() returned %v and Stat(sitecustomize) returned %v; want a private copy",
 			err, found)
+	}
+}
+
+func TestDanglingLinkOfAnotherAgentIsKeptUntilAbandoned(t *testing.T) {
+	s := newSiteWithLongPath(t)
+	link := filepath.Join(s.ShortLinkDir, "other")
+	if err := os.Symlink(filepath.Join(t.TempDir(), "in-another-namespace"), link); err != nil {
+		t.Fatal(err)
+	}
+	s.RefreshShortLinks()
+	if _, err := os.Lstat(link); err != nil {
+		t.Fatalf("a recently refreshed link was removed: %v", err)
+	}
+	if err := unix.Lutimes(link, []unix.Timeval{{Sec: 1}, {Sec: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	s.RefreshShortLinks()
+	if _, err := os.Lstat(link); err == nil {
+		t.Error("an abandoned link was kept")
 	}
 }
