@@ -55,6 +55,7 @@ type components struct {
 	supervisor        *supervisor
 	sessions          *sessionManager
 	departure         *departureMonitor
+	localData         *localDataMonitor
 	reachability      *serverconn.ReachabilityMonitor
 	discovery         *serverDiscovery
 	server            *grpc.Server
@@ -154,6 +155,11 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	sessionManager.rejoin = p.rejoinAfterRejection
 	p.departure = newDepartureMonitor(departure.OpenDir(data.Path(), procfs.BootID(), cfg.Log), devices.Record, sup, cfg.Log)
 	sessionManager.onDeparture = p.departure.progress.Store
+	p.localData = &localDataMonitor{node: devices.Record, content: contentManager, endedTasks: endedTasks, logs: logs, isIdle: sup.isIdle,
+		log: cfg.Log, orders: make(chan *pb.LogHandover, 1)}
+	logs.OnInherited = p.localData.refresh
+	sessionManager.onLogHandover = p.localData.setOrder
+	p.localData.refresh()
 	return p, nil
 }
 

@@ -90,6 +90,7 @@ func (m *departureMonitor) writeProgress() {
 	}
 	if leader := m.progress.Load(); leader.GetDeadlineMs() == p.DeadlineMS {
 		p.Drained, p.Tasks, p.ToCopy, p.NoTarget = true, max(p.Tasks, int(leader.Tasks)), leader.ToCopy, leader.NoTarget
+		p.Stays = leader.Stays
 	}
 	if p == m.written {
 		return

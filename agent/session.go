@@ -71,6 +71,7 @@ type sessionManager struct {
 	keyUpdates      chan *pb.MemberKeys         // latest key update from the servers
 	revokeNodes     func(nodes []*pb.ShutNode)  // blocks connections to and from revoked nodes
 	onDeparture     func(*pb.DepartureProgress) // receives the progress of the host's departure
+	onLogHandover   func(*pb.LogHandover)
 	log             *slog.Logger
 }
 
@@ -424,6 +425,8 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 		l.supervisor.runner.leases.forwardOrder(m.Lease)
 	case *pb.ServerMessage_Departure:
 		l.onDeparture(m.Departure)
+	case *pb.ServerMessage_LogHandover:
+		l.onLogHandover(m.LogHandover)
 	case *pb.ServerMessage_Route:
 		l.content.Fetcher.SetRoute(m.Route)
 	case *pb.ServerMessage_Acknowledge:

@@ -43,6 +43,9 @@ func (sup *supervisor) taskReports() []*pb.TaskReport {
 	return nil
 }
 
+// isIdle reports whether all tasks have ended and their directories were cleaned up.
+func (sup *supervisor) isIdle() bool { return len(sup.taskReports()) == 0 && sup.retiring.Load() == 0 }
+
 func sortedTaskIDs(m map[string]*task) []string {
 	ids := make([]string, 0, len(m))
 	for id := range m {

@@ -70,6 +70,7 @@ type supervisor struct {
 	needsReconcile      bool    // state changed during reconcileOnce, so another pass is needed
 	needUpdater         []*task // tasks with weights that have just started running
 	work                sync.WaitGroup
+	retiring            atomic.Int32 // number of task directories that are being cleaned up
 
 	pendingAdoptions int           // number of journaled tasks whose state is still unknown
 	adoptionDone     chan struct{} // closed when all journaled tasks have a known state
@@ -502,6 +503,10 @@ func (sup *supervisor) removeTasks(ids []string) {
 		delete(sup.toForget, id)
 		sup.outbox.RemoveTask(id)
 		sup.taskAPI.Parking().Unregister(id)
-		sup.work.Go(func() { sup.endedTasks.RetireTask(id, queue) })
+		sup.retiring.Add(1)
+		sup.work.Go(func() {
+			defer sup.retiring.Add(-1)
+			sup.endedTasks.RetireTask(id, queue)
+		})
 	}
 }

@@ -45,6 +45,7 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	next.Drain = a.drainAfterReport(old.GetDrain(), next.Departure) // an agent never sets the drain itself
 	next.HookFailure, next.LastMaintenance = a.hookFailureAtStateVersion(n.HookFailure), old.GetLastMaintenance()
 	next.CanReboot = n.CanReboot && a.txn.Supports(stateversion.Hooks)
+	next.LocalData = a.localDataAtStateVersion(n.LocalData)
 	a.applyEnrollment(enrollment, next)
 	// A leader running the previous release does not strip these fields.
 	if !a.txn.Supports(stateversion.Reachability) {
@@ -128,6 +129,7 @@ func (a *applier) addNodeEvents(old, n *pb.Node) {
 		a.addEvent("node.rebooted", "", "", n.Id, "node %s rebooted", n.Name)
 	case old.State != n.State:
 		a.addEvent("node.ready", "", "", n.Id, "node %s is reachable again", n.Name)
+	case differsOnlyInLocalData(old, n):
 	case proto.Equal(old.Departure, n.Departure) && proto.Equal(old.HookFailure, n.HookFailure):
 		a.addEvent("node.changed", "", "", n.Id, "node %s reported a change in its capacity, devices or configuration", n.Name)
 	}
@@ -249,14 +251,15 @@ func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 	if f := a.checkNoLiveTask(n); f != nil {
 		return f
 	}
-	// The agent would keep running without a node record.
-	if n.State == pb.NodeState_NODE_STATE_READY {
+	// The agent would keep running without a node record, unless a pool deletes the host.
+	isDeletedByPool := n.PoolHost != "" && !c.KeepLastCopies && a.txn.Supports(stateversion.RemovalLoss)
+	if n.State == pb.NodeState_NODE_STATE_READY && !isDeletedByPool {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "stop the node's agent, and wait until the node is unreachable",
 			"node %s is still connected", n.Name)
 	}
 	if c.KeepLastCopies && a.txn.Supports(stateversion.LastCopies) {
-		if last := a.txn.LastCopies(n.Id); last != nil {
-			return state.LastCopiesFault(n, last)
+		if f := a.checkNothingIsLost(n); f != nil {
+			return f
 		}
 	}
 	if f := a.deleteNode(n, expired); f != nil {

@@ -235,8 +235,8 @@ func (a *applier) releasePoolNode(h *pb.PoolHost, n *pb.Node) *pb.Fault {
 	if f := a.checkNoLiveTask(n); f != nil {
 		return f
 	}
-	if last := a.txn.LastCopies(n.Id); last != nil {
-		return state.LastCopiesFault(n, last)
+	if f := a.checkNothingIsLost(n); f != nil {
+		return f
 	}
 	if problem := cmp.Or(n.HookFailure.GetMessage(), n.Unfit); problem != "" { // the next host may have the same problem
 		a.recordStartFailure(h, "was unusable: "+problem)

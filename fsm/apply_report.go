@@ -222,6 +222,7 @@ func (a *applier) markTasksLost(c *pb.LoseTasks, r *pb.Result) *pb.Fault {
 		if f := a.txn.PutTask(next); f != nil {
 			return f
 		}
+		a.endBilling(task)
 		a.addEvent("task.lost", task.JobId, task.Id, task.NodeId, "rank %d was lost with node %s; its resources stay allocated until the node is reachable again",
 			task.Rank, node.Name)
 		why := newEndCause(pb.EndKind_END_KIND_NODE_FAILED, a.txn.Textf("rank %d was lost with node %s", task.Rank, node.Name)).withTask(next)

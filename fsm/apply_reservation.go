@@ -214,6 +214,7 @@ func (a *applier) drainNode(c *pb.DrainNode) *pb.Fault {
 		if old.Drain != nil {
 			next.Drain.SinceMs = old.Drain.SinceMs
 		}
+		next.Drain.WorkingGpus = a.expectedGPUs(old, maintenance)
 		if proto.Equal(next.Drain, old.Drain) {
 			return nil
 		}

@@ -58,7 +58,7 @@ func (a *applier) chargeGPUMeter(task *pb.Task, meter *pb.GpuMeter) *pb.ChargedG
 		return nil
 	}
 	held, job := a.txn.Allocation(task.Id), a.txn.Job(task.JobId)
-	if len(held.GetDevices()) == 0 || job == nil || meter.UsedMs < 0 || meter.UsedMs > meter.MeasuredMs {
+	if len(held.GetDevices()) == 0 || held.BillingEnded || job == nil || meter.UsedMs < 0 || meter.UsedMs > meter.MeasuredMs {
 		return nil
 	}
 	last := held.ChargedGpuMeter.GetMeter()

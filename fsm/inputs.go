@@ -72,6 +72,10 @@ func (a *applier) pinInput(in *pb.InputSpec, ref *pb.ArtifactRef, who actor) *pb
 	if f != nil {
 		return f
 	}
+	if len(v.NodeIds) == 0 && v.Store.GetStoredMs() > 0 && a.txn.Supports(stateversion.RemovalLoss) {
+		hint := fmt.Sprintf("download the version with llmos data pull --store, and then run: llmos data push PATH %s", v.Artifact)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, hint, "version %d of artifact %s is only in the store: no node has a copy", v.Version, v.Artifact)
+	}
 	if len(v.NodeIds) == 0 {
 		return a.storableError(pb.ErrorKind_ERROR_KIND_CONFLICT, fmt.Sprintf("push the artifact again: llmos data push PATH %s", v.Artifact),
 			"version %d of artifact %s is lost: no node has a copy", v.Version, v.Artifact)

@@ -22,3 +22,15 @@ func (a *applier) maintenanceName(c *pb.DrainNode, n *pb.Node) (string, *pb.Faul
 	}
 	return "", conflictError("to end that drain, run: llmos drain "+n.Name+" --undo", "node %s has a drain that maintenance %s did not start", n.Name, name)
 }
+
+// expectedGPUs returns Drain.working_gpus for a drain of n. A repeated maintenance keeps the first
+// count, because its failed action may have removed GPUs.
+func (a *applier) expectedGPUs(n *pb.Node, maintenance string) int32 {
+	switch {
+	case maintenance == "" || !a.txn.Supports(stateversion.RemovalLoss):
+		return 0
+	case n.Drain.GetMaintenance() == maintenance:
+		return n.Drain.WorkingGpus
+	}
+	return int32(state.CountWorkingGPUs(n))
+}

@@ -39,8 +39,23 @@ func (u usageAmount) Plus(o usageAmount) usageAmount {
 // allocation was held.
 func (a *applier) releaseAndCharge(task *pb.Task) {
 	account := a.txn.Account(task.NodeId) // the release can remove a device from the account
-	held := a.txn.ReleaseAllocation(task)
-	if held == nil {
+	a.chargeAllocation(a.txn.ReleaseAllocation(task), account)
+}
+
+// endBilling charges a lost task. The allocation remains until the node returns or is removed, but
+// the job can no longer use the resources.
+func (a *applier) endBilling(task *pb.Task) {
+	held := a.txn.Allocation(task.Id)
+	if held == nil || !a.txn.Supports(stateversion.BillingEnd) {
+		return
+	}
+	a.chargeAllocation(held, a.txn.Account(task.NodeId))
+	a.txn.SetBillingEnded(task)
+}
+
+// chargeAllocation charges the time since an allocation was granted. held may be nil.
+func (a *applier) chargeAllocation(held *pb.Allocation, account *pb.NodeAccount) {
+	if held == nil || held.BillingEnded {
 		return
 	}
 	job := a.txn.Job(held.JobId)

@@ -18,6 +18,7 @@ import (
 	"llmos/server/consensus"
 	"llmos/server/controller"
 	"llmos/server/pools"
+	"llmos/server/scheduler"
 	"llmos/transport"
 )
 
@@ -126,6 +127,19 @@ func (s *Server) DryRunJob(ctx context.Context, spec *pb.JobSpec, user, serviceI
 		run := c.PrepareDryRun(spec, user, serviceID)
 		return func() { plan = run() }
 	})
+	if err != nil || serviceID == "" || plan.StartsNow || len(slices.Collect(s.fsm.State().Pools())) == 0 {
+		return plan, err
+	}
+	err = s.dryRun(ctx, func(c *controller.Controller) func() {
+		st, snapshot, policy, jobID := c.DryRunPoolSnapshot(spec, user)
+		// The new replica takes the place of the service's pending replicas.
+		snapshot.Pending = slices.DeleteFunc(snapshot.Pending, func(j scheduler.Job) bool { return j.Group == serviceID })
+		return func() { plan.UsesNewHosts = pools.StartsOnNewHosts(st, snapshot, policy, jobID) }
+	})
+	if plan.UsesNewHosts {
+		plan.RequiresDowntime = false
+		plan.BlockedAfterStop = nil
+	}
 	return plan, err
 }
 

@@ -173,9 +173,11 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 		events: make(chan controller.Event, maxQueuedEvents), proposalResults: make(chan controller.ProposalDone, maxQueuedProposalResults),
 		queries: make(chan func(*controller.Controller)), dryRunSlots: make(chan struct{}, maxConcurrentDryRuns)}
 	t.lastState = s.fsm.State()
-	t.ctl = controller.New(s.controllerConfig(), t.lastState, 0)
 	t.pools = pools.NewManager(pools.Cluster{State: s.fsm.State, Snapshot: t.poolSnapshot, Now: s.Now, Propose: s.Propose, NewJoinToken: s.NewJoinToken,
-		ServerAddrs: s.serverAddrs, CommandDir: s.cfg.PoolCommandDir, Log: s.log})
+		ServerAddrs: s.serverAddrs, Servers: s.Servers, CommandDir: s.cfg.PoolCommandDir, Log: s.log})
+	config := s.controllerConfig()
+	config.AwaitsPoolHosts = t.pools.AwaitsHosts
+	t.ctl = controller.New(config, t.lastState, 0)
 	s.reader.Enable(term)
 	s.leaderTerm.Store(t)
 	s.goBackground(func() { s.clock.MonitorSkew(ctx, s.peerServers(), s.log) })

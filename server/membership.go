@@ -215,15 +215,14 @@ func (m *membership) peerHealth(id string) (autopilot.ServerHealth, bool) {
 	return w.health(), true
 }
 
-// peerSecurity returns the security settings that a server reported, or nil if the latest probe
-// failed or the server's release reports no settings.
-func (m *membership) peerSecurity(id string) *pb.ServerSecurity {
+// peerSelfReport returns a server's own entry in its latest status, or nil.
+func (m *membership) peerSelfReport(id string) *pb.ServerStatus {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if probe := m.health[id]; probe != nil && probe.ok {
+	if probe := m.health[id]; probe != nil {
 		for _, server := range probe.status.GetServers() {
 			if server.Id == id {
-				return server.Security
+				return server
 			}
 		}
 	}

@@ -37,7 +37,7 @@ func (s *Server) ServerStatus() metrics.ServerStatus {
 	free, size := metrics.DiskSpace(s.dir.Path())
 	members, _, _ := s.raft.Members() // fails only during shutdown
 	voters := len(slices.DeleteFunc(members, func(m autopilot.Member) bool { return !m.Voter }))
-	return metrics.ServerStatus{Voters: voters, BackupStoreFailing: s.backups.IsStoreFailing(), ServerID: s.ServerID(), Version: s.cfg.Version, IsLeader: leads, Term: s.raft.Term(),
+	return metrics.ServerStatus{Voters: voters, Servers: s.Servers(), BackupStoreFailing: s.backups.IsStoreFailing(), ServerID: s.ServerID(), Version: s.cfg.Version, IsLeader: leads, Term: s.raft.Term(),
 		Commit: s.raft.CommitIndex(), Applied: s.fsm.State().Index(), NowMS: s.Now().UnixMilli(),
 		CertExpiry: s.dir.creds.NotAfter(), CAExpiry: s.dir.creds.CA().NotAfter, DiskFree: free, DiskSize: size, LastBackup: s.backups.LastBackupTime(), AuditLost: s.audit.LostLines()}
 }

@@ -2,12 +2,14 @@ package server
 
 import (
 	"context"
+	"os"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"llmos/fsm"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/autopilot"
 	"llmos/server/controller"
 	"llmos/transport"
 )
@@ -41,26 +43,47 @@ func (s *Server) ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatu
 			out.Upgrade, out.ClockAheadMs = s.members.upgradeStatus(), s.clock.LocalSkew().Milliseconds()
 		}
 	}
-	members, _, err := s.raft.Members()
-	if err != nil {
-		s.log.Debug("failed to list the Raft members", "err", err)
-	}
-	for _, m := range members {
-		v := &pb.ServerStatus{Id: m.ID, Addr: m.Addr, Voter: m.Voter, Leader: m.ID == out.LeaderId, Name: s.dir.roster.Name(m.ID)}
-		if m.ID == s.ServerID() {
-			v.Addr = s.addr // the Raft configuration may have an old address
-			v.Reachable, v.AppliedIndex, v.Version, v.StateVersionKnown = true, st.Index(), s.cfg.Version, fsm.StateVersion
-			v.AuditLost, v.Security = out.AuditLost, s.securitySettings()
-		} else if h, ok := s.members.peerHealth(m.ID); ok {
-			v.Reachable, v.AppliedIndex, v.Version, v.StateVersionKnown = h.OK, h.AppliedIndex, h.BinaryVersion, h.MaxStateVersion
-			v.AuditLost, v.Security = h.AuditLost, s.members.peerSecurity(m.ID)
-		}
-		out.Servers = append(out.Servers, v)
-	}
+	out.Servers = s.Servers()
 	for _, j := range s.reverseConns.UnreachableJoiners(time.Now()) {
-		if !slices.ContainsFunc(members, func(m autopilot.Member) bool { return m.ID == j.ID }) {
+		if !slices.ContainsFunc(out.Servers, func(v *pb.ServerStatus) bool { return v.Id == j.ID }) {
 			out.Servers = append(out.Servers, &pb.ServerStatus{Id: j.ID, Addr: j.Addr, Unreached: j.Reason})
 		}
 	}
 	return out
 }
+
+// Servers returns the members of the Raft configuration. Only the leader includes the health and the
+// hosts of other servers.
+func (s *Server) Servers() (servers []*pb.ServerStatus) {
+	members, _, err := s.raft.Members()
+	if err != nil {
+		s.log.Debug("failed to list the Raft members", "err", err)
+	}
+	leaderID, _, _ := s.Leader()
+	for _, m := range members {
+		v := &pb.ServerStatus{Id: m.ID, Addr: m.Addr, Voter: m.Voter, Leader: m.ID == leaderID, Name: s.dir.roster.Name(m.ID)}
+		if m.ID == s.ServerID() {
+			v.Addr = s.addr // the Raft configuration may have an old address
+			v.Reachable, v.AppliedIndex, v.Version, v.StateVersionKnown = true, s.fsm.State().Index(), s.cfg.Version, fsm.StateVersion
+			v.AuditLost, v.Security = s.audit.LostLines(), s.securitySettings()
+			v.Host, _ = os.Hostname()
+			v.BootId = bootID()
+		} else if h, ok := s.members.peerHealth(m.ID); ok {
+			v.Reachable, v.AppliedIndex, v.Version, v.StateVersionKnown = h.OK, h.AppliedIndex, h.BinaryVersion, h.MaxStateVersion
+			v.AuditLost = h.AuditLost
+			reported := s.members.peerSelfReport(m.ID)
+			v.Host, v.BootId = reported.GetHost(), reported.GetBootId()
+			if h.OK {
+				v.Security = reported.GetSecurity()
+			}
+		}
+		servers = append(servers, v)
+	}
+	return servers
+}
+
+// bootID returns the kernel's boot ID, or "" if the ID is unavailable.
+var bootID = sync.OnceValue(func() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return strings.TrimSpace(string(id))
+})

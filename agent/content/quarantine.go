@@ -78,6 +78,24 @@ func (mgr *Manager) putRef(ref checkpoint.Ref) error {
 	return mgr.Store.PutRef(ref)
 }
 
+// QuarantineSummary counts the quarantined content. It returns nil if the quarantine is empty.
+func (mgr *Manager) QuarantineSummary() *pb.ContentSummary {
+	refs := mgr.quarantine.Refs()
+	if len(refs) == 0 {
+		return nil
+	}
+	summary := &pb.ContentSummary{}
+	for _, r := range refs {
+		summary.SizeBytes += r.Size
+		if r.Artifact != "" {
+			summary.ArtifactVersions++
+		} else {
+			summary.Checkpoints++
+		}
+	}
+	return summary
+}
+
 // ListQuarantine lists the content in the node's quarantine.
 func (s *Service) ListQuarantine(ctx context.Context, _ *pb.ListQuarantineRequest) (*pb.ListQuarantineResponse, error) {
 	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {

@@ -97,6 +97,11 @@ func (mgr *Manager) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	if err := codecopy.TrackPrivateDir(dir, stored, isScratch); err != nil {
 		mgr.log.Warn("failed to retain the written files of a task", "task", a.GetTask().GetId(), "error", err)
 	}
+	if err != nil || omitted.Files > 0 {
+		if err := exec.MarkUnstoredFiles(dir); err != nil {
+			mgr.log.Warn("failed to record that a task has unstored files", "task", a.GetTask().GetId(), "error", err)
+		}
+	}
 	return mgr.describeOmittedFiles(a, omitted, err)
 }
 

@@ -47,16 +47,19 @@ type Progress struct {
 	Drained     bool   `json:"drained"`     // the servers have drained the node; ToCopy and NoTarget are valid
 	Tasks       int    `json:"tasks"`       // number of tasks that have not ended
 	ToCopy      string `json:"to_copy"`     // describes the content that has no copy on another node
+	Stays       string `json:"stays"`       // describes the data that only this node has and that is never copied
 	NoTarget    bool   `json:"no_target"`   // no other node can take the content
 	Unreachable bool   `json:"unreachable"` // the agent has lost contact with the servers
 }
 
 // IsComplete reports whether all tasks have ended and all content has a copy on another node.
-func (p Progress) IsComplete() bool { return p.Drained && p.Tasks == 0 && p.ToCopy == "" }
+func (p Progress) IsComplete() bool {
+	return p.Drained && p.Tasks == 0 && p.ToCopy == "" && p.Stays == ""
+}
 
 // isFinal reports whether waiting longer is pointless.
 func (p Progress) isFinal() bool {
-	return p.IsComplete() || p.Tasks == 0 && (p.NoTarget || p.Unreachable)
+	return p.Tasks == 0 && (p.Drained && p.ToCopy == "" || p.NoTarget || p.Unreachable)
 }
 
 // writeJSON atomically replaces dir/name. The file is not synced, because it means nothing after a

@@ -13,6 +13,27 @@ const WorkdirRetention = 7 * 24 * time.Hour
 // retainMarkerFile marks a task whose working directory must be kept.
 const retainMarkerFile = "held"
 
+// unstoredMarkerFile marks a task with written files that no other node has.
+const unstoredMarkerFile = "unstored"
+
+// ShippedFile lists the nodes that have the whole log of a finished task.
+const ShippedFile = "shipped"
+
+// MarkUnstoredFiles records that some written files of the task in dir exist only in that directory.
+func MarkUnstoredFiles(dir string) error {
+	return os.WriteFile(filepath.Join(dir, unstoredMarkerFile), nil, 0o600)
+}
+
+// HasUnstoredFiles reports whether the retained task in dir had a call of RetainWorkdir or
+// MarkUnstoredFiles.
+func HasUnstoredFiles(dir string) bool {
+	if info, err := os.Stat(filepath.Join(dir, retainMarkerFile)); err == nil && info.Size() == 0 {
+		return true
+	}
+	_, err := os.Stat(filepath.Join(dir, unstoredMarkerFile))
+	return err == nil
+}
+
 // RetainWorkdir marks the working directory of the task in dir to be kept for WorkdirRetention
 // after the task exits.
 func RetainWorkdir(dir string) error {

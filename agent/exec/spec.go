@@ -70,7 +70,8 @@ func PruneTaskDir(dir string) error {
 	}
 	for _, e := range entries {
 		switch name := e.Name(); {
-		case name == tasklog.DirName, name == exitFile, name == claimFile, held && (name == workDirName || name == retainMarkerFile):
+		case name == tasklog.DirName, name == exitFile, name == claimFile, name == ShippedFile:
+		case held && (name == workDirName || name == retainMarkerFile || name == unstoredMarkerFile):
 		default:
 			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, name)))
 		}

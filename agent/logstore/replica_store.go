@@ -89,6 +89,8 @@ func encodeQueueName(queue string) string {
 	return strings.ReplaceAll(queue, "/", "+")
 }
 
+func decodeQueueName(name string) string { return strings.ReplaceAll(name, "+", "/") }
+
 // getOrCreateLog returns the cached state of the log with key prefix at.
 func (rs *replicaStore) getOrCreateLog(at string) *replicaLog {
 	rs.mu.Lock()

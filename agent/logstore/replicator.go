@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"llmos/agent/exec"
 	"llmos/agent/exec/tasklog"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
@@ -48,6 +49,8 @@ type ReplicatorOptions struct {
 	PruneTaskDirs func(rules *pb.LogRules, bytesToFree int64)
 	// Returns how many bytes of old logs to delete to relieve disk pressure.
 	BytesToFree func() int64
+	// Called when the node stores its first log from a drained node; may be nil.
+	OnInherited func()
 	Log         *slog.Logger
 }
 
@@ -61,9 +64,11 @@ type Replicator struct {
 	external    *replicaStore // nil if no external store is configured
 	shipper     *logShipper
 	rules       atomic.Pointer[pb.LogRules] // nil until the servers send the rules
+	inherited   atomic.Bool
 
-	mu    sync.Mutex
-	addrs map[string]string // replica addresses, by node ID
+	mu      sync.Mutex
+	addrs   map[string]string // replica addresses, by node ID
+	senders []*pb.LogPeer     // the drained nodes that may hand over logs
 }
 
 // shippingRecord is the persistent state that lets a restarted agent continue replicating a log.
@@ -83,11 +88,14 @@ func NewReplicator(o ReplicatorOptions) (*Replicator, error) {
 	if err := os.MkdirAll(l.shippingDir, 0o700); err != nil {
 		return nil, datadir.UnusableError(o.Dir, err)
 	}
+	if err := l.loadInheritedFlag(); err != nil {
+		return nil, datadir.UnusableError(o.Dir, err)
+	}
 	interval := shipInterval
 	if o.Store != nil {
 		l.external, interval = newExternalReplicaStore(o.Store), externalShipInterval
 	}
-	l.shipper = newLogShipper(l.dialReplica, l.removeShippingRecord, interval, o.Log)
+	l.shipper = newLogShipper(l.dialReplica, l.retireShippingRecord, interval, o.Log)
 	return l, l.resumeShipping()
 }
 
@@ -185,9 +193,13 @@ func (r *Replicator) FlushTaskLogs(taskID string) {
 	}
 }
 
-// removeShippingRecord deletes the record of a fully replicated log.
-func (r *Replicator) removeShippingRecord(taskID string) {
-	_ = os.Remove(filepath.Join(r.shippingDir, taskID))
+// retireShippingRecord moves the record of a fully replicated log into the task's directory, where a
+// handover finds the log's replicas.
+func (r *Replicator) retireShippingRecord(taskID string) {
+	path := filepath.Join(r.shippingDir, taskID)
+	if os.Rename(path, filepath.Join(r.Site.RecordDir(taskID), exec.ShippedFile)) != nil {
+		_ = os.Remove(path) // a usage log has no directory of that name
+	}
 }
 
 // SetRetentionRules sets the log retention rules. A nil value is ignored.

@@ -27,18 +27,39 @@ func (c *peerConn) AppendPieces(ctx context.Context, pieces []*pb.LogPiece) ([]i
 	return resp.Kept, nil
 }
 
+// AppendInherited implements heirConn.
+func (c *peerConn) AppendInherited(ctx context.Context, origin string, piece *pb.LogPiece) (int64, error) {
+	resp, err := pb.NewAgentServiceClient(c.conn).KeepLogs(ctx, &pb.KeepLogsRequest{Pieces: []*pb.LogPiece{piece}, OriginNodeId: origin})
+	if err != nil {
+		return 0, fault.Crossed(err, false)
+	}
+	if len(resp.GetKept()) != 1 {
+		return 0, errAckCountMismatch
+	}
+	return resp.Kept[0], nil
+}
+
 func (c *peerConn) Close() error { return c.conn.Close() }
 
 // KeepLogs stores log pieces from the calling node. Replicas are keyed by the caller's
-// authenticated node ID, so a node cannot write to another node's logs.
+// authenticated node ID, so a node cannot write to another node's logs. Logs that a drained node
+// hands over are stored separately.
 func (s *Service) KeepLogs(ctx context.Context, req *pb.KeepLogsRequest) (*pb.KeepLogsResponse, error) {
 	id, ok := transport.PeerIdentity(ctx)
 	if !ok || id.Role != pb.MemberRole_MEMBER_ROLE_AGENT {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s accepts log replicas only from other nodes, and %s is not a node", s.site.NodeName, id)
 	}
+	node := id.MemberID
+	if req.GetOriginNodeId() != "" {
+		if err := s.replicator.checkHandover(id.MemberID, req); err != nil {
+			return nil, err
+		}
+		node = req.OriginNodeId + inheritedSuffix
+		s.replicator.noteInherited()
+	}
 	resp := &pb.KeepLogsResponse{}
 	for _, p := range req.GetPieces() {
-		kept, err := s.replicator.local.appendPiece(ctx, id.MemberID, p)
+		kept, err := s.replicator.local.appendPiece(ctx, node, p)
 		if err != nil {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s cannot store the log of task %s: %w", s.site.NodeName, p.GetTaskId(), err)
 		}
@@ -57,11 +78,16 @@ func (s *Service) streamReplica(req *pb.ReadLogsRequest, stream grpc.ServerStrea
 		return stream.Send(c)
 	})
 	found := false
-	for _, k := range []*replicaStore{s.replicator.local, s.replicator.external} {
-		if k == nil {
+	sources := []struct {
+		store *replicaStore
+		node  string
+	}{{s.replicator.local, from.Node}, {s.replicator.local, from.Node + inheritedSuffix}, {s.replicator.external, from.Node}}
+	for _, source := range sources {
+		if source.store == nil {
 			continue
 		}
-		next, ended, err := k.readLog(stream.Context(), from, send)
+		from.Node = source.node
+		next, ended, err := source.store.readLog(stream.Context(), from, send)
 		if errors.Is(err, objstore.ErrNotFound) {
 			continue
 		}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sort"
+	"strings"
 	"sync"
 	"time"
 
@@ -41,6 +42,7 @@ type TaskDirRetention struct {
 	mu        sync.Mutex
 	retained  []string                 // task IDs, oldest first
 	held      []string                 // IDs of tasks whose working directories are retained
+	unstored  []string                 // the members of held with results that could not be stored
 	infoCache map[string]endedTaskInfo // by task ID; an ended task's info never changes
 }
 
@@ -216,9 +218,22 @@ func (tdr *TaskDirRetention) loadTaskInfo(id string) endedTaskInfo {
 func (tdr *TaskDirRetention) trackTask(id string) {
 	if exec.IsWorkdirRetained(tdr.site.TaskDir(id), time.Now()) {
 		tdr.held = append(tdr.held, id)
+		if exec.HasUnstoredFiles(tdr.site.TaskDir(id)) {
+			tdr.unstored = append(tdr.unstored, id)
+		}
 		return
 	}
 	tdr.retained = append(tdr.retained, id)
+}
+
+// TasksWithUnstoredFiles returns the IDs of the retired tasks with results that only this node has.
+func (tdr *TaskDirRetention) TasksWithUnstoredFiles() (ids []string) {
+	tdr.mu.Lock()
+	defer tdr.mu.Unlock()
+	for _, id := range tdr.unstored {
+		ids = append(ids, strings.TrimSuffix(id, exec.ReusedDirSuffix))
+	}
+	return ids
 }
 
 // releaseExpiredHolds deletes retained results that have expired. The tasks' logs then follow the
@@ -232,6 +247,7 @@ func (tdr *TaskDirRetention) releaseExpiredHolds() {
 			tdr.log.Warn("failed to delete the files of a finished task", "task", id, "error", err)
 		}
 		tdr.retained = slices.Insert(tdr.retained, 0, id)
+		tdr.unstored = slices.DeleteFunc(tdr.unstored, func(other string) bool { return other == id })
 		return true
 	})
 }

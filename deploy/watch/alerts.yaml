@@ -189,7 +189,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Pool {{ $labels.pool }} cannot create or delete hosts"
+          summary: "Pool {{ $labels.pool }} cannot create, release or delete hosts"
           description: "To see the error, run: llmos pool ls {{ $labels.pool }}"
       - alert: LlmosJobsWaitLong
         expr: max by (queue) (llmos_oldest_pending_seconds) > 6 * 3600

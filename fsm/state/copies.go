@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/stateversion"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -18,10 +19,12 @@ import (
 // maxSummaryNames is the maximum number of names in a ContentSummary.
 const maxSummaryNames = 10
 
-// storedContent is an artifact version or one rank's checkpoint. Exactly one of the fields is set.
+// storedContent is an artifact version or one rank's checkpoint. Either version or part is set.
 type storedContent struct {
 	version *pb.ArtifactVersion
 	part    *pb.Checkpoint
+	// isStored is true if a store has a verified copy of the content, or a newer checkpoint of its job.
+	isStored bool
 }
 
 func (c storedContent) holders() []string {
@@ -61,7 +64,9 @@ func (c storedContent) addTo(s *pb.ContentSummary) *pb.ContentSummary {
 
 // contentReader is implemented by State and Txn.
 type contentReader interface {
+	Job(id string) *pb.Job
 	Node(id string) *pb.Node
+	Supports(version uint32) bool
 	SavedSteps(jobID string) []SavedStep
 }
 
@@ -69,8 +74,9 @@ type contentReader interface {
 // resume. parts must be grouped by job. A checkpoint that is only in memory counts only if it
 // belongs to the job's newest usable step, because older steps in memory are about to be deleted.
 func neededContent(r contentReader, versions iter.Seq[*pb.ArtifactVersion], parts iter.Seq[*pb.Checkpoint]) (all []storedContent) {
+	countsStores := r.Supports(stateversion.RemovalLoss)
 	for v := range versions {
-		all = append(all, storedContent{version: v})
+		all = append(all, storedContent{version: v, isStored: countsStores && v.Store.GetStoredMs() > 0})
 	}
 	job := ""
 	for part := range parts {
@@ -81,11 +87,13 @@ func neededContent(r contentReader, versions iter.Seq[*pb.ArtifactVersion], part
 		steps := r.SavedSteps(job)
 		newest := NewestUsableStep(steps)
 		listed := map[*pb.Checkpoint]bool{} // recovery points can share a part
+		stored := r.Job(job).GetStore().GetNewest()
 		for i := range steps {
+			isStored := countsStores && steps[i].Usable && !IsNewerThanStored(&steps[i], stored)
 			for _, c := range steps[i].RequiredCheckpoints() {
 				if steps[i].Usable && (&steps[i] == newest || isOnDisk(c)) && !listed[c] {
 					listed[c] = true
-					all = append(all, storedContent{part: c})
+					all = append(all, storedContent{part: c, isStored: isStored})
 				}
 			}
 		}
@@ -95,16 +103,24 @@ func neededContent(r contentReader, versions iter.Seq[*pb.ArtifactVersion], part
 
 func isOnDisk(c *pb.Checkpoint) bool { return len(c.NodeIds) > len(c.MemoryNodeIds) }
 
-// withoutOtherCopy summarizes the content of a node that has no copy on another node that satisfies
-// counts. A copy in memory does not replace a copy on disk. The result is nil for an empty set.
-func withoutOtherCopy(r contentReader, all []storedContent, nodeID string, counts func(*pb.Node) bool) (s *pb.ContentSummary) {
+// withoutOtherCopy returns the content of a node that has no copy on another node that satisfies
+// counts. A copy in memory does not replace a copy on disk.
+func withoutOtherCopy(r contentReader, all []storedContent, nodeID string, counts func(*pb.Node) bool) (only []storedContent) {
 	for _, c := range all {
 		replaces := func(id string) bool {
 			return id != nodeID && counts(r.Node(id)) && (!c.isInMemoryOn(id) || c.isInMemoryOn(nodeID))
 		}
 		if slices.Contains(c.holders(), nodeID) && !slices.ContainsFunc(c.holders(), replaces) {
-			s = c.addTo(s)
+			only = append(only, c)
 		}
+	}
+	return only
+}
+
+// summarize returns nil for an empty list.
+func summarize(all []storedContent) (s *pb.ContentSummary) {
+	for _, c := range all {
+		s = c.addTo(s)
 	}
 	return s
 }
@@ -115,27 +131,31 @@ func isNodeReady(n *pb.Node) bool { return n.GetState() == pb.NodeState_NODE_STA
 // not drained. A drain is not complete until the result is nil.
 func (s *State) ContentToCopy(nodeID string) *pb.ContentSummary {
 	all := neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID))
-	return withoutOtherCopy(s, all, nodeID, IsNodeInService)
+	return summarize(withoutOtherCopy(s, all, nodeID, IsNodeInService))
 }
 
-// HasNeededContent reports whether a node stores an artifact version, or a checkpoint from which a job can resume.
+// HasNeededContent reports whether a node stores an artifact version, or a checkpoint from which a job
+// can resume, that is not in a store.
 func (s *State) HasNeededContent(nodeID string) bool {
-	return len(neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID))) > 0
+	all := neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID))
+	return slices.ContainsFunc(all, func(c storedContent) bool { return !c.isStored })
 }
 
 // IsNodeInService reports whether a node is ready and not drained.
 func IsNodeInService(n *pb.Node) bool { return isNodeReady(n) && n.Drain == nil }
 
-// ContentToEvacuate is like ContentToCopy, but includes the node's parts of steps that ranks on other
-// nodes may still complete. A departing node cannot wait for those ranks.
-func (s *State) ContentToEvacuate(nodeID string) *pb.ContentSummary {
-	all := neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID))
+// partsOfIncompleteSteps returns the parts of the steps that the ranks of a node's active jobs may
+// still complete. A rank can exit before the other ranks have saved the same step.
+func (s *State) partsOfIncompleteSteps(nodeID string) (all []storedContent) {
 	job := ""
 	for part := range s.NodeCheckpoints(nodeID) {
 		if part.JobId == job {
 			continue
 		}
 		job = part.JobId
+		if now := s.Job(job).GetState(); now != pb.JobState_JOB_STATE_RUNNING && now != pb.JobState_JOB_STATE_STOPPING {
+			continue
+		}
 		steps := s.SavedSteps(job)
 		for i := 0; i < min(len(steps), RetainedPartialSteps) && !steps[i].Usable; i++ {
 			for _, c := range steps[i].Ranks {
@@ -145,19 +165,23 @@ func (s *State) ContentToEvacuate(nodeID string) *pb.ContentSummary {
 			}
 		}
 	}
-	return withoutOtherCopy(s, all, nodeID, IsNodeInService)
+	return all
 }
 
-// LastCopies summarizes the content of a node that no other ready node stores, or returns nil. A
-// copy on an unreachable node does not count, because that node may never return.
+// LastCopies summarizes the content of a node that neither another ready node nor a store has, or
+// returns nil. A copy on an unreachable node does not count, because that node may never return.
 func (s *State) LastCopies(nodeID string) *pb.ContentSummary {
-	return withoutOtherCopy(s, neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID)), nodeID, isNodeReady)
+	return lastCopies(s, neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID)), nodeID)
 }
 
 // LastCopies is like State.LastCopies.
 func (t *Txn) LastCopies(nodeID string) *pb.ContentSummary {
-	all := neededContent(t, slices.Values(t.NodeArtifacts(nodeID)), slices.Values(t.NodeCheckpoints(nodeID)))
-	return withoutOtherCopy(t, all, nodeID, isNodeReady)
+	return lastCopies(t, neededContent(t, slices.Values(t.NodeArtifacts(nodeID)), slices.Values(t.NodeCheckpoints(nodeID))), nodeID)
+}
+
+func lastCopies(r contentReader, all []storedContent, nodeID string) *pb.ContentSummary {
+	unstored := slices.DeleteFunc(all, func(c storedContent) bool { return c.isStored })
+	return summarize(withoutOtherCopy(r, unstored, nodeID, isNodeReady))
 }
 
 // LastCopiesFault returns the error that rejects the removal of a node with the given last copies.
@@ -197,6 +221,7 @@ func (s *State) ContentHealth() *pb.ContentHealth {
 			targets = len(slices.DeleteFunc(slices.Clone(limited), func(n *pb.Node) bool { return !NodeCanReadArtifactsOf(n, queue) }))
 		}
 		switch {
+		case len(c.holders()) == 0 && c.isStored:
 		case len(c.holders()) == 0:
 			h.Lost = c.addTo(h.Lost)
 		case ready == 0:

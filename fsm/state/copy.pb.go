@@ -44,6 +44,7 @@ func CopyAllocation(m *pb.Allocation) *pb.Allocation {
 		DiskBytes:        m.DiskBytes,
 		GpusBlockedMilli: m.GpusBlockedMilli,
 		ChargedGpuMeter:  m.ChargedGpuMeter,
+		BillingEnded:     m.BillingEnded,
 	}
 }
 
@@ -440,6 +441,7 @@ func CopyNode(m *pb.Node) *pb.Node {
 		HookFailure:     m.HookFailure,
 		CanReboot:       m.CanReboot,
 		LastMaintenance: m.LastMaintenance,
+		LocalData:       m.LocalData,
 	}
 }
 

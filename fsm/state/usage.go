@@ -73,3 +73,11 @@ func (t *Txn) UsageBefore(day int64, limit int) (out []*pb.UsageDay) {
 
 // DeleteUsage deletes a usage record.
 func (t *Txn) DeleteUsage(u *pb.UsageDay) { t.usage.removeRecord(usageKey(u.Day, u.Queue, u.User)) }
+
+// SetBillingEnded records that a task's allocation has been charged for the last time.
+func (t *Txn) SetBillingEnded(task *pb.Task) {
+	key := taskKey(task.JobId, task.Epoch, task.Rank)
+	next := CopyAllocation(t.allocations.record(key))
+	next.BillingEnded = true
+	t.allocations.putRecord(key, next)
+}

@@ -109,6 +109,11 @@ const (
 	// InnerJobs resolves the inputs of services and evaluations with those of their owner, and passes the
 	// owner's labels and priority changes to evaluations.
 	InnerJobs = 9
+	// RemovalLoss adds Node.local_data and Drain.working_gpus. A copy in a store counts as a copy, and a
+	// connected node of a pool can be removed by force.
+	RemovalLoss = 9
+	// BillingEnd charges a task when the task is lost, and charges nothing afterward.
+	BillingEnd = 9
 	// WrittenFiles stores the files that tasks write, and does not retry a job whose output is missing.
 	WrittenFiles = 9
 	// LostResume fails a pending job that resumes from a lost checkpoint.

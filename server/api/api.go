@@ -54,6 +54,8 @@ type Backend interface {
 	// reachability, Raft status, the state hash and the results of the invariant check. The result
 	// is never nil, and the caller may modify it. With local set, no other server is contacted.
 	ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatus
+	// Servers returns the servers as in ClusterStatus. Only the leader has the hosts of other servers.
+	Servers() []*pb.ServerStatus
 	// FinishUpgrade raises the state version to the highest version that every server supports. It
 	// works only on the leader.
 	FinishUpgrade(ctx context.Context, user string) (*pb.Upgrade, error)

@@ -152,10 +152,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 	}
 	best, maxFreeBytes, rank := (*pb.Node)(nil), int64(0), uint64(0)
 	limited := false // a node was skipped because of its queue limit
-	for n := range st.Nodes() {
-		if n.State != pb.NodeState_NODE_STATE_READY || n.Drain != nil {
-			continue
-		}
+	for _, n := range uploadCandidates(st) {
 		if !state.NodeAllowsQueue(n, queue) {
 			limited = true
 			continue
@@ -183,6 +180,23 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 		return nil, f.Hint("the most free space on one node is %d bytes; check the nodes with llmos nodes, or free space with llmos data rm", maxFreeBytes)
 	}
 	return &pb.PreparePushResponse{NodeId: best.Id, NodeName: best.Name}, nil
+}
+
+// uploadCandidates returns the nodes in service. Without such a node, it returns the nodes that a pool
+// has drained, because a pool keeps its last host for the data on that host.
+func uploadCandidates(st *state.State) []*pb.Node {
+	var inService, releasing []*pb.Node
+	for n := range st.Nodes() {
+		if state.IsNodeInService(n) {
+			inService = append(inService, n)
+		} else if n.State == pb.NodeState_NODE_STATE_READY && n.Drain.ForPool && n.Departure == nil {
+			releasing = append(releasing, n)
+		}
+	}
+	if len(inService) == 0 {
+		return releasing
+	}
+	return inService
 }
 
 // nodeWithNewestVersion returns a ready, undrained node that stores the newest version of an

@@ -344,6 +344,8 @@ func (b *fakeBackend) RemoveServer(_ context.Context, req *pb.RemoveServerReques
 	return &pb.RemoveServerResponse{ServerId: req.Server, WaitsFor: map[bool]string{true: b.id}[req.Local]}, nil
 }
 
+func (b *fakeBackend) Servers() []*pb.ServerStatus { return nil }
+
 func (b *fakeBackend) ClusterStatus(context.Context, bool) *pb.ClusterStatus {
 	id, addr, _ := b.Leader()
 	hash := b.LocalState().Hash()

@@ -15,6 +15,20 @@ import (
 // store. Any agent that uses the store can read any log in the store.
 const maxLogStoreReaders = 3
 
+// maxLogHeirReaders is the maximum number of nodes that are tried for a log that was handed over.
+const maxLogHeirReaders = 32
+
+// heirNodes returns the ready nodes to which a drained node may have handed over the task's log.
+func (t *taskLogReader) heirNodes() (nodes []*pb.Node) {
+	for n := range t.r.b.LocalState().Nodes() {
+		isCandidate := n.LocalData.GetInheritedLogs() && n.State == pb.NodeState_NODE_STATE_READY && n.Id != t.task.NodeId
+		if isCandidate && state.NodeAllowsQueue(n, cmp.Or(t.r.queue, state.DefaultQueue)) && len(nodes) < maxLogHeirReaders {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
+}
+
 // replicaNodes returns the ready nodes that may be able to serve a replica of the task's log. These
 // are the task's assigned log keepers or, if none were assigned, a few nodes with access to the
 // external log store that allow the job's queue.
@@ -43,9 +57,17 @@ func (t *taskLogReader) replicaNodes() (nodes []*pb.Node) {
 // readFromReplicas reads the task's log from its replicas. Each read continues at the offset where
 // the previous read ended. It reports whether any replica was found.
 func (t *taskLogReader) readFromReplicas(ctx context.Context) (found bool) {
+	found = t.readFromEach(ctx, t.replicaNodes())
+	if t.done || ctx.Err() != nil || !isTaskEnded(latestTaskRecord(t.r.b.LocalState(), t.task)) {
+		return found
+	}
+	return t.readFromEach(ctx, t.heirNodes()) || found
+}
+
+func (t *taskLogReader) readFromEach(ctx context.Context, nodes []*pb.Node) (found bool) {
 	armed := make(chan struct{})
 	close(armed)
-	for _, n := range t.replicaNodes() {
+	for _, n := range nodes {
 		err := t.readFromNode(ctx, armed, n, &pb.ReadLogsRequest{JobId: t.task.JobId, Rank: t.task.Rank, TaskId: t.task.Id, Epoch: t.task.Epoch,
 			Offset: t.nextOffset, TailLines: t.tail, CopyOf: t.task.NodeId, Queue: t.r.queue, Progress: t.progressOnly})
 		if t.done || ctx.Err() != nil {

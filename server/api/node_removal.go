@@ -3,15 +3,27 @@ package api
 import (
 	"context"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/auth"
 )
 
+// removalLoss returns what the removal of n would lose. Only a caller who may manage nodes gets names.
+func removalLoss(ctx context.Context, st *state.State, n *pb.Node, servers []*pb.ServerStatus) *pb.RemovalLoss {
+	loss := st.RemovalLoss(n)
+	loss.Servers = state.ServersOnHost(n, servers)
+	if !auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, "") {
+		state.RemoveLossNames(loss)
+	}
+	return loss
+}
+
 // RemoveNode removes a node, given by ID or name. The node must have no live tasks unless
-// req.Revoke is set, and no last copies unless req.Force is set. A revocation takes effect even if
-// the removal is rejected.
+// req.Revoke is set, and no data that would be lost unless req.Force is set. A revocation takes
+// effect even if the removal is rejected.
 func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest) (*pb.RemoveNodeResponse, error) {
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
@@ -24,24 +36,26 @@ func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeReque
 	// The state machine repeats this check when it applies the removal, because another copy can
 	// be lost in the meantime. Older state versions have only this check.
 	last := st.LastCopies(node.Id)
-	rejected := last != nil && !req.GetForce()
+	f := state.LocalDataFault(node)
+	if last != nil {
+		f = state.LastCopiesFault(node, last)
+	}
+	rejected := f != nil && !req.GetForce()
 	remove := &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: node.Id,
 		KeepLastCopies: !req.GetForce() && st.Supports(stateversion.LastCopies)}}}
 	switch {
 	case req.GetRevoke() && rejected:
 		if _, err = commitAccessCommands(ctx, s.b, revocationCommands(ctx, st, node)); err == nil {
-			f := state.LastCopiesFault(node, last)
 			f.Message = "the node's certificate was revoked, but " + f.Message
 			err = fault.Of(f)
 		}
 	case req.GetRevoke():
 		_, err = commitAccessCommands(ctx, s.b, append(revocationCommands(ctx, st, node), remove))
-	case rejected && node.State == pb.NodeState_NODE_STATE_READY:
-		f := state.LastCopiesFault(node, last)
+	case rejected && last != nil && node.State == pb.NodeState_NODE_STATE_READY:
 		f.Hint = "run llmos drain " + node.Name + ", wait until llmos nodes shows that the drain is complete, and then stop the agent"
 		err = fault.Of(f)
 	case rejected:
-		err = fault.Of(state.LastCopiesFault(node, last))
+		err = fault.Of(f)
 	default:
 		_, err = s.proposeCommand(ctx, remove)
 	}
@@ -49,7 +63,7 @@ func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeReque
 		return nil, err
 	}
 	s.log.Info("node removed", "node", node.Id, "name", node.Name, "user", callerUserID(ctx), "force", req.GetForce())
-	return &pb.RemoveNodeResponse{LastCopies: last}, nil
+	return &pb.RemoveNodeResponse{LastCopies: last, RemovalLoss: removalLoss(ctx, st, node, nil)}, nil
 }
 
 // revocationCommands returns the commands that cut off a compromised node, even if the node's agent

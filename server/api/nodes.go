@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"math"
+	"sync"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -29,6 +30,7 @@ func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest
 		}
 		v := s.buildNodeView(ctx, st, n, req.GetDetail())
 		v.Events = st.NodeEvents(n.Id)
+		v.RemovalLoss = removalLoss(ctx, st, n, s.b.Servers())
 		resp.Nodes = append(resp.Nodes, v)
 		return resp, nil
 	}
@@ -36,6 +38,7 @@ func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest
 	if err != nil {
 		return nil, err
 	}
+	servers := sync.OnceValue(s.b.Servers)
 	for n := range st.Nodes() {
 		if n.Id <= req.GetAfter() {
 			continue
@@ -43,7 +46,11 @@ func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest
 		if resp.More = len(resp.Nodes) == limit; resp.More {
 			break
 		}
-		resp.Nodes = append(resp.Nodes, s.buildNodeView(ctx, st, n, req.GetDetail()))
+		v := s.buildNodeView(ctx, st, n, req.GetDetail())
+		if n.Drain != nil {
+			v.RemovalLoss = removalLoss(ctx, st, n, servers())
+		}
+		resp.Nodes = append(resp.Nodes, v)
 	}
 	return resp, nil
 }

@@ -65,7 +65,7 @@ func (s *clusterService) ListPools(ctx context.Context, _ *pb.ListPoolsRequest) 
 // poolViews returns the pools. Only an administrator sees the arguments of the commands.
 func (s *clusterService) poolViews(ctx context.Context, st *state.State) (views []*pb.PoolView) {
 	for p := range st.Pools() {
-		v := pools.View(st, p, s.nowMS(st))
+		v := pools.View(st, p, s.b.Servers(), s.nowMS(st))
 		if !auth.FromContext(ctx).IsAllowed(access.Administer, access.RootQueue, "") {
 			v.Spec.CreateCommand, v.Spec.DeleteCommand = nil, nil
 		}

@@ -112,6 +112,7 @@ func (s *clusterService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest
 	resp := &pb.DrainNodeResponse{Index: res.Index}
 	if !req.GetUndo() {
 		resp.ToCopy = redactContentNames(ctx, st.ContentToCopy(node.Id))
+		resp.RemovalLoss = removalLoss(ctx, st, node, s.b.Servers())
 	} else if after, err := s.b.ConsistentState(ctx); err == nil && after.Node(node.Id).GetDrain().GetForHook() {
 		resp.HookFailure = after.Node(node.Id).HookFailure
 	}

@@ -30,7 +30,7 @@ func usageDays(st *state.State, fromDay, toDay, nowMS int64) []*pb.UsageDay {
 		for _, g := range held.Devices {
 			gpuMilli += int64(g.ShareMilli)
 		}
-		if job == nil || gpuMilli == 0 && held.CpuMilli == 0 {
+		if job == nil || held.BillingEnded || gpuMilli == 0 && held.CpuMilli == 0 {
 			continue
 		}
 		models := state.AppendModelShares(nil, held, st.Account(held.NodeId))

@@ -66,6 +66,10 @@ type Config struct {
 	AttemptKey func(jobID string, epoch uint64) []byte
 	// ProofKey authenticates the proofs that nodes store with content. It must survive a restore.
 	ProofKey []byte
+
+	// AwaitsPoolHosts reports whether a pending job will start on the hosts that the pools add. If
+	// AwaitsPoolHosts is nil, no job does.
+	AwaitsPoolHosts func(jobID string) bool
 }
 
 func (c Config) withDefaults() Config {
@@ -87,6 +91,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.ClockJumpSince == nil {
 		c.ClockJumpSince = func(int64) int64 { return 0 }
+	}
+	if c.AwaitsPoolHosts == nil {
+		c.AwaitsPoolHosts = func(string) bool { return false }
 	}
 	if c.MaxRetainedJobs <= 0 {
 		c.MaxRetainedJobs = 10_000
@@ -123,6 +130,7 @@ type Controller struct {
 	timers       timerLoop
 	replication  replicationLoop
 	logs         logReplicationLoop
+	logHandover  logHandoverLoop
 	adapterNames adapterNameLoop
 	services     serviceLoop
 	gpuMeters    gpuMeterLoop
@@ -255,6 +263,7 @@ func (c *Controller) applyStateChanges(found stateChanges) {
 		}
 		c.liveness.scanAt = c.now
 		c.trackDeparture(id)
+		c.logHandover.noteNode(c.st.Node(id))
 	}
 	for _, a := range found.newJobs {
 		if !state.IsParentJob(a.job) { // count child jobs, not their parents

@@ -3,6 +3,7 @@ package controller
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -52,26 +53,23 @@ func (c *Controller) sendDepartureProgress() {
 // departureProgress returns the progress of a node's departure. An agent reports a task's end after
 // the task's last checkpoint, so a node without live tasks has no checkpoints that st lacks.
 func departureProgress(st *state.State, id string) *pb.DepartureProgress {
-	p := &pb.DepartureProgress{DeadlineMs: st.Node(id).GetDeparture().GetDeadlineMs(), Tasks: countLiveTasks(st, id), NoTarget: true}
-	if content := st.ContentToEvacuate(id); content != nil {
-		p.ToCopy = humanize.Content(content)
-	}
+	node := st.Node(id)
+	loss := st.RemovalLoss(node)
+	p := &pb.DepartureProgress{DeadlineMs: node.GetDeparture().GetDeadlineMs(), Tasks: loss.Tasks, NoTarget: true}
 	for n := range st.Nodes() {
 		if state.IsNodeInService(n) {
 			p.NoTarget = false
 			break
 		}
 	}
-	return p
-}
-
-func countLiveTasks(st *state.State, node string) (n int32) {
-	for t := range st.NodeTasks(node) {
-		if state.IsTaskLive(t.State) {
-			n++
-		}
+	toCopy := state.DescribeMovingData(loss)
+	if loss.StoredContent != nil && !p.NoTarget {
+		toCopy = append(toCopy, humanize.Content(loss.StoredContent))
 	}
-	return n
+	p.ToCopy = strings.Join(toCopy, "; ")
+	p.Stays = strings.Join(state.DescribeStayingData(loss), "; ")
+	p.NoTarget = p.NoTarget && !loss.LogsUnchecked // the agent must count its logs first
+	return p
 }
 
 // artifactReplicationNodes returns the nodes from which to plan artifact replicas. A departing node
@@ -79,7 +77,7 @@ func countLiveTasks(st *state.State, node string) (n int32) {
 // artifact would otherwise delay the tasks' last checkpoints.
 func (c *Controller) artifactReplicationNodes(eligible replicationNodes) replicationNodes {
 	for _, id := range eligible.departing {
-		if countLiveTasks(c.st, id) > 0 {
+		if c.st.LiveTaskCount(id) > 0 {
 			at, _ := slices.BinarySearch(eligible.targets, id)
 			eligible.targets = slices.Insert(slices.Clone(eligible.targets), at, id)
 		}

@@ -39,6 +39,7 @@ type session struct {
 
 	departure      *pb.DepartureProgress // progress last sent to the agent
 	departureIndex uint64                // log index of the state from which departure was computed
+	logHandover    *pb.LogHandover       // instruction last sent to the agent
 
 	mayRunStaleTasks bool     // the agent may run tasks without allocations; see hasStaleTasks
 	orphans          []string // IDs of orphan tasks that the agent was instructed to keep running

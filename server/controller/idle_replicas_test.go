@@ -19,6 +19,7 @@ type servingCluster struct {
 	seq     uint64
 	waiting map[string]bool // services with a request that waits for a replica
 	busy    map[string]bool // replicas with a request in flight
+	loading map[string]bool // replicas that do not become ready
 }
 
 // newServingCluster returns a cluster with one node for each GPU count. The nodes are named n-0,
@@ -80,7 +81,7 @@ func (m *servingCluster) reportTasks(node string) {
 	for t := range m.log.State().NodeTasks(node) {
 		if t.Desired == pb.TaskDesired_TASK_DESIRED_STOP {
 			ev.Reports = append(ev.Reports, parseTaskReport(m.t, t.Id+"=STOPPED"))
-		} else if t.State != pb.TaskState_TASK_STATE_RUNNING {
+		} else if t.State != pb.TaskState_TASK_STATE_RUNNING && !m.loading[t.JobId] {
 			ev.Reports = append(ev.Reports, parseTaskReport(m.t, t.Id+"=ANSWERS"))
 		}
 	}

@@ -34,10 +34,12 @@ func (c *Controller) initLoops() {
 	c.adapterNames = newAdapterNameLoop()
 	c.services = newServiceLoop(c.now)
 	c.idleGPUs.clearFrom = c.now + gpuReadingLifetime
+	c.logHandover.isNeeded = true
 	c.loops = []loop{
 		dispatchLoop{},
 		&c.replication,
 		&c.logs,
+		&c.logHandover,
 		&c.planning,
 		&c.reports,
 		&c.liveness,

@@ -184,7 +184,9 @@ func (c *Controller) serviceSnapshot(job *pb.Job) *serving.ServiceSnapshot {
 			for t := range c.st.JobTasks(j.Id, j.Epoch) {
 				r.Unreachable = r.Unreachable || c.isNodeOverdue(t.NodeId)
 			}
+			r.LeavingNode = c.leavingNodeOf(j).GetName()
 		}
+		r.AwaitsHosts = j.State == pb.JobState_JOB_STATE_PENDING && c.cfg.AwaitsPoolHosts(j.Id)
 		s.Replicas = append(s.Replicas, r)
 	}
 	slices.SortStableFunc(s.Finished, func(a, b *pb.Job) int { return cmp.Compare(a.FinishedMs, b.FinishedMs) })

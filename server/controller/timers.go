@@ -141,7 +141,9 @@ func (t *timerScan) collectEvictions() {
 			continue
 		}
 		for _, h := range e.value.Holdings {
-			evict(t.c.view.jobs[h.JobID], &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_DRAIN, Reason: fmt.Sprintf(reason, e.node.Name)})
+			if job := t.c.view.jobs[h.JobID]; !t.postponesEviction(job, e.node) {
+				evict(job, &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_DRAIN, Reason: fmt.Sprintf(reason, e.node.Name)})
+			}
 		}
 	}
 	for _, e := range t.c.view.running {

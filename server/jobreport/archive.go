@@ -78,7 +78,7 @@ func buildSingleJobState(e *state.ArchivedJob, now *state.State) (*state.State, 
 }
 
 // nodesWithJobLogs iterates, without duplicates, over the nodes that ran the job's tasks, the nodes
-// that store log replicas, and a few nodes with access to the external log store.
+// that store log replicas or inherited logs, and a few nodes with access to the external log store.
 func nodesWithJobLogs(e *state.ArchivedJob, now *state.State) iter.Seq[*pb.Node] {
 	seen := map[string]bool{}
 	return func(yield func(*pb.Node) bool) {
@@ -96,13 +96,16 @@ func nodesWithJobLogs(e *state.ArchivedJob, now *state.State) iter.Seq[*pb.Node]
 		}
 		stores := 0
 		for n := range now.Nodes() {
-			if stores == maxLogStoreNodes {
-				return
+			if n.State != pb.NodeState_NODE_STATE_READY || seen[n.Id] || !state.NodeAllowsQueue(n, state.JobQueue(e.Job.Spec)) {
+				continue
 			}
-			if n.LogStore && n.State == pb.NodeState_NODE_STATE_READY && !seen[n.Id] && state.NodeAllowsQueue(n, state.JobQueue(e.Job.Spec)) {
-				if stores++; !yield(n) {
-					return
-				}
+			if n.LogStore && stores < maxLogStoreNodes {
+				stores++
+			} else if !n.LocalData.GetInheritedLogs() {
+				continue
+			}
+			if !yield(n) {
+				return
 			}
 		}
 	}

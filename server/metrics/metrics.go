@@ -57,6 +57,7 @@ type ServerStatus struct {
 	AuditLost             uint64    // audit lines that could not be written
 	Voters                int       // voting servers in the Raft configuration
 	BackupStoreFailing    bool
+	Servers               []*pb.ServerStatus // only the leader has the hosts of other servers
 }
 
 // Limits on one scrape. Tasks beyond the limit are omitted and counted in llmos_tasks_left_out.
@@ -119,7 +120,7 @@ var (
 	rotationWaitingDesc = newDesc("key_rotation_waiting", "1 while a key rotation waits for servers or nodes, by kind of key: ca or gossip. The planned retention of an old CA does not count. Otherwise, there is no series.", "kind")
 
 	poolHostsDesc   = newDesc("pool_hosts", "Number of hosts of a node pool by state: starting, joined or deleting.", "pool", "state")
-	poolFailingDesc = newDesc("pool_failing", "1 if the node pool has recently failed to create or delete a host, otherwise 0.", "pool")
+	poolFailingDesc = newDesc("pool_failing", "1 if the node pool has recently failed to create or delete a host, or keeps an unused host to protect its data, otherwise 0.", "pool")
 	nodesDesc       = newDesc("nodes", "Number of nodes by state: ready, silent (the agent is not connected to the leader) or lost (unreachable for longer than a job's lost_after).", "state")
 	devicesDesc     = newDesc("devices", "Number of GPUs by model and state: free, held (allocated) or unavailable. A partly allocated GPU counts as a fraction.", "model", "state")
 	cpuCoresDesc    = newDesc("cpu_cores", "Number of CPU cores on all nodes by state: free, held (allocated) or unavailable.", "state")

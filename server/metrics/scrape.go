@@ -162,7 +162,8 @@ func (sc *scrape) collectPools(nowMS int64) {
 		for s := pb.PoolHostState_POOL_HOST_STATE_STARTING; s <= pb.PoolHostState_POOL_HOST_STATE_DELETING; s++ {
 			sc.emitGauge(poolHostsDesc, hosts[s], p.Spec.Name, enumLabel(s.String(), "POOL_HOST_STATE_"))
 		}
-		sc.emitGauge(poolFailingDesc, boolValue(pools.Problem(sc.st, p, nowMS) != ""), p.Spec.Name)
+		isFailing := pools.Problem(sc.st, p, nowMS) != "" || pools.DescribeBlockedReleases(sc.st, p, sc.src.ServerStatus().Servers, nowMS) != ""
+		sc.emitGauge(poolFailingDesc, boolValue(isFailing), p.Spec.Name)
 	}
 }
 

@@ -23,6 +23,15 @@ func ExplainDryRun(st *state.State, s scheduler.Snapshot, policy scheduler.Polic
 	return d.explain(st, jobID, spec, x, s.NowMS)
 }
 
+// StartsOnNewHosts reports whether the pools would add hosts on which the job jobID in s starts.
+func StartsOnNewHosts(st *state.State, s scheduler.Snapshot, policy scheduler.Policy, jobID string) bool {
+	d := findDemand(st, s, policy, s.NowMS)
+	return d.awaitsHosts(jobID)
+}
+
+// awaitsHosts reports whether a job waits for new hosts. d may be nil.
+func (d *demand) awaitsHosts(jobID string) bool { return d != nil && len(d.poolsByJob[jobID]) > 0 }
+
 // explain returns x if no pool could run the job, and otherwise a modified copy.
 func (d *demand) explain(st *state.State, jobID string, spec *pb.JobSpec, x *pb.Explanation, nowMS int64) *pb.Explanation {
 	awaited := d.poolsByJob[jobID]

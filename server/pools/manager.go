@@ -43,6 +43,7 @@ type Cluster struct {
 	Propose      func(context.Context, ...*pb.Command) ([]*pb.Result, error)
 	NewJoinToken func(pb.MemberRole, time.Duration) (string, *pb.JoinToken, error)
 	ServerAddrs  func() []string
+	Servers      func() []*pb.ServerStatus
 	CommandDir   string
 	Log          *slog.Logger
 	// RunCommand replaces the commands in a simulation. token is empty for a deletion. It is nil on a server.
@@ -51,10 +52,11 @@ type Cluster struct {
 
 // Manager sizes the pools during one leader term.
 type Manager struct {
-	cluster Cluster
-	idle    idleTimes
-	demand  atomic.Pointer[demand]
-	running sync.Map // set of the hosts whose command is running
+	cluster  Cluster
+	idle     idleTimes
+	demand   atomic.Pointer[demand]
+	previous atomic.Pointer[demand] // of the scan before
+	running  sync.Map               // set of the hosts whose command is running
 }
 
 // NewManager returns a manager that is not running yet.
@@ -66,6 +68,7 @@ func (m *Manager) Run(ctx context.Context) {
 	for pause := scanInterval; ctxtime.Sleep(ctx, pause) == nil; {
 		st := m.cluster.State()
 		if pause = scanInterval; len(slices.Collect(st.Pools())) == 0 || st.Cluster().GetPaused() {
+			m.previous.Store(m.demand.Swap(nil))
 			continue
 		}
 		start := time.Now()
@@ -75,9 +78,9 @@ func (m *Manager) Run(ctx context.Context) {
 		}
 		nowMS := m.cluster.Now().UnixMilli()
 		d := findDemand(st, snapshot, policy, nowMS)
-		m.demand.Store(&d)
+		m.previous.Store(m.demand.Swap(&d))
 		m.idle = m.idle.update(st, d.neededNodes, nowMS)
-		changes := planReleases(st, m.idle, nowMS)
+		changes := planReleases(st, m.idle, m.cluster.Servers(), nowMS)
 		pause = max(pause, scanCostFactor*time.Since(start))
 		for p := range st.Pools() {
 			changes = append(changes, m.advance(ctx, st, p, d.newHosts[p.Spec.Name], nowMS)...)
@@ -95,6 +98,12 @@ func (m *Manager) Explain(jobID string, x *pb.Explanation) *pb.Explanation {
 		return x
 	}
 	return d.explain(st, jobID, job.Spec, x, m.cluster.Now().UnixMilli())
+}
+
+// AwaitsHosts reports whether a pending job will start on hosts that the pools add. The result stays
+// true for one scan after the hosts have joined, which gives the scheduler time to place the job.
+func (m *Manager) AwaitsHosts(jobID string) bool {
+	return m.demand.Load().awaitsHosts(jobID) || m.previous.Load().awaitsHosts(jobID)
 }
 
 // advance starts the commands of a pool, and returns the changes for the hosts that did not join in time.

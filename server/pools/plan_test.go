@@ -119,7 +119,7 @@ func (c *testCluster) scan(afterMS int64, want string, jobs ...scheduler.Job) {
 	c.nowMS += afterMS
 	c.idle = c.idle.update(c.state(), c.demand(jobs...).neededNodes, c.nowMS)
 	var got []string
-	for _, p := range planReleases(c.state(), c.idle, c.nowMS) {
+	for _, p := range planReleases(c.state(), c.idle, nil, c.nowMS) {
 		c.mustApply(change(p))
 		got = append(got, map[bool]string{true: "drain ", false: "undrain "}[p.GetDrain()]+p.Name)
 		if p.GetRelease() {
@@ -238,17 +238,16 @@ func TestLastCopyKeepsOneHost(t *testing.T) {
 	c.join(8, "p-a", "p-b", "p-c")
 	c.publish("p-b")
 	c.scan(0, "")
-	c.scan(hourMS, "drain p-b, drain p-c")
-	c.scan(1, "release p-c")
+	c.scan(hourMS, "drain p-a, drain p-b, drain p-c")
+	c.scan(1, "release p-a, release p-c")
 	release := change(&pb.ChangePool{Name: "p-b", Change: &pb.ChangePool_Release{Release: true}})
 	if f := c.apply(release); !strings.Contains(f.GetMessage(), "no other ready node has a copy") {
 		t.Fatalf("the release of the last copy returned %v, want a rejection", f)
 	}
-	c.mustApply(&pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: &pb.HoldArtifact{Artifact: "model", Version: 1, ManifestSha256: fakeHash, NodeId: "p-a"}}})
-	c.scan(1, "release p-b")
 	c.scan(hourMS, "")
 	c.mustApply(register("permanent", 0))
-	c.scan(1, "drain p-a")
+	c.mustApply(&pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: &pb.HoldArtifact{Artifact: "model", Version: 1, ManifestSha256: fakeHash, NodeId: "permanent"}}})
+	c.scan(1, "release p-b")
 }
 
 func TestHostThatJoinsTooLateIsRejected(t *testing.T) {

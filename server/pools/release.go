@@ -24,7 +24,7 @@ func (old idleTimes) update(st *state.State, needed map[string]bool, nowMS int64
 	next := idleTimes{}
 	for p := range st.Pools() {
 		for _, n := range poolNodes(st, p) {
-			if needed[n.Id] || countLiveTasks(st, n) > 0 || isReserved(st, n) {
+			if needed[n.Id] || hasTasks(st, n) || isReserved(st, n) {
 				continue
 			}
 			t, known := old[n.Id]
@@ -46,13 +46,9 @@ func poolNodes(st *state.State, p *pb.Pool) (nodes []*pb.Node) {
 	return nodes
 }
 
-func countLiveTasks(st *state.State, n *pb.Node) (live int) {
-	for t := range st.NodeTasks(n.Id) {
-		if state.IsTaskLive(t.State) {
-			live++
-		}
-	}
-	return live
+// hasTasks reports whether a node runs a task, including a task that a restored state lacks.
+func hasTasks(st *state.State, n *pb.Node) bool {
+	return st.LiveTaskCount(n.Id) > 0 || len(n.Strays) > 0 && n.State != pb.NodeState_NODE_STATE_LOST
 }
 
 func isReserved(st *state.State, n *pb.Node) bool {
@@ -71,37 +67,32 @@ func isHeld(n *pb.Node) bool {
 }
 
 // planReleases returns the commands that start, cancel and complete the releases of hosts.
-func planReleases(st *state.State, idle idleTimes, nowMS int64) (changes []*pb.ChangePool) {
+func planReleases(st *state.State, idle idleTimes, servers []*pb.ServerStatus, nowMS int64) (changes []*pb.ChangePool) {
 	var all, leaving []*pb.Node
 	for p := range st.Pools() {
 		nodes := poolNodes(st, p)
 		all, leaving = append(all, nodes...), append(leaving, selectSurplus(st, p, nodes, idle, nowMS)...)
 	}
 	leaves := map[string]bool{}
+	found := map[string]obstacles{}
 	for _, n := range leaving {
 		leaves[n.Id] = true
+		found[n.Id] = findObstacles(st, n, servers, nowMS)
 	}
-	delete(leaves, selectContentHolder(st, leaving, leaves).GetId())
+	hasTarget := len(leaving) > 0 && hasStayingNode(st, found)
+	if holder := selectContentHolder(st, leaving, found, hasTarget); holder != nil {
+		delete(leaves, holder.Id)
+		hasTarget = true
+	}
 	for _, n := range all {
 		switch drain := leaves[n.Id]; {
 		case drain != n.Drain.GetForPool():
 			changes = append(changes, &pb.ChangePool{Name: n.PoolHost, Change: &pb.ChangePool_Drain{Drain: drain}})
-		case drain && countLiveTasks(st, n) == 0 && contentToMove(st, n) == nil:
+		case drain && found[n.Id].allowRelease(hasTarget):
 			changes = append(changes, &pb.ChangePool{Name: n.PoolHost, Change: &pb.ChangePool_Release{Release: true}})
 		}
 	}
 	return changes
-}
-
-// contentToMove returns the content that keeps a node from being released, or nil. A rank can exit before
-// the other ranks have saved the same step, so the parts of an incomplete step count while the job is active.
-func contentToMove(st *state.State, n *pb.Node) *pb.ContentSummary {
-	for part := range st.NodeCheckpoints(n.Id) {
-		if s := st.Job(part.JobId).GetState(); s == pb.JobState_JOB_STATE_RUNNING || s == pb.JobState_JOB_STATE_STOPPING {
-			return st.ContentToEvacuate(n.Id)
-		}
-	}
-	return st.ContentToCopy(n.Id)
 }
 
 // selectSurplus returns the nodes that a pool does not need: those above its maximum, and those above its
@@ -130,30 +121,38 @@ func selectSurplus(st *state.State, p *pb.Pool, nodes []*pb.Node, idle idleTimes
 	return surplus
 }
 
-// selectContentHolder returns the leaving node that must stay in service, because no other node could
-// receive the content of the leaving nodes. It returns nil if all of them can leave.
-func selectContentHolder(st *state.State, leaving []*pb.Node, leaves map[string]bool) *pb.Node {
-	if len(leaving) == 0 {
-		return nil
-	}
-	for n := range st.Nodes() {
-		if !leaves[n.Id] && n.State != pb.NodeState_NODE_STATE_LOST && (n.Drain == nil || n.Drain.ForPool) {
-			return nil
-		}
-	}
+// selectContentHolder returns the leaving node that must stay in service to receive the data of the
+// other leaving nodes, or nil. A holder is needed if no other node is in service, or if the copies to
+// those nodes are overdue. The holder is drained when it is the only leaving node with data.
+func selectContentHolder(st *state.State, leaving []*pb.Node, found map[string]obstacles, hasTarget bool) *pb.Node {
 	var holder *pb.Node
-	hasContent := false
+	senders, overdue := 0, false
 	for _, n := range leaving {
-		if n.State == pb.NodeState_NODE_STATE_LOST || n.Departure != nil {
+		o := found[n.Id]
+		isReceiving := n.Drain == nil && st.HasNeededContent(n.Id)
+		if n.State == pb.NodeState_NODE_STATE_LOST || o.needOperator() || !o.hasDataToMove() && !isReceiving {
 			continue
 		}
-		hasContent = hasContent || st.HasNeededContent(n.Id) || contentToMove(st, n) != nil
-		if holder == nil || holder.Drain != nil && n.Drain == nil { // the choice must not change during the copies
+		senders++
+		overdue = overdue || o.overdue
+		// The choice must not change during the copies.
+		if n.Departure == nil && (holder == nil || holder.Drain != nil && n.Drain == nil) {
 			holder = n
 		}
 	}
-	if !hasContent {
+	if senders < 2 || !overdue && hasTarget {
 		return nil
 	}
 	return holder
+}
+
+// hasStayingNode reports whether a node that is not leaving can receive data.
+func hasStayingNode(st *state.State, leaving map[string]obstacles) bool {
+	for n := range st.Nodes() {
+		_, leaves := leaving[n.Id]
+		if !leaves && n.State != pb.NodeState_NODE_STATE_LOST && (n.Drain == nil || n.Drain.ForPool) {
+			return true
+		}
+	}
+	return false
 }

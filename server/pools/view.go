@@ -3,6 +3,7 @@ package pools
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -18,18 +19,21 @@ import (
 const minShareOfShape = 0.75
 
 // View returns a pool with the status of each host.
-func View(st *state.State, p *pb.Pool, nowMS int64) *pb.PoolView {
+func View(st *state.State, p *pb.Pool, servers []*pb.ServerStatus, nowMS int64) *pb.PoolView {
 	v := &pb.PoolView{Spec: proto.CloneOf(p.Spec), Removing: p.Removing, Problem: Problem(st, p, nowMS)}
+	if v.Problem == "" {
+		v.Problem = DescribeBlockedReleases(st, p, servers, nowMS)
+	}
 	v.Spec.IdleTimeoutMs, v.Spec.StartTimeoutMs = state.PoolIdleTimeoutMS(p.Spec), state.PoolStartTimeoutMS(p.Spec)
 	for h := range st.PoolHosts(p.Spec.Name) {
 		host := &pb.PoolHostView{Name: h.Name, NodeName: st.Node(h.NodeId).GetName()}
-		host.Status, host.Detail = hostStatus(st, p, h, nowMS)
+		host.Status, host.Detail = hostStatus(st, p, h, servers, nowMS)
 		v.Hosts = append(v.Hosts, host)
 	}
 	return v
 }
 
-func hostStatus(st *state.State, p *pb.Pool, h *pb.PoolHost, nowMS int64) (status, detail string) {
+func hostStatus(st *state.State, p *pb.Pool, h *pb.PoolHost, servers []*pb.ServerStatus, nowMS int64) (status, detail string) {
 	n := st.Node(h.NodeId)
 	switch {
 	case h.State == pb.PoolHostState_POOL_HOST_STATE_STARTING:
@@ -39,16 +43,19 @@ func hostStatus(st *state.State, p *pb.Pool, h *pb.PoolHost, nowMS int64) (statu
 	case isHeld(n):
 		return "unavailable", "the pool keeps a drained node; to release the node, run: llmos drain " + n.Name + " --undo"
 	}
-	if live := countLiveTasks(st, n); live > 0 && n.Drain == nil {
+	if hasTasks(st, n) && n.Drain == nil && len(n.Strays) == 0 {
 		return "busy", ""
-	} else if live > 0 {
-		return "draining", humanize.Plural(live, "task") + " still running; to stop the tasks, run llmos drain " + n.Name + " --now, and then llmos drain " + n.Name + " --undo"
 	}
-	if content := contentToMove(st, n); content != nil {
-		detail = "no other node in service has a copy of " + humanize.Content(&pb.ContentSummary{Checkpoints: content.Checkpoints,
-			ArtifactVersions: content.ArtifactVersions, SizeBytes: content.SizeBytes}) // the names may belong to other teams
+	o := findObstacles(st, n, servers, nowMS)
+	if loss := o.describe(); loss != "" {
+		detail = "no other node in service has " + loss
 	}
+	work := strings.Join(state.DescribeWork(o.loss), "; ")
 	switch {
+	case work != "" && n.Drain == nil:
+		return "busy", work
+	case work != "":
+		return "draining", work + "; to stop the tasks, run llmos drain " + n.Name + " --now, and then llmos drain " + n.Name + " --undo"
 	case n.Drain.GetForPool():
 		return "draining", detail
 	case !isUsable(n) || n.State != pb.NodeState_NODE_STATE_READY:

@@ -45,21 +45,30 @@ func (p *reconcilePass) reconcileReplicas() {
 	}
 }
 
-func isMoving(r *Replica) bool { return r.Moving }
+func isMoving(r *Replica) bool { return r.Moving || r.LeavingNode != "" }
 
 // moveReplicas starts a replacement for each moving replica. A moving replica that serves requests
 // is retired only if the desired number of replicas is available without it.
 func (p *reconcilePass) moveReplicas() {
 	staying := slices.DeleteFunc(slices.Clone(p.current), isMoving)
-	moving := slices.DeleteFunc(slices.Clone(p.current), func(r *Replica) bool { return !r.Moving })
+	moving := filterReplicas(p.current, isMoving)
 	spare := max(0, min(countAvailable(moving), countAvailable(p.current)-p.desired))
 	missing, toRetire := p.desired-countReachable(staying), spare+countMatching(moving, p.isPersistentlyUnavailable)
 	if missing > 0 || toRetire > 0 {
-		p.setReasonIfEmpty(fmt.Sprintf("moving %s to free nodes for a long-pending job", formatReplicaCount(len(moving))))
+		p.setReasonIfEmpty(moveReason(moving))
 	}
 	p.retireReplicas(moving, toRetire)
 	p.startReplicas(missing)
 	p.retireSurplus(staying, p.desired)
+}
+
+func moveReason(moving []*Replica) string {
+	for _, r := range moving {
+		if r.LeavingNode != "" {
+			return fmt.Sprintf("moving %s, because node %s is drained", formatReplicaCount(len(moving)), r.LeavingNode)
+		}
+	}
+	return fmt.Sprintf("moving %s to free nodes for a long-pending job", formatReplicaCount(len(moving)))
 }
 
 // isNewRevisionStable reports whether all available replicas of the new revision have been ready

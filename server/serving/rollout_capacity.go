@@ -54,13 +54,14 @@ func (c *rolloutCapacity) trackPendingReplicas(p *reconcilePass) {
 	if _, pending := waits[c.successor]; !pending {
 		c.successor = ""
 	}
-	if len(waits) == 0 || slices.ContainsFunc(p.current, (*Replica).isStarting) {
+	awaitsHosts := slices.ContainsFunc(p.current, func(r *Replica) bool { return r.AwaitsHosts })
+	if len(waits) == 0 || awaitsHosts || slices.ContainsFunc(p.current, (*Replica).isStarting) {
 		c.blockedSince = 0
 	}
 }
 
 // lacksCapacity reports whether r has been pending for freeCapacityDelay, and is not waiting for a
-// preemption.
+// preemption or for the hosts of a pool.
 func (p *reconcilePass) lacksCapacity(r *Replica) bool {
 	since, pending := p.service.capacity.pendingSince[r.Job.GetId()]
 	if !pending {
@@ -68,6 +69,10 @@ func (p *reconcilePass) lacksCapacity(r *Replica) bool {
 	}
 	if p.isPreempting(r) {
 		p.requeueAt(r.Job.Claim.UntilMs)
+		return false
+	}
+	if r.AwaitsHosts {
+		p.requeueAfter(roomSearchInterval)
 		return false
 	}
 	left := since + freeCapacityDelay - p.Now
@@ -94,6 +99,9 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 		return
 	}
 	victims, ok := p.findRoomAmongOld()
+	if pending.AwaitsHosts && (!ok || countAvailable(victims) > 0) { // a new host is better than fewer replicas
+		return
+	}
 	if !ok {
 		p.markBlocked()
 		p.retireLeftovers()

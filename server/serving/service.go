@@ -30,6 +30,9 @@ type Replica struct {
 	Unreachable bool  // one of the replica's nodes is unreachable
 	Answers     bool  // the replica's first task passes its probes; set only for a replica with weights
 	Moving      bool  // the scheduler needs the replica's nodes, so another replica must replace it
+	AwaitsHosts bool  // the replica is pending, and will start on the hosts that a pool adds
+	// LeavingNode is the name of a drained node that the replica must leave, or "".
+	LeavingNode string
 	// LastProbe is the result of the function LastProbe. Only Explain uses it.
 	LastProbe string
 }
@@ -252,7 +255,7 @@ func (p *reconcilePass) inRetirementOrder(replicas []*Replica) []*Replica {
 // compareRetirementOrder orders replicas so that the replica whose loss costs least comes first.
 // The criteria, in order of precedence, prefer a replica that:
 //
-//   - is pending, or else unavailable;
+//   - is pending, or else unavailable, or else on a node that it must leave;
 //   - belongs to neither the newest revision nor the rollback target;
 //   - still has a cold cache, such as a replacement for a briefly unreachable replica;
 //   - has the fewest requests in flight;
@@ -265,8 +268,10 @@ func (p *reconcilePass) compareRetirementOrder(a, b *Replica, nodesFreed map[str
 			return 0
 		case !r.isAvailable():
 			return 1
+		case r.LeavingNode != "":
+			return 2
 		}
-		return 2
+		return 3
 	}
 	// A revision that is neither the newest nor the rollback target is not needed.
 	middle := func(r *Replica) int {

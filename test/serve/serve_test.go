@@ -60,6 +60,12 @@ func startClusterWithTimeout(t *testing.T, timeout time.Duration) *servingCluste
 	}
 	cfg := rig.Config{Servers: len(addrs), Agents: 3, Devices: "2xH100-80GB",
 		ServerArgs: func(i int) []string { return []string{"--gateway", addrs[i]} }}
+	return startServingCluster(t, cfg, addrs, timeout)
+}
+
+// startServingCluster starts a cluster whose servers have gateways at addrs.
+func startServingCluster(t *testing.T, cfg rig.Config, addrs []string, timeout time.Duration) *servingCluster {
+	t.Helper()
 	s := &servingCluster{Cluster: fixture.StartWithTimeout(t, cfg, timeout)}
 	var err error
 	s.program, err = os.Executable()

@@ -61,7 +61,7 @@ func startLeaderLoops(c *cluster) *leaderLoops {
 	go notifier.Run(l.ctx, notifier.Cluster{State: c.State, Now: time.Now, Propose: l.propose, Log: log, Send: l.sendNotification, Authorizer: auth.NewAuthorizer(l),
 		JobHider: func(*auth.Principal) *auth.JobHider { return nil }, RankArray: func(string) *pb.ListRunsResponse { return nil }})
 	go pools.NewManager(pools.Cluster{State: c.State, Now: time.Now, Propose: l.propose, Log: log, Snapshot: l.poolSnapshot, NewJoinToken: l.newJoinToken,
-		ServerAddrs: func() []string { return nil }, RunCommand: l.runPoolCommand}).Run(l.ctx)
+		Servers: func() []*pb.ServerStatus { return nil }, ServerAddrs: func() []string { return nil }, RunCommand: l.runPoolCommand}).Run(l.ctx)
 	synctest.Wait()
 	return l
 }

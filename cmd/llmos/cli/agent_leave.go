@@ -108,6 +108,9 @@ func incompleteDepartureError(p departure.Progress, deadlineHint string) error {
 	if p.ToCopy != "" {
 		left = append(left, "no other node has a copy of "+sanitizeLine(p.ToCopy))
 	}
+	if p.Stays != "" {
+		left = append(left, "only this host has "+sanitizeLine(p.Stays))
+	}
 	if !p.Drained {
 		left = append(left, "the servers have not confirmed the drain")
 	}
@@ -119,6 +122,8 @@ func incompleteDepartureError(p departure.Progress, deadlineHint string) error {
 		hint = "check the agent's log; if you have upgraded llmos, run: llmos upgrade finish"
 	case p.NoTarget:
 		hint = "no other node is in service; data on this host's disk is available again after a reboot"
+	case p.Tasks == 0 && p.ToCopy == "":
+		hint = "llmos does not copy this data; data on this host's disk is available again after a reboot"
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the drain is incomplete: %s", strings.Join(left, "; ")).Hint("%s", hint)
 }

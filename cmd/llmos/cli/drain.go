@@ -22,9 +22,10 @@ continue until they finish.
 
 Use --stop-after to stop the remaining tasks after a delay, or --now to stop the tasks immediately.
 llmos reschedules the affected jobs on other nodes. A restart caused by a drain does not count
-toward a job's retry limit.
+toward a job's retry limit. If another node has capacity, a service replica stops only after its
+replacement is ready and its requests have finished.
 
-llmos copies the node's checkpoints and artifacts to other nodes. The drain is complete when the
+llmos copies the node's stored data and logs to other nodes. The drain is complete when the
 node has no tasks and nothing is left to copy. "llmos nodes" shows the progress.
 
 Use --undo to return the node to service.`,
@@ -60,6 +61,9 @@ Use --undo to return the node to service.`,
 					a.printf("%s\n", formatDrainResult(req))
 					if resp.ToCopy != nil {
 						a.printf("%s\nkeep the node running until llmos nodes %s shows that the drain is complete\n", formatContentToCopy(args[0], resp.ToCopy), args[0])
+					}
+					if staying := formatStayingData(args[0], resp.RemovalLoss); staying != "" {
+						a.printf("%s\n", staying)
 					}
 				})
 			})

@@ -22,6 +22,8 @@ import (
 
 const maintainLong = `Run a command or a reboot on a few drained nodes at a time. For each node, llmos drains the node,
 waits for its tasks to end, runs the action, waits until the node is healthy, and ends the drain.
+Service replicas move to other nodes first, and the next node waits until the services have
+recovered. The hosts of different servers are never maintained at the same time.
 
 COMMAND runs on this machine, once for each node, with the node's name in $LLMOS_NODE_NAME. With
 --reboot, the node's agent then runs the program that its --reboot-program setting names.

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/health"
+	"llmos/fsm/state"
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
@@ -23,7 +24,7 @@ func (a *app) nodesCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "nodes [NODE]", Short: "List nodes and their allocated resources", Args: requireArgCount(0, 1, "at most one node name or ID"),
 		Long: `List nodes with their allocated and total CPU, memory, disk and GPUs. If you name a node, the
-command also shows that node's recent events.
+command also shows what the node's removal would lose, and the node's recent events.
 
 The ENGINE column shows the node's container runtime. Use -o json to see the runtime's version and
 whether the runtime supports the Container Device Interface (CDI).
@@ -45,7 +46,7 @@ users, the SANDBOX column then shows the reason for each node.`,
 					if !stale { // the lookup needs a leader
 						replaceUserIDs(ctx, s, nodes.Nodes, drainUserField)
 					}
-					a.showNodes(nodes)
+					a.showNodes(nodes, name != "")
 				})
 			})
 		},
@@ -57,7 +58,8 @@ users, the SANDBOX column then shows the reason for each node.`,
 	return cmd
 }
 
-func (a *app) showNodes(nodes *pb.ListNodesResponse) {
+// showNodes prints the nodes. isNamed is true if the user has selected one node.
+func (a *app) showNodes(nodes *pb.ListNodesResponse, isNamed bool) {
 	if len(nodes.Nodes) == 0 {
 		a.eprintf("no nodes found; to add a node:\n  llmos token create --role agent              # create a join token, and save it in a file\n  llmos agent --join SERVER --token-file FILE  # run this on the new host\n")
 		return
@@ -94,6 +96,11 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse) {
 		}
 		for _, trouble := range health.DescribeDeviceProblems(n.GetNode()) {
 			a.printf("%s\n", sanitizeLine(trouble))
+		}
+		if isNamed && n.RemovalLoss != nil {
+			a.printf("%s\n", formatRemovalLoss(n.Node, n.RemovalLoss))
+		} else if staying := formatStayingData(n.Node.GetName(), n.RemovalLoss); staying != "" {
+			a.printf("%s\n", staying)
 		}
 		a.showEvents(n.Events)
 	}
@@ -201,7 +208,12 @@ func (a *app) formatNodeDrain(n *pb.NodeView) string {
 		text += fmt.Sprintf("; %s will be stopped at %s", humanize.Plural(int(n.Tasks), "task"), a.formatLocalTime(d.StopAtMs))
 	case n.Tasks > 0:
 		text += fmt.Sprintf("; %s still running", humanize.Plural(int(n.Tasks), "task"))
-	case n.ToCopy == nil:
+	case n.ToCopy != nil:
+	case len(state.DescribeWork(n.RemovalLoss)) > 0:
+		text += "; " + strings.Join(state.DescribeWork(n.RemovalLoss), "; ")
+	case len(state.DescribeMovingData(n.RemovalLoss)) > 0:
+		text += "; no node in service has a copy of " + sanitizeLine(strings.Join(state.DescribeMovingData(n.RemovalLoss), "; "))
+	default:
 		text += "; the drain is complete"
 	}
 	if n.ToCopy != nil {
@@ -285,8 +297,9 @@ func (a *app) nodesRemoveCommand() *cobra.Command {
 tasks. Run this command only after the host is shut down or permanently lost. You cannot remove a
 node that has running tasks.
 
-If no other ready node has a copy of one of the node's checkpoints or artifacts, the command lists
-that data and does not remove the node. Use --force to remove the node and accept the loss.
+If the node has the only copy of some data, the command lists that data and does not remove the
+node. Use --force to remove the node and accept the loss. With --force, the node of a pool can still
+be connected, and the pool deletes its host.
 
 A removed node rejoins the cluster if its agent reconnects. To prevent the node from rejoining
 without a new token, use --revoke. The revocation takes effect immediately, even if the removal
@@ -295,7 +308,7 @@ needs --force.`,
 	var c connectionFlags
 	c.addFlags(cmd)
 	cmd.Flags().BoolVar(&revoke, "revoke", false, "also revoke the agent's certificate, for example because the host is compromised")
-	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it has the last copy of a checkpoint or artifact")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it has the only copy of some data")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			resp, err := s.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: args[0], Revoke: revoke, Force: force})
@@ -305,6 +318,9 @@ needs --force.`,
 			a.printf("removed node %s\n", args[0])
 			if resp.LastCopies != nil {
 				a.eprintf("no ready node has a copy of %s\n", sanitizeLine(humanize.Content(resp.LastCopies)))
+			}
+			if lost := state.DescribeStayingData(resp.RemovalLoss); len(lost) > 0 {
+				a.eprintf("only that node has %s\n", sanitizeLine(strings.Join(lost, "; ")))
 			}
 			if revoke {
 				a.eprintf("the agent's certificate is revoked; to rejoin, the agent needs a new token from: llmos token create --role agent\n")

@@ -83,7 +83,7 @@ func predictUpdateDowntime(ctx context.Context, c serviceQuerier, spec *pb.JobSp
 		return nil, nil // a rollback keeps the replica
 	}
 	plan, err := c.PlanJob(ctx, &pb.PlanJobRequest{Spec: proto.CloneOf(spec)})
-	if err != nil || plan.GetStartsNow() {
+	if err != nil || plan.GetStartsNow() || plan.GetUsesNewHosts() {
 		return nil, nil
 	}
 	gap := &updateDowntime{Service: job.Id, Revision: only.Status.Revision, Blocked: plan.GetBlockedAfterStop()}

@@ -27,6 +27,8 @@ const maxListedNodes = 10
 // API is the part of the cluster's API that a maintenance uses.
 type API interface {
 	ListNodes(context.Context, *pb.ListNodesRequest, ...grpc.CallOption) (*pb.ListNodesResponse, error)
+	GetJob(context.Context, *pb.GetJobRequest, ...grpc.CallOption) (*pb.JobView, error)
+	GetStatus(context.Context, *pb.GetStatusRequest, ...grpc.CallOption) (*pb.ClusterStatus, error)
 	DrainNode(context.Context, *pb.DrainNodeRequest, ...grpc.CallOption) (*pb.DrainNodeResponse, error)
 	RunNodeHook(context.Context, *pb.RunNodeHookRequest, ...grpc.CallOption) (*pb.RunNodeHookResponse, error)
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/fsm/state"
 	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
@@ -17,8 +18,10 @@ import (
 // Delays between two looks at a node.
 const (
 	minPollDelay = 100 * time.Millisecond
-	maxPollDelay = 10 * time.Second
+	maxPollDelay = 3 * time.Second
 )
+
+const serversUnreachable = "the servers are unreachable"
 
 var (
 	errDrainChanged = errors.New("an operator has changed the node's drain")
@@ -28,7 +31,7 @@ var (
 
 // maintainNode takes one node through all steps. After a failure, the node stays drained.
 func (r *run) maintainNode(ctx context.Context, n *pb.Node) error {
-	v, err := r.fetchNode(ctx, n) // the node may have changed since the run started
+	v, err := r.waitForTurn(ctx, n)
 	if errors.Is(err, errNodeRemoved) {
 		r.Progress(n.Name, "skipped: "+err.Error())
 		return nil
@@ -49,7 +52,7 @@ func (r *run) maintainNode(ctx context.Context, n *pb.Node) error {
 	switch {
 	case err == nil:
 		r.Progress(n.Name, "back in service")
-		return nil
+		return r.checkServicesRecover(ctx, n, v.GetRemovalLoss().GetServices())
 	case ctx.Err() != nil, errors.Is(err, errOtherFailed):
 		r.Progress(n.Name, "stays drained until you run the same command again")
 		return err
@@ -66,28 +69,65 @@ func (r *run) maintainNode(ctx context.Context, n *pb.Node) error {
 	return failure
 }
 
+// waitForTurn waits until n may be drained, and returns the node's current view.
+func (r *run) waitForTurn(ctx context.Context, n *pb.Node) (v *pb.NodeView, err error) {
+	err = r.poll(ctx, n, func() (string, error) {
+		switch v, err = r.fetchNode(ctx, n); {
+		case r.failed.Load() != nil:
+			return "", errOtherFailed
+		case isTemporary(err):
+			return serversUnreachable, nil
+		case err != nil || r.skipReason(v.Node) != "":
+			return "", err
+		}
+		return r.otherServerHost(ctx, v), nil
+	})
+	return v, err
+}
+
+// checkServicesRecover fails the maintenance unless the services that were on n recover in time.
+func (r *run) checkServicesRecover(ctx context.Context, n *pb.Node, services []*pb.ServiceOnNode) error {
+	err := r.waitForServices(ctx, n, services)
+	if err == nil || ctx.Err() != nil {
+		return err
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "maintenance %s stopped after node %s: %v", r.Name, n.Name, err).
+		Hint("find the cause with llmos why SERVICE, and then run the same command again")
+}
+
 // runSteps waits until the drained node is idle, runs the action, and waits until the node is healthy.
 func (r *run) runSteps(ctx context.Context, n *pb.Node) error {
 	_, err := r.waitFor(ctx, n, func(v *pb.NodeView) string {
-		if v.Tasks > 0 && r.failed.Load() == nil {
-			return humanize.Plural(int(v.Tasks), "task") + " still running"
+		if r.failed.Load() != nil {
+			return ""
 		}
-		return ""
+		if work := r.remainingWork(v); work != "" {
+			return work
+		}
+		return r.otherServerHost(ctx, v)
 	})
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.NodeTimeout)
 	defer cancel()
+	var servers []string
 	n, err = r.waitFor(ctx, n, func(v *pb.NodeView) string {
+		servers = v.GetRemovalLoss().GetServers()
 		switch {
 		case r.failed.Load() != nil:
+			return ""
 		case v.Node.State != pb.NodeState_NODE_STATE_READY:
 			return "the node is unreachable"
-		case v.ToCopy != nil && r.hasCopyTarget(ctx):
+		case (v.ToCopy != nil || v.GetRemovalLoss().GetContent() != nil) && r.hasCopyTarget(ctx):
 			return "the node's checkpoints and artifacts are being copied"
+		case v.GetRemovalLoss().GetLogsUnchecked():
+			return "the node's logs are being copied"
 		}
-		return ""
+		if other := r.otherServerHost(ctx, v); other != "" {
+			return other
+		}
+		return r.otherServerProblem(ctx, servers)
 	})
 	if err != nil {
 		return err
@@ -108,8 +148,27 @@ func (r *run) runSteps(ctx context.Context, n *pb.Node) error {
 			return err
 		}
 	}
-	_, err = r.waitFor(ctx, n, func(v *pb.NodeView) string { return r.healthProblem(ctx, n, v.Node) })
+	_, err = r.waitFor(ctx, n, func(v *pb.NodeView) string {
+		if problem := r.healthProblem(ctx, n, v.Node); problem != "" {
+			return problem
+		}
+		return r.ownServerProblem(ctx, servers)
+	})
 	return err
+}
+
+// remainingWork describes the tasks that still run on a drained node, or returns "".
+func (r *run) remainingWork(v *pb.NodeView) string {
+	loss := v.GetRemovalLoss()
+	switch {
+	case len(loss.GetServices()) > 0 && r.StopAfterMS == 0:
+		return state.DescribeWork(loss)[0] + "; a replica moves only if another node has capacity, unless you add --stop-after"
+	case v.Tasks > 0:
+		return humanize.Plural(int(v.Tasks), "task") + " still running"
+	case loss.GetOrphanedTasks() > 0:
+		return humanize.Plural(loss.OrphanedTasks, "orphaned task") + " still running; to list them, run: llmos resume --look"
+	}
+	return ""
 }
 
 // reboot runs the node's reboot program, and waits for a new boot ID.
@@ -142,6 +201,7 @@ func (r *run) reboot(ctx context.Context, n *pb.Node) error {
 
 // healthProblem returns why n cannot return to service yet, or "". before is the node before the action.
 func (r *run) healthProblem(ctx context.Context, before, n *pb.Node) string {
+	expectedGPUs := max(state.CountWorkingGPUs(before), int(n.Drain.GetWorkingGpus()))
 	switch {
 	case n.State != pb.NodeState_NODE_STATE_READY:
 		return "the node is unreachable"
@@ -149,8 +209,8 @@ func (r *run) healthProblem(ctx context.Context, before, n *pb.Node) string {
 		return "the host is shutting down"
 	case n.Unfit != "":
 		return n.Unfit
-	case countWorkingDevices(n) < countWorkingDevices(before):
-		return fmt.Sprintf("the node has %s, but had %d", humanize.Plural(countWorkingDevices(n), "working GPU"), countWorkingDevices(before))
+	case state.CountWorkingGPUs(n) < expectedGPUs:
+		return fmt.Sprintf("the node has %s, but had %d", humanize.Plural(state.CountWorkingGPUs(n), "working GPU"), expectedGPUs)
 	}
 	resp, err := r.api.RunNodeHook(ctx, &pb.RunNodeHookRequest{NodeId: n.Id, Hook: pb.Hook_HOOK_HEALTH_CHECK})
 	switch {
@@ -164,40 +224,40 @@ func (r *run) healthProblem(ctx context.Context, before, n *pb.Node) string {
 	return ""
 }
 
-// countWorkingDevices counts whole devices, because MIG slices do not survive a reboot.
-func countWorkingDevices(n *pb.Node) (count int) {
-	for _, d := range n.Devices {
-		if d.Parent == "" && d.Health != pb.DeviceHealth_DEVICE_HEALTH_GONE && d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED {
-			count++
-		}
-	}
-	return count
-}
-
 // waitFor polls a node until obstacle returns "", and returns the node's latest record. It fails if the
 // maintenance no longer owns the node's drain.
 func (r *run) waitFor(ctx context.Context, n *pb.Node, obstacle func(*pb.NodeView) string) (*pb.Node, error) {
+	var latest *pb.Node
+	err := r.poll(ctx, n, func() (string, error) {
+		v, err := r.fetchNode(ctx, n)
+		switch {
+		case isTemporary(err):
+			return serversUnreachable, nil
+		case err != nil:
+			return "", err
+		case !r.ownsDrain(v.Node):
+			return "", errDrainChanged
+		}
+		latest = v.Node
+		return obstacle(v), nil
+	})
+	return latest, err
+}
+
+// poll calls obstacle until it returns "" or an error, and reports each new obstacle for the node n.
+func (r *run) poll(ctx context.Context, n *pb.Node, obstacle func() (string, error)) error {
 	last := "the servers have not responded"
 	for polls := 0; ; polls++ {
-		var reason string
-		switch v, err := r.fetchNode(ctx, n); {
-		case isTemporary(err):
-			reason = "the servers are unreachable"
-		case err != nil:
-			return nil, err
-		case !r.ownsDrain(v.Node):
-			return nil, errDrainChanged
-		default:
-			if reason = obstacle(v); reason == "" {
-				return v.Node, nil
-			}
+		reason, err := obstacle()
+		if reason == "" || err != nil {
+			return err
 		}
 		if ctx.Err() == nil && reason != last {
 			last = reason
 			r.Progress(n.Name, "waiting: "+reason)
 		}
 		if ctxtime.Sleep(ctx, backoff.Delay(minPollDelay, maxPollDelay, polls/2)) != nil {
-			return nil, fmt.Errorf("timed out after %s: %s", r.NodeTimeout, last)
+			return fmt.Errorf("timed out after %s: %s", r.NodeTimeout, last)
 		}
 	}
 }
@@ -225,12 +285,15 @@ func (r *run) fetchNode(ctx context.Context, n *pb.Node) (*pb.NodeView, error) {
 // hasCopyTarget reports whether any node can receive a drained node's data. It returns true if the
 // answer is unknown.
 func (r *run) hasCopyTarget(ctx context.Context) bool {
+	nodes, err := r.fetchNodes(ctx)
+	return err != nil || slices.ContainsFunc(nodes, func(v *pb.NodeView) bool { return state.IsNodeInService(v.Node) })
+}
+
+func (r *run) fetchNodes(ctx context.Context) ([]*pb.NodeView, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.CallTimeout)
 	defer cancel()
 	resp, err := r.api.ListNodes(ctx, &pb.ListNodesRequest{})
-	return err != nil || slices.ContainsFunc(resp.Nodes, func(v *pb.NodeView) bool {
-		return v.Node.State == pb.NodeState_NODE_STATE_READY && v.Node.Drain == nil
-	})
+	return resp.GetNodes(), err
 }
 
 func (r *run) drain(ctx context.Context, req *pb.DrainNodeRequest) error {

@@ -1846,8 +1846,10 @@ type PlanJobResponse struct {
 	// True if the spec updates a running service, and a new replica would start only after all
 	// replicas that serve requests were stopped.
 	RequiresDowntime bool `protobuf:"varint,1900,opt,name=requires_downtime,json=requiresDowntime,proto3" json:"requires_downtime,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// True if the spec updates a running service, and a node pool would add hosts for the new replica.
+	UsesNewHosts  bool `protobuf:"varint,2100,opt,name=uses_new_hosts,json=usesNewHosts,proto3" json:"uses_new_hosts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlanJobResponse) Reset() {
@@ -1925,6 +1927,13 @@ func (x *PlanJobResponse) GetBlockedAfterStop() *Explanation {
 func (x *PlanJobResponse) GetRequiresDowntime() bool {
 	if x != nil {
 		return x.RequiresDowntime
+	}
+	return false
+}
+
+func (x *PlanJobResponse) GetUsesNewHosts() bool {
+	if x != nil {
+		return x.UsesNewHosts
 	}
 	return false
 }
@@ -3287,6 +3296,7 @@ type DrainNodeResponse struct {
 	// Content of the node that has no copy yet on another node that is ready and not drained.
 	ToCopy        *ContentSummary `protobuf:"bytes,920,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
 	HookFailure   *HookFailure    `protobuf:"bytes,1900,opt,name=hook_failure,json=hookFailure,proto3" json:"hook_failure,omitempty"` // With undo: the failure that keeps the node drained, if any.
+	RemovalLoss   *RemovalLoss    `protobuf:"bytes,2100,opt,name=removal_loss,json=removalLoss,proto3" json:"removal_loss,omitempty"` // Without undo: what the removal of the node would lose now.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3338,6 +3348,13 @@ func (x *DrainNodeResponse) GetToCopy() *ContentSummary {
 func (x *DrainNodeResponse) GetHookFailure() *HookFailure {
 	if x != nil {
 		return x.HookFailure
+	}
+	return nil
+}
+
+func (x *DrainNodeResponse) GetRemovalLoss() *RemovalLoss {
+	if x != nil {
+		return x.RemovalLoss
 	}
 	return nil
 }
@@ -5321,8 +5338,11 @@ type NodeView struct {
 	KeptReason string `protobuf:"bytes,1013,opt,name=kept_reason,json=keptReason,proto3" json:"kept_reason,omitempty"`
 	// Why the node's task sandbox is missing or incomplete. Empty if the node has a sandbox.
 	SandboxProblem string `protobuf:"bytes,1200,opt,name=sandbox_problem,json=sandboxProblem,proto3" json:"sandbox_problem,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// What the removal of the node would lose. Set for a drained node, and if the request names the
+	// node.
+	RemovalLoss   *RemovalLoss `protobuf:"bytes,2100,opt,name=removal_loss,json=removalLoss,proto3" json:"removal_loss,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeView) Reset() {
@@ -5437,6 +5457,13 @@ func (x *NodeView) GetSandboxProblem() string {
 		return x.SandboxProblem
 	}
 	return ""
+}
+
+func (x *NodeView) GetRemovalLoss() *RemovalLoss {
+	if x != nil {
+		return x.RemovalLoss
+	}
+	return nil
 }
 
 type ListNodesResponse struct {
@@ -5577,6 +5604,7 @@ type RemoveNodeResponse struct {
 	// Content that the removed node stored and that no other ready node stores. Set only if the
 	// request sets force.
 	LastCopies    *ContentSummary `protobuf:"bytes,920,opt,name=last_copies,json=lastCopies,proto3" json:"last_copies,omitempty"`
+	RemovalLoss   *RemovalLoss    `protobuf:"bytes,2100,opt,name=removal_loss,json=removalLoss,proto3" json:"removal_loss,omitempty"` // What was lost with the node.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5618,73 +5646,9 @@ func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
 	return nil
 }
 
-// ContentSummary describes a set of artifact versions and checkpoints. Each rank's part of a step
-// counts as one checkpoint.
-type ContentSummary struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	ArtifactVersions int32                  `protobuf:"varint,1,opt,name=artifact_versions,json=artifactVersions,proto3" json:"artifact_versions,omitempty"`
-	Checkpoints      int32                  `protobuf:"varint,2,opt,name=checkpoints,proto3" json:"checkpoints,omitempty"`
-	SizeBytes        int64                  `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// Names of up to 10 members of the set. Set only for a caller who may manage nodes.
-	Names         []string `protobuf:"bytes,4,rep,name=names,proto3" json:"names,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ContentSummary) Reset() {
-	*x = ContentSummary{}
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ContentSummary) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ContentSummary) ProtoMessage() {}
-
-func (x *ContentSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+func (x *RemoveNodeResponse) GetRemovalLoss() *RemovalLoss {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ContentSummary.ProtoReflect.Descriptor instead.
-func (*ContentSummary) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
-}
-
-func (x *ContentSummary) GetArtifactVersions() int32 {
-	if x != nil {
-		return x.ArtifactVersions
-	}
-	return 0
-}
-
-func (x *ContentSummary) GetCheckpoints() int32 {
-	if x != nil {
-		return x.Checkpoints
-	}
-	return 0
-}
-
-func (x *ContentSummary) GetSizeBytes() int64 {
-	if x != nil {
-		return x.SizeBytes
-	}
-	return 0
-}
-
-func (x *ContentSummary) GetNames() []string {
-	if x != nil {
-		return x.Names
+		return x.RemovalLoss
 	}
 	return nil
 }
@@ -5706,7 +5670,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5718,7 +5682,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5731,7 +5695,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -5772,7 +5736,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5784,7 +5748,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5797,7 +5761,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -5837,14 +5801,17 @@ type ServerStatus struct {
 	AuditLost uint64 `protobuf:"varint,400,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`
 	// The server's security settings. Set only for administrators, and only if the server is reachable
 	// and reports its settings.
-	Security      *ServerSecurity `protobuf:"bytes,1200,opt,name=security,proto3" json:"security,omitempty"`
+	Security *ServerSecurity `protobuf:"bytes,1200,opt,name=security,proto3" json:"security,omitempty"`
+	// Hostname and boot ID of the server's machine. Empty if the server has not reported them.
+	Host          string `protobuf:"bytes,2100,opt,name=host,proto3" json:"host,omitempty"`
+	BootId        string `protobuf:"bytes,2101,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5856,7 +5823,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5869,7 +5836,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -5954,6 +5921,20 @@ func (x *ServerStatus) GetSecurity() *ServerSecurity {
 		return x.Security
 	}
 	return nil
+}
+
+func (x *ServerStatus) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *ServerStatus) GetBootId() string {
+	if x != nil {
+		return x.BootId
+	}
+	return ""
 }
 
 // ClusterStatus is the status of the cluster as seen by the responding server.
@@ -6044,7 +6025,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6056,7 +6037,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6069,7 +6050,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -6403,7 +6384,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6415,7 +6396,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6428,7 +6409,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -6474,7 +6455,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6486,7 +6467,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6499,7 +6480,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -6521,7 +6502,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6533,7 +6514,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6546,7 +6527,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -6592,7 +6573,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6604,7 +6585,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6617,7 +6598,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -6651,7 +6632,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6663,7 +6644,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6676,7 +6657,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -6721,7 +6702,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6733,7 +6714,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6746,7 +6727,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -6826,7 +6807,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6838,7 +6819,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6851,7 +6832,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -6893,7 +6874,7 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\x91\x01\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\x91\x01\n" +
 	"\x10SubmitJobRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
@@ -7027,7 +7008,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"error_line\x18\x06 \x01(\tR\terrorLine\x12\x10\n" +
 	"\x03log\x18\a \x03(\tR\x03log\"7\n" +
 	"\x0ePlanJobRequest\x12%\n" +
-	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\"\xc4\x02\n" +
+	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\"\xeb\x02\n" +
 	"\x0fPlanJobResponse\x12\x1d\n" +
 	"\n" +
 	"starts_now\x18\x01 \x01(\bR\tstartsNow\x12+\n" +
@@ -7037,7 +7018,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\fnext_copy_ms\x18\xb4\x01 \x01(\x03R\n" +
 	"nextCopyMs\x12C\n" +
 	"\x12blocked_after_stop\x18( \x01(\v2\x15.llmos.v1.ExplanationR\x10blockedAfterStop\x12,\n" +
-	"\x11requires_downtime\x18\xec\x0e \x01(\bR\x10requiresDowntime\"\x97\x01\n" +
+	"\x11requires_downtime\x18\xec\x0e \x01(\bR\x10requiresDowntime\x12%\n" +
+	"\x0euses_new_hosts\x18\xb4\x10 \x01(\bR\fusesNewHosts\"\x97\x01\n" +
 	"\vPlannedTask\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x12\n" +
@@ -7129,11 +7111,12 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04undo\x18\x02 \x01(\bR\x04undo\x12\"\n" +
 	"\rstop_after_ms\x18\x03 \x01(\x03R\vstopAfterMs\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12!\n" +
-	"\vmaintenance\x18\xec\x0e \x01(\tR\vmaintenance\"\x98\x01\n" +
+	"\vmaintenance\x18\xec\x0e \x01(\tR\vmaintenance\"\xd3\x01\n" +
 	"\x11DrainNodeResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x122\n" +
 	"\ato_copy\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\x06toCopy\x129\n" +
-	"\fhook_failure\x18\xec\x0e \x01(\v2\x15.llmos.v1.HookFailureR\vhookFailure\"E\n" +
+	"\fhook_failure\x18\xec\x0e \x01(\v2\x15.llmos.v1.HookFailureR\vhookFailure\x129\n" +
+	"\fremoval_loss\x18\xb4\x10 \x01(\v2\x15.llmos.v1.RemovalLossR\vremovalLoss\"E\n" +
 	"\x16ListCheckpointsRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xe1\x02\n" +
@@ -7293,7 +7276,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06detail\x18\x02 \x01(\bR\x06detail\x12\x12\n" +
 	"\x04node\x18n \x01(\tR\x04node\x12\x15\n" +
 	"\x05limit\x18\xb5\x04 \x01(\x05R\x05limit\x12\x15\n" +
-	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"\xf1\x03\n" +
+	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"\xac\x04\n" +
 	"\bNodeView\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x12/\n" +
 	"\aaccount\x18\x02 \x01(\v2\x15.llmos.v1.NodeAccountR\aaccount\x12\x14\n" +
@@ -7307,7 +7290,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0fremove_after_ms\x18\xf4\a \x01(\x03R\rremoveAfterMs\x12 \n" +
 	"\vkept_reason\x18\xf5\a \x01(\tR\n" +
 	"keptReason\x12(\n" +
-	"\x0fsandbox_problem\x18\xb0\t \x01(\tR\x0esandboxProblem\"\x88\x01\n" +
+	"\x0fsandbox_problem\x18\xb0\t \x01(\tR\x0esandboxProblem\x129\n" +
+	"\fremoval_loss\x18\xb4\x10 \x01(\v2\x15.llmos.v1.RemovalLossR\vremovalLoss\"\x88\x01\n" +
 	"\x11ListNodesResponse\x12(\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x12.llmos.v1.NodeViewR\x05nodes\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
@@ -7317,16 +7301,11 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x11RemoveNodeRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x17\n" +
 	"\x06revoke\x18\x9c\x04 \x01(\bR\x06revoke\x12\x15\n" +
-	"\x05force\x18\x98\a \x01(\bR\x05force\"P\n" +
+	"\x05force\x18\x98\a \x01(\bR\x05force\"\x8b\x01\n" +
 	"\x12RemoveNodeResponse\x12:\n" +
 	"\vlast_copies\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\n" +
-	"lastCopies\"\x94\x01\n" +
-	"\x0eContentSummary\x12+\n" +
-	"\x11artifact_versions\x18\x01 \x01(\x05R\x10artifactVersions\x12 \n" +
-	"\vcheckpoints\x18\x02 \x01(\x05R\vcheckpoints\x12\x1d\n" +
-	"\n" +
-	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\x14\n" +
-	"\x05names\x18\x04 \x03(\tR\x05names\"\xe9\x01\n" +
+	"lastCopies\x129\n" +
+	"\fremoval_loss\x18\xb4\x10 \x01(\v2\x15.llmos.v1.RemovalLossR\vremovalLoss\"\xe9\x01\n" +
 	"\rContentHealth\x12,\n" +
 	"\x04lost\x18\x01 \x01(\v2\x18.llmos.v1.ContentSummaryR\x04lost\x12:\n" +
 	"\vunavailable\x18\x02 \x01(\v2\x18.llmos.v1.ContentSummaryR\vunavailable\x12C\n" +
@@ -7334,7 +7313,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x10checkpoints_lost\x18\x04 \x01(\x03R\x0fcheckpointsLost\"@\n" +
 	"\x10GetStatusRequest\x12\x14\n" +
 	"\x05local\x18\x01 \x01(\bR\x05local\x12\x16\n" +
-	"\x06events\x18n \x01(\bR\x06events\"\xf8\x02\n" +
+	"\x06events\x18n \x01(\bR\x06events\"\xa7\x03\n" +
 	"\fServerStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -7348,7 +7327,9 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04name\x18\xb6\x02 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
 	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\x125\n" +
-	"\bsecurity\x18\xb0\t \x01(\v2\x18.llmos.v1.ServerSecurityR\bsecurity\"\xba\r\n" +
+	"\bsecurity\x18\xb0\t \x01(\v2\x18.llmos.v1.ServerSecurityR\bsecurity\x12\x13\n" +
+	"\x04host\x18\xb4\x10 \x01(\tR\x04host\x12\x18\n" +
+	"\aboot_id\x18\xb5\x10 \x01(\tR\x06bootId\"\xba\r\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -7558,7 +7539,7 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
 var file_llmos_v1_api_proto_goTypes = []any{
 	(ProblemKind)(0),                   // 0: llmos.v1.ProblemKind
 	(SecuritySeverity)(0),              // 1: llmos.v1.SecuritySeverity
@@ -7637,334 +7618,338 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*ListNodesResponse)(nil),          // 74: llmos.v1.ListNodesResponse
 	(*RemoveNodeRequest)(nil),          // 75: llmos.v1.RemoveNodeRequest
 	(*RemoveNodeResponse)(nil),         // 76: llmos.v1.RemoveNodeResponse
-	(*ContentSummary)(nil),             // 77: llmos.v1.ContentSummary
-	(*ContentHealth)(nil),              // 78: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),           // 79: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 80: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 81: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 82: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 83: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 84: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 85: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 86: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 87: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 88: llmos.v1.CreateJoinTokenResponse
-	nil,                                // 89: llmos.v1.Run.ParametersEntry
-	nil,                                // 90: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                    // 91: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 92: llmos.v1.Fault
-	(*Job)(nil),                        // 93: llmos.v1.Job
-	(*Attempt)(nil),                    // 94: llmos.v1.Attempt
-	(*Task)(nil),                       // 95: llmos.v1.Task
-	(*Allocation)(nil),                 // 96: llmos.v1.Allocation
-	(*Progress)(nil),                   // 97: llmos.v1.Progress
-	(*Event)(nil),                      // 98: llmos.v1.Event
-	(*ServiceView)(nil),                // 99: llmos.v1.ServiceView
-	(*MetricSummary)(nil),              // 100: llmos.v1.MetricSummary
-	(JobState)(0),                      // 101: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 102: llmos.v1.ReplicaStatus
-	(*Queue)(nil),                      // 103: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 104: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 105: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 106: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 107: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 108: llmos.v1.SchedulerConfig
+	(*ContentHealth)(nil),              // 77: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),           // 78: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),               // 79: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),              // 80: llmos.v1.ClusterStatus
+	(*Upgrade)(nil),                    // 81: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 82: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 83: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 84: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 85: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 86: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 87: llmos.v1.CreateJoinTokenResponse
+	nil,                                // 88: llmos.v1.Run.ParametersEntry
+	nil,                                // 89: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                    // 90: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 91: llmos.v1.Fault
+	(*Job)(nil),                        // 92: llmos.v1.Job
+	(*Attempt)(nil),                    // 93: llmos.v1.Attempt
+	(*Task)(nil),                       // 94: llmos.v1.Task
+	(*Allocation)(nil),                 // 95: llmos.v1.Allocation
+	(*Progress)(nil),                   // 96: llmos.v1.Progress
+	(*Event)(nil),                      // 97: llmos.v1.Event
+	(*ServiceView)(nil),                // 98: llmos.v1.ServiceView
+	(*MetricSummary)(nil),              // 99: llmos.v1.MetricSummary
+	(JobState)(0),                      // 100: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 101: llmos.v1.ReplicaStatus
+	(*Queue)(nil),                      // 102: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 103: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 104: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 105: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 106: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 107: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),             // 108: llmos.v1.ContentSummary
 	(*HookFailure)(nil),                // 109: llmos.v1.HookFailure
-	(*JobStoreStatus)(nil),             // 110: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 111: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 112: llmos.v1.JobChange
-	(MetricGoal)(0),                    // 113: llmos.v1.MetricGoal
-	(*Node)(nil),                       // 114: llmos.v1.Node
-	(*NodeAccount)(nil),                // 115: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 116: llmos.v1.NodeSample
-	(*PoolView)(nil),                   // 117: llmos.v1.PoolView
-	(*HookStatus)(nil),                 // 118: llmos.v1.HookStatus
-	(MemberRole)(0),                    // 119: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 120: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 121: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 122: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 123: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 124: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 125: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),             // 126: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),          // 127: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),           // 128: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),       // 129: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 130: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 131: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 132: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 133: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 134: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 135: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 136: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 137: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 138: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 139: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 140: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 141: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 142: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 143: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 144: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 145: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 146: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 147: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 148: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 149: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 150: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 151: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 152: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 153: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 154: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 155: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 156: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 157: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 158: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 159: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 160: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 161: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 162: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 163: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 164: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 165: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 166: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 167: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 168: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 169: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 170: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 171: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 172: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 173: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 174: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 175: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 176: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 177: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 178: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 179: llmos.v1.ReportTrafficResponse
+	(*RemovalLoss)(nil),                // 110: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),             // 111: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 112: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 113: llmos.v1.JobChange
+	(MetricGoal)(0),                    // 114: llmos.v1.MetricGoal
+	(*Node)(nil),                       // 115: llmos.v1.Node
+	(*NodeAccount)(nil),                // 116: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 117: llmos.v1.NodeSample
+	(*PoolView)(nil),                   // 118: llmos.v1.PoolView
+	(*HookStatus)(nil),                 // 119: llmos.v1.HookStatus
+	(MemberRole)(0),                    // 120: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 121: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 122: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 123: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 124: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 125: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 126: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),             // 127: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),          // 128: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),           // 129: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),       // 130: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 131: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 132: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 133: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 134: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 135: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 136: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 137: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 138: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 139: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 140: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 141: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 142: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 143: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 144: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 145: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 146: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 147: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 148: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 149: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 150: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 151: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 152: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 153: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 154: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 155: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 156: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 157: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 158: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 159: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 160: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 161: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 162: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 163: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 164: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 165: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 166: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 167: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 168: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 169: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 170: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 171: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 172: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 173: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 174: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 175: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 176: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 177: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 178: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 179: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 180: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	91,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	90,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
 	3,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
 	7,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
 	4,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	92,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	93,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	94,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	95,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	96,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	97,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	98,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	99,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	91,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	92,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	93,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	94,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	95,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	96,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	97,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	98,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
 	11,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
 	12,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
 	10,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
-	100, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	99,  // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
 	0,   // 16: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	101, // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	102, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	101, // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	100, // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	101, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	100, // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
 	9,   // 20: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
 	16,  // 21: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
-	101, // 22: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	98,  // 23: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	100, // 22: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	97,  // 23: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
 	50,  // 24: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
 	10,  // 25: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
 	21,  // 26: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
 	20,  // 27: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	91,  // 28: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	90,  // 28: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
 	24,  // 29: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
 	20,  // 30: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
 	20,  // 31: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
 	27,  // 32: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	103, // 33: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	104, // 34: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	102, // 33: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	103, // 34: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
 	38,  // 35: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	103, // 36: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	105, // 37: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	106, // 38: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	106, // 39: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	107, // 40: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	102, // 36: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	104, // 37: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	105, // 38: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	105, // 39: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	106, // 40: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
 	42,  // 41: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
 	1,   // 42: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	108, // 43: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	77,  // 44: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	107, // 43: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	108, // 44: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
 	109, // 45: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	52,  // 46: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	98,  // 47: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	110, // 48: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	50,  // 49: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	51,  // 50: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	51,  // 51: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	2,   // 52: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	111, // 53: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	55,  // 54: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	56,  // 55: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	56,  // 56: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	112, // 57: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	9,   // 58: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	63,  // 59: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	113, // 60: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	66,  // 61: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	113, // 62: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	101, // 63: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	89,  // 64: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	100, // 65: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	10,  // 66: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	69,  // 67: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	70,  // 68: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	69,  // 69: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	114, // 70: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	115, // 71: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	116, // 72: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	96,  // 73: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	98,  // 74: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	77,  // 75: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	73,  // 76: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	77,  // 77: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	77,  // 78: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	77,  // 79: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	77,  // 80: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	39,  // 81: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	80,  // 82: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	82,  // 83: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	98,  // 84: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	78,  // 85: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	90,  // 86: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	117, // 87: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	118, // 88: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	119, // 89: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	120, // 90: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	121, // 91: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 92: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	5,   // 93: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	8,   // 94: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	13,  // 95: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	15,  // 96: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	17,  // 97: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	122, // 98: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	59,  // 99: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	19,  // 100: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	71,  // 101: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	57,  // 102: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	123, // 103: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	61,  // 104: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	64,  // 105: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	67,  // 106: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	124, // 107: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	125, // 108: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	72,  // 109: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	75,  // 110: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	79,  // 111: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	87,  // 112: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	22,  // 113: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	25,  // 114: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	28,  // 115: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	30,  // 116: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	32,  // 117: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	34,  // 118: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	36,  // 119: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	126, // 120: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	127, // 121: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	128, // 122: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	43,  // 123: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	44,  // 124: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	40,  // 125: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	46,  // 126: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	129, // 127: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	48,  // 128: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	130, // 129: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	131, // 130: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	132, // 131: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	133, // 132: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	134, // 133: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	135, // 134: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	136, // 135: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	137, // 136: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	138, // 137: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	139, // 138: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	140, // 139: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	53,  // 140: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	141, // 141: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	142, // 142: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	143, // 143: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	144, // 144: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	145, // 145: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	146, // 146: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	147, // 147: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	148, // 148: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	83,  // 149: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	86,  // 150: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	84,  // 151: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	149, // 152: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	125, // 153: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	150, // 154: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	4,   // 155: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	6,   // 156: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	9,   // 157: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	14,  // 158: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	16,  // 159: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	18,  // 160: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	151, // 161: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	60,  // 162: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	20,  // 163: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	9,   // 164: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	58,  // 165: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	152, // 166: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	62,  // 167: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	65,  // 168: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	68,  // 169: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	153, // 170: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	154, // 171: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	74,  // 172: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	76,  // 173: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	81,  // 174: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	88,  // 175: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	23,  // 176: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	26,  // 177: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	29,  // 178: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	31,  // 179: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	33,  // 180: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	35,  // 181: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	37,  // 182: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	155, // 183: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	156, // 184: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	157, // 185: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	108, // 186: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	45,  // 187: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	41,  // 188: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	47,  // 189: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	158, // 190: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	49,  // 191: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	159, // 192: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	160, // 193: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	161, // 194: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	162, // 195: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	163, // 196: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	164, // 197: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	165, // 198: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	166, // 199: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	167, // 200: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	168, // 201: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	169, // 202: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	54,  // 203: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	170, // 204: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	171, // 205: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	172, // 206: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	173, // 207: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	174, // 208: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	175, // 209: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	176, // 210: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	177, // 211: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	82,  // 212: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	82,  // 213: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	85,  // 214: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	178, // 215: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	154, // 216: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	179, // 217: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	155, // [155:218] is the sub-list for method output_type
-	92,  // [92:155] is the sub-list for method input_type
-	92,  // [92:92] is the sub-list for extension type_name
-	92,  // [92:92] is the sub-list for extension extendee
-	0,   // [0:92] is the sub-list for field type_name
+	110, // 46: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	52,  // 47: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	97,  // 48: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	111, // 49: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	50,  // 50: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	51,  // 51: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	51,  // 52: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	2,   // 53: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	112, // 54: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	55,  // 55: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	56,  // 56: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	56,  // 57: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	113, // 58: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	9,   // 59: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	63,  // 60: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	114, // 61: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	66,  // 62: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	114, // 63: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	100, // 64: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	88,  // 65: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	99,  // 66: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	10,  // 67: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	69,  // 68: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	70,  // 69: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	69,  // 70: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	115, // 71: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	116, // 72: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	117, // 73: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	95,  // 74: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	97,  // 75: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	108, // 76: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	110, // 77: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	73,  // 78: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	108, // 79: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	110, // 80: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	108, // 81: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	108, // 82: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	108, // 83: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	39,  // 84: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	79,  // 85: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	81,  // 86: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	97,  // 87: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	77,  // 88: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	89,  // 89: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	118, // 90: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	119, // 91: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	120, // 92: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	121, // 93: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	122, // 94: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 95: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	5,   // 96: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	8,   // 97: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	13,  // 98: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	15,  // 99: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	17,  // 100: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	123, // 101: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	59,  // 102: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	19,  // 103: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	71,  // 104: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	57,  // 105: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	124, // 106: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	61,  // 107: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	64,  // 108: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	67,  // 109: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	125, // 110: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	126, // 111: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	72,  // 112: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	75,  // 113: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	78,  // 114: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	86,  // 115: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	22,  // 116: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	25,  // 117: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	28,  // 118: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	30,  // 119: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	32,  // 120: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	34,  // 121: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	36,  // 122: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	127, // 123: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	128, // 124: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	129, // 125: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	43,  // 126: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	44,  // 127: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	40,  // 128: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	46,  // 129: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	130, // 130: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	48,  // 131: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	131, // 132: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	132, // 133: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	133, // 134: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	134, // 135: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	135, // 136: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	136, // 137: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	137, // 138: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	138, // 139: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	139, // 140: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	140, // 141: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	141, // 142: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	53,  // 143: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	142, // 144: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	143, // 145: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	144, // 146: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	145, // 147: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	146, // 148: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	147, // 149: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	148, // 150: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	149, // 151: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	82,  // 152: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	85,  // 153: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	83,  // 154: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	150, // 155: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	126, // 156: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	151, // 157: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	4,   // 158: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	6,   // 159: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	9,   // 160: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	14,  // 161: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	16,  // 162: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	18,  // 163: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	152, // 164: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	60,  // 165: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	20,  // 166: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	9,   // 167: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	58,  // 168: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	153, // 169: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	62,  // 170: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	65,  // 171: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	68,  // 172: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	154, // 173: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	155, // 174: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	74,  // 175: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	76,  // 176: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	80,  // 177: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	87,  // 178: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	23,  // 179: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	26,  // 180: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	29,  // 181: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	31,  // 182: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	33,  // 183: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	35,  // 184: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	37,  // 185: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	156, // 186: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	157, // 187: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	158, // 188: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	107, // 189: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	45,  // 190: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	41,  // 191: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	47,  // 192: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	159, // 193: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	49,  // 194: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	160, // 195: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	161, // 196: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	162, // 197: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	163, // 198: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	164, // 199: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	165, // 200: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	166, // 201: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	167, // 202: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	168, // 203: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	169, // 204: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	170, // 205: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	54,  // 206: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	171, // 207: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	172, // 208: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	173, // 209: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	174, // 210: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	175, // 211: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	176, // 212: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	177, // 213: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	178, // 214: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	81,  // 215: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	81,  // 216: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	84,  // 217: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	179, // 218: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	155, // 219: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	180, // 220: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	158, // [158:221] is the sub-list for method output_type
+	95,  // [95:158] is the sub-list for method input_type
+	95,  // [95:95] is the sub-list for extension type_name
+	95,  // [95:95] is the sub-list for extension extendee
+	0,   // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -7979,6 +7964,7 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_access_proto_init()
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_pool_proto_init()
+	file_llmos_v1_removal_proto_init()
 	file_llmos_v1_selftest_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_service_proto_init()
@@ -7994,7 +7980,7 @@ func file_llmos_v1_api_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   88,
+			NumMessages:   87,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

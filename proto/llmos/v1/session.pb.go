@@ -713,6 +713,7 @@ type ServerMessage struct {
 	//	*ServerMessage_Shut
 	//	*ServerMessage_Lease
 	//	*ServerMessage_Departure
+	//	*ServerMessage_LogHandover
 	Message       isServerMessage_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -827,6 +828,15 @@ func (x *ServerMessage) GetDeparture() *DepartureProgress {
 	return nil
 }
 
+func (x *ServerMessage) GetLogHandover() *LogHandover {
+	if x != nil {
+		if x, ok := x.Message.(*ServerMessage_LogHandover); ok {
+			return x.LogHandover
+		}
+	}
+	return nil
+}
+
 type isServerMessage_Message interface {
 	isServerMessage_Message()
 }
@@ -863,6 +873,10 @@ type ServerMessage_Departure struct {
 	Departure *DepartureProgress `protobuf:"bytes,1000,opt,name=departure,proto3,oneof"`
 }
 
+type ServerMessage_LogHandover struct {
+	LogHandover *LogHandover `protobuf:"bytes,2100,opt,name=log_handover,json=logHandover,proto3,oneof"`
+}
+
 func (*ServerMessage_Welcome) isServerMessage_Message() {}
 
 func (*ServerMessage_Desired) isServerMessage_Message() {}
@@ -879,6 +893,8 @@ func (*ServerMessage_Lease) isServerMessage_Message() {}
 
 func (*ServerMessage_Departure) isServerMessage_Message() {}
 
+func (*ServerMessage_LogHandover) isServerMessage_Message() {}
+
 // DepartureProgress tells a departing node what has not left the node yet. The leader sends the
 // message whenever the progress changes.
 type DepartureProgress struct {
@@ -887,8 +903,10 @@ type DepartureProgress struct {
 	Tasks      int32                  `protobuf:"varint,1001,opt,name=tasks,proto3" json:"tasks,omitempty"`                             // Number of tasks that have not ended.
 	// Describes the content that has no copy on another node that is ready and not drained. Empty if
 	// there is no such content.
-	ToCopy        string `protobuf:"bytes,1002,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
-	NoTarget      bool   `protobuf:"varint,1003,opt,name=no_target,json=noTarget,proto3" json:"no_target,omitempty"` // True if no other node is ready and not drained.
+	ToCopy   string `protobuf:"bytes,1002,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
+	NoTarget bool   `protobuf:"varint,1003,opt,name=no_target,json=noTarget,proto3" json:"no_target,omitempty"` // True if no other node is ready and not drained.
+	// Describes the data that is only on the node and is never copied. Empty if there is no such data.
+	Stays         string `protobuf:"bytes,2100,opt,name=stays,proto3" json:"stays,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -949,6 +967,13 @@ func (x *DepartureProgress) GetNoTarget() bool {
 		return x.NoTarget
 	}
 	return false
+}
+
+func (x *DepartureProgress) GetStays() string {
+	if x != nil {
+		return x.Stays
+	}
+	return ""
 }
 
 // ShutNodes lists all nodes whose agent certificates are revoked, so that other agents reject those
@@ -2761,8 +2786,10 @@ func (x *SummonResponse) GetGenerationTag() string {
 // KeepLogsRequest sends new log output from the calling node's tasks to a node that stores replicas
 // of the logs.
 type KeepLogsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Pieces        []*LogPiece            `protobuf:"bytes,1,rep,name=pieces,proto3" json:"pieces,omitempty"` // At most 4 MiB in total.
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Pieces []*LogPiece            `protobuf:"bytes,1,rep,name=pieces,proto3" json:"pieces,omitempty"` // At most 4 MiB in total.
+	// Set in a LogHandover: the ID of the node that ran the tasks, which may be the caller.
+	OriginNodeId  string `protobuf:"bytes,2100,opt,name=origin_node_id,json=originNodeId,proto3" json:"origin_node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2802,6 +2829,13 @@ func (x *KeepLogsRequest) GetPieces() []*LogPiece {
 		return x.Pieces
 	}
 	return nil
+}
+
+func (x *KeepLogsRequest) GetOriginNodeId() string {
+	if x != nil {
+		return x.OriginNodeId
+	}
+	return ""
 }
 
 // LogPiece is the output that a task wrote since the previous piece.
@@ -3982,7 +4016,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"&\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"&\n" +
 	"\x0fCallBackRequest\x12\x13\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tR\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -4028,7 +4062,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tTelemetry\x12.\n" +
 	"\bprogress\x18\x01 \x03(\v2\x12.llmos.v1.ProgressR\bprogress\x12(\n" +
 	"\x04node\x18\x02 \x01(\v2\x14.llmos.v1.NodeSampleR\x04node\x12.\n" +
-	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportR\x06leases\"\xa2\x03\n" +
+	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportR\x06leases\"\xdf\x03\n" +
 	"\rServerMessage\x12-\n" +
 	"\awelcome\x18\x01 \x01(\v2\x11.llmos.v1.WelcomeH\x00R\awelcome\x12-\n" +
 	"\adesired\x18\x02 \x01(\v2\x11.llmos.v1.DesiredH\x00R\adesired\x129\n" +
@@ -4037,14 +4071,16 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04keys\x18\xb8\x03 \x01(\v2\x14.llmos.v1.MemberKeysH\x00R\x04keys\x12*\n" +
 	"\x04shut\x18\xd8\x04 \x01(\v2\x13.llmos.v1.ShutNodesH\x00R\x04shut\x12-\n" +
 	"\x05lease\x18\xb4\x06 \x01(\v2\x14.llmos.v1.LeaseOrderH\x00R\x05lease\x12<\n" +
-	"\tdeparture\x18\xe8\a \x01(\v2\x1b.llmos.v1.DepartureProgressH\x00R\tdepartureB\t\n" +
-	"\amessage\"\x84\x01\n" +
+	"\tdeparture\x18\xe8\a \x01(\v2\x1b.llmos.v1.DepartureProgressH\x00R\tdeparture\x12;\n" +
+	"\flog_handover\x18\xb4\x10 \x01(\v2\x15.llmos.v1.LogHandoverH\x00R\vlogHandoverB\t\n" +
+	"\amessage\"\x9b\x01\n" +
 	"\x11DepartureProgress\x12 \n" +
 	"\vdeadline_ms\x18\xe8\a \x01(\x03R\n" +
 	"deadlineMs\x12\x15\n" +
 	"\x05tasks\x18\xe9\a \x01(\x05R\x05tasks\x12\x18\n" +
 	"\ato_copy\x18\xea\a \x01(\tR\x06toCopy\x12\x1c\n" +
-	"\tno_target\x18\xeb\a \x01(\bR\bnoTarget\"6\n" +
+	"\tno_target\x18\xeb\a \x01(\bR\bnoTarget\x12\x15\n" +
+	"\x05stays\x18\xb4\x10 \x01(\tR\x05stays\"6\n" +
 	"\tShutNodes\x12)\n" +
 	"\x05nodes\x18\xd8\x04 \x03(\v2\x12.llmos.v1.ShutNodeR\x05nodes\"\x87\x02\n" +
 	"\aWelcome\x12\x1d\n" +
@@ -4215,9 +4251,10 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\xa2\x02 \x01(\x04R\n" +
 	"generation\x12&\n" +
-	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\"=\n" +
+	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\"d\n" +
 	"\x0fKeepLogsRequest\x12*\n" +
-	"\x06pieces\x18\x01 \x03(\v2\x12.llmos.v1.LogPieceR\x06pieces\"\xc5\x01\n" +
+	"\x06pieces\x18\x01 \x03(\v2\x12.llmos.v1.LogPieceR\x06pieces\x12%\n" +
+	"\x0eorigin_node_id\x18\xb4\x10 \x01(\tR\foriginNodeId\"\xc5\x01\n" +
 	"\bLogPiece\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x14\n" +
@@ -4424,56 +4461,57 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Route)(nil),                     // 60: llmos.v1.Route
 	(*MemberKeys)(nil),                // 61: llmos.v1.MemberKeys
 	(*LeaseOrder)(nil),                // 62: llmos.v1.LeaseOrder
-	(*ShutNode)(nil),                  // 63: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 64: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 65: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 66: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 67: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 68: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 69: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 70: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 71: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 72: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 73: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 74: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 75: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 76: llmos.v1.LeaseMode
-	(*WeightVersion)(nil),             // 77: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 78: llmos.v1.InputUse
-	(*Device)(nil),                    // 79: llmos.v1.Device
-	(MemberRole)(0),                   // 80: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 81: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 82: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 83: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 84: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 85: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 86: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 87: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 88: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 89: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 90: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 91: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 92: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 93: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 94: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 95: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 96: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 97: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 98: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 99: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 100: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 101: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 102: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 103: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 104: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 105: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 106: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 107: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 108: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 109: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 110: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 111: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 112: llmos.v1.RunNodeHookResponse
+	(*LogHandover)(nil),               // 63: llmos.v1.LogHandover
+	(*ShutNode)(nil),                  // 64: llmos.v1.ShutNode
+	(*TreeRetention)(nil),             // 65: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 66: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 67: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 68: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 69: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 70: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 71: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 72: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 73: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 74: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 75: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 76: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 77: llmos.v1.LeaseMode
+	(*WeightVersion)(nil),             // 78: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 79: llmos.v1.InputUse
+	(*Device)(nil),                    // 80: llmos.v1.Device
+	(MemberRole)(0),                   // 81: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 82: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 83: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 84: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 85: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 86: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 87: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 88: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 89: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 90: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 91: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 92: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 93: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 94: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 95: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 96: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 97: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 98: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 99: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 100: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 101: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 102: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 103: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 104: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 105: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 106: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 107: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 108: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 109: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 110: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 111: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 112: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 113: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -4499,113 +4537,114 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	11,  // 20: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
 	62,  // 21: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
 	10,  // 22: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	63,  // 23: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
-	18,  // 24: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
-	15,  // 25: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
-	14,  // 26: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	50,  // 27: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	16,  // 28: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	64,  // 29: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	55,  // 30: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	17,  // 31: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
-	0,   // 32: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	65,  // 33: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	66,  // 34: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	67,  // 35: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	68,  // 36: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	69,  // 37: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	70,  // 38: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	16,  // 39: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	71,  // 40: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	28,  // 41: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	17,  // 42: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	27,  // 43: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	72,  // 44: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	73,  // 45: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	74,  // 46: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	75,  // 47: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	76,  // 48: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	26,  // 49: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	24,  // 50: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	25,  // 51: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	16,  // 52: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	51,  // 53: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	19,  // 54: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	22,  // 55: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
-	20,  // 56: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	21,  // 57: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	23,  // 58: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	23,  // 59: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	77,  // 60: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	16,  // 61: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	16,  // 62: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	78,  // 63: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	55,  // 64: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	33,  // 65: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	79,  // 66: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	80,  // 67: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	81,  // 68: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,   // 69: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,   // 70: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	41,  // 71: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	82,  // 72: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	83,  // 73: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	84,  // 74: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	85,  // 75: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	86,  // 76: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	87,  // 77: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	88,  // 78: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	89,  // 79: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	90,  // 80: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	91,  // 81: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	92,  // 82: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	93,  // 83: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	94,  // 84: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	95,  // 85: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	35,  // 86: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	37,  // 87: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	39,  // 88: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	96,  // 89: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	97,  // 90: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	32,  // 91: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	30,  // 92: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	45,  // 93: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	47,  // 94: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	48,  // 95: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	43,  // 96: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	9,   // 97: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,   // 98: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	42,  // 99: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	98,  // 100: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	99,  // 101: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	100, // 102: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	101, // 103: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	102, // 104: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	103, // 105: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	104, // 106: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	105, // 107: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	106, // 108: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	107, // 109: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	108, // 110: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	109, // 111: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	65,  // 112: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	110, // 113: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	36,  // 114: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	38,  // 115: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	40,  // 116: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	111, // 117: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	112, // 118: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	34,  // 119: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	31,  // 120: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	46,  // 121: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	49,  // 122: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	49,  // 123: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	44,  // 124: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	97,  // [97:125] is the sub-list for method output_type
-	69,  // [69:97] is the sub-list for method input_type
-	69,  // [69:69] is the sub-list for extension type_name
-	69,  // [69:69] is the sub-list for extension extendee
-	0,   // [0:69] is the sub-list for field type_name
+	63,  // 23: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
+	64,  // 24: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	18,  // 25: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
+	15,  // 26: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
+	14,  // 27: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
+	50,  // 28: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	16,  // 29: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	65,  // 30: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	55,  // 31: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	17,  // 32: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	0,   // 33: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
+	66,  // 34: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	67,  // 35: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	68,  // 36: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	69,  // 37: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	70,  // 38: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	71,  // 39: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	16,  // 40: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	72,  // 41: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	28,  // 42: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	17,  // 43: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	27,  // 44: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	73,  // 45: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	74,  // 46: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	75,  // 47: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	76,  // 48: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	77,  // 49: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	26,  // 50: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	24,  // 51: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	25,  // 52: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	16,  // 53: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	51,  // 54: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	19,  // 55: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	22,  // 56: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	20,  // 57: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	21,  // 58: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	23,  // 59: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	23,  // 60: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	78,  // 61: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	16,  // 62: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	16,  // 63: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	79,  // 64: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	55,  // 65: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	33,  // 66: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	80,  // 67: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	81,  // 68: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	82,  // 69: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,   // 70: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,   // 71: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	41,  // 72: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	83,  // 73: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	84,  // 74: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	85,  // 75: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	86,  // 76: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	87,  // 77: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	88,  // 78: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	89,  // 79: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	90,  // 80: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	91,  // 81: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	92,  // 82: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	93,  // 83: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	94,  // 84: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	95,  // 85: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	96,  // 86: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	35,  // 87: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	37,  // 88: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	39,  // 89: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	97,  // 90: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	98,  // 91: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	32,  // 92: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	30,  // 93: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	45,  // 94: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	47,  // 95: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	48,  // 96: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	43,  // 97: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	9,   // 98: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,   // 99: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	42,  // 100: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	99,  // 101: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	100, // 102: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	101, // 103: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	102, // 104: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	103, // 105: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	104, // 106: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	105, // 107: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	106, // 108: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	107, // 109: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	108, // 110: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	109, // 111: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	110, // 112: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	66,  // 113: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	111, // 114: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	36,  // 115: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	38,  // 116: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	40,  // 117: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	112, // 118: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	113, // 119: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	34,  // 120: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	31,  // 121: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	46,  // 122: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	49,  // 123: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	49,  // 124: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	44,  // 125: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	98,  // [98:126] is the sub-list for method output_type
+	70,  // [70:98] is the sub-list for method input_type
+	70,  // [70:70] is the sub-list for extension type_name
+	70,  // [70:70] is the sub-list for extension extendee
+	0,   // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -4623,6 +4662,7 @@ func file_llmos_v1_session_proto_init() {
 	file_llmos_v1_interactive_proto_init()
 	file_llmos_v1_keys_proto_init()
 	file_llmos_v1_recovery_proto_init()
+	file_llmos_v1_removal_proto_init()
 	file_llmos_v1_selftest_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_service_proto_init()
@@ -4648,6 +4688,7 @@ func file_llmos_v1_session_proto_init() {
 		(*ServerMessage_Shut)(nil),
 		(*ServerMessage_Lease)(nil),
 		(*ServerMessage_Departure)(nil),
+		(*ServerMessage_LogHandover)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -5833,8 +5833,10 @@ type Node struct {
 	CanReboot   bool         `protobuf:"varint,1901,opt,name=can_reboot,json=canReboot,proto3" json:"can_reboot,omitempty"` // Whether the agent has a reboot program.
 	// Name of the last rolling maintenance that finished on the node. Set by the servers.
 	LastMaintenance string `protobuf:"bytes,1902,opt,name=last_maintenance,json=lastMaintenance,proto3" json:"last_maintenance,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Data that exists only on the node. Unset if the agent is too old to report such data.
+	LocalData     *LocalData `protobuf:"bytes,2100,opt,name=local_data,json=localData,proto3" json:"local_data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -6236,6 +6238,13 @@ func (x *Node) GetLastMaintenance() string {
 		return x.LastMaintenance
 	}
 	return ""
+}
+
+func (x *Node) GetLocalData() *LocalData {
+	if x != nil {
+		return x.LocalData
+	}
+	return nil
 }
 
 // NodeSandbox describes what a node enforces between attempts that run as the same Unix user. It does
@@ -6745,8 +6754,10 @@ type Drain struct {
 	// If true, the node's pool is about to delete the host, unless a job needs the node first.
 	ForPool bool `protobuf:"varint,2000,opt,name=for_pool,json=forPool,proto3" json:"for_pool,omitempty"`
 	// If true, the drain was started by Node.hook_failure and ends with that failure.
-	ForHook       bool   `protobuf:"varint,1900,opt,name=for_hook,json=forHook,proto3" json:"for_hook,omitempty"`
-	Maintenance   string `protobuf:"bytes,1901,opt,name=maintenance,proto3" json:"maintenance,omitempty"` // Name of the rolling maintenance that drained the node.
+	ForHook     bool   `protobuf:"varint,1900,opt,name=for_hook,json=forHook,proto3" json:"for_hook,omitempty"`
+	Maintenance string `protobuf:"bytes,1901,opt,name=maintenance,proto3" json:"maintenance,omitempty"` // Name of the rolling maintenance that drained the node.
+	// With maintenance: the number of working GPUs that the node had when the maintenance began.
+	WorkingGpus   int32 `protobuf:"varint,2100,opt,name=working_gpus,json=workingGpus,proto3" json:"working_gpus,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6835,6 +6846,13 @@ func (x *Drain) GetMaintenance() string {
 		return x.Maintenance
 	}
 	return ""
+}
+
+func (x *Drain) GetWorkingGpus() int32 {
+	if x != nil {
+		return x.WorkingGpus
+	}
+	return 0
 }
 
 // DeviceAccount is the resource ledger's record of the capacity and allocations of a device.
@@ -7148,8 +7166,10 @@ type Allocation struct {
 	GpusBlockedMilli int64 `protobuf:"varint,12,opt,name=gpus_blocked_milli,json=gpusBlockedMilli,proto3" json:"gpus_blocked_milli,omitempty"`
 	// Unset until the task's measured GPU time is charged for the first time.
 	ChargedGpuMeter *ChargedGpuMeter `protobuf:"bytes,1950,opt,name=charged_gpu_meter,json=chargedGpuMeter,proto3" json:"charged_gpu_meter,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// True if the task was lost and its usage has been charged. The allocation then costs nothing.
+	BillingEnded  bool `protobuf:"varint,2100,opt,name=billing_ended,json=billingEnded,proto3" json:"billing_ended,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Allocation) Reset() {
@@ -7271,6 +7291,13 @@ func (x *Allocation) GetChargedGpuMeter() *ChargedGpuMeter {
 		return x.ChargedGpuMeter
 	}
 	return nil
+}
+
+func (x *Allocation) GetBillingEnded() bool {
+	if x != nil {
+		return x.BillingEnded
+	}
+	return false
 }
 
 // Queue is a queue in the queue tree. Jobs are submitted to leaf queues.
@@ -9581,7 +9608,7 @@ var File_llmos_v1_types_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x14llmos/v1/hooks.proto\x1a\x13llmos/v1/keys.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/slurm.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"\xa9\x01\n" +
+	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x14llmos/v1/hooks.proto\x1a\x13llmos/v1/keys.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x16llmos/v1/removal.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/slurm.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"\xa9\x01\n" +
 	"\x05Fault\x12'\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x13.llmos.v1.ErrorKindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -10045,7 +10072,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12)\n" +
-	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xe3\x10\n" +
+	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\x9e\x11\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -10111,7 +10138,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\fhook_failure\x18\xec\x0e \x01(\v2\x15.llmos.v1.HookFailureB\x04\xc0\xf3\x18\bR\vhookFailure\x12$\n" +
 	"\n" +
 	"can_reboot\x18\xed\x0e \x01(\bB\x04\xc0\xf3\x18\bR\tcanReboot\x120\n" +
-	"\x10last_maintenance\x18\xee\x0e \x01(\tB\x04\xc0\xf3\x18\bR\x0flastMaintenance\x1a9\n" +
+	"\x10last_maintenance\x18\xee\x0e \x01(\tB\x04\xc0\xf3\x18\bR\x0flastMaintenance\x129\n" +
+	"\n" +
+	"local_data\x18\xb4\x10 \x01(\v2\x13.llmos.v1.LocalDataB\x04\xc0\xf3\x18\tR\tlocalData\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfe\x01\n" +
@@ -10156,7 +10185,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tHugePages\x12\x1d\n" +
 	"\n" +
 	"page_bytes\x18\x01 \x01(\x03R\tpageBytes\x12\x14\n" +
-	"\x05pages\x18\x02 \x01(\x03R\x05pages\"\x85\x02\n" +
+	"\x05pages\x18\x02 \x01(\x03R\x05pages\"\xaf\x02\n" +
 	"\x05Drain\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x1c\n" +
 	"\n" +
@@ -10166,7 +10195,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\rfor_departure\x18\xe8\a \x01(\bB\x04\xc0\xf3\x18\aR\fforDeparture\x12 \n" +
 	"\bfor_pool\x18\xd0\x0f \x01(\bB\x04\xc0\xf3\x18\bR\aforPool\x12 \n" +
 	"\bfor_hook\x18\xec\x0e \x01(\bB\x04\xc0\xf3\x18\bR\aforHook\x12'\n" +
-	"\vmaintenance\x18\xed\x0e \x01(\tB\x04\xc0\xf3\x18\bR\vmaintenance\"\xdd\x01\n" +
+	"\vmaintenance\x18\xed\x0e \x01(\tB\x04\xc0\xf3\x18\bR\vmaintenance\x12(\n" +
+	"\fworking_gpus\x18\xb4\x10 \x01(\x05B\x04\xc0\xf3\x18\tR\vworkingGpus\"\xdd\x01\n" +
 	"\rDeviceAccount\x12\x1b\n" +
 	"\tdevice_id\x18\x01 \x01(\tR\bdeviceId\x12\x14\n" +
 	"\x05model\x18\x02 \x01(\tR\x05model\x12'\n" +
@@ -10193,7 +10223,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tdevice_id\x18\x01 \x01(\tR\bdeviceId\x12\x1f\n" +
 	"\vshare_milli\x18\x02 \x01(\x05R\n" +
 	"shareMilli\x12!\n" +
-	"\fmemory_bytes\x18\x03 \x01(\x03R\vmemoryBytes\"\xd7\x03\n" +
+	"\fmemory_bytes\x18\x03 \x01(\x03R\vmemoryBytes\"\x83\x04\n" +
 	"\n" +
 	"Allocation\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x15\n" +
@@ -10211,7 +10241,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
 	"disk_bytes\x18\v \x01(\x03R\tdiskBytes\x12,\n" +
 	"\x12gpus_blocked_milli\x18\f \x01(\x03R\x10gpusBlockedMilli\x12L\n" +
-	"\x11charged_gpu_meter\x18\x9e\x0f \x01(\v2\x19.llmos.v1.ChargedGpuMeterB\x04\xc0\xf3\x18\bR\x0fchargedGpuMeter\"\xc2\x05\n" +
+	"\x11charged_gpu_meter\x18\x9e\x0f \x01(\v2\x19.llmos.v1.ChargedGpuMeterB\x04\xc0\xf3\x18\bR\x0fchargedGpuMeter\x12*\n" +
+	"\rbilling_ended\x18\xb4\x10 \x01(\bB\x04\xc0\xf3\x18\tR\fbillingEnded\"\xc2\x05\n" +
 	"\x05Queue\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x16\n" +
@@ -10744,13 +10775,14 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*CheckpointTree)(nil),     // 115: llmos.v1.CheckpointTree
 	(*Divergence)(nil),         // 116: llmos.v1.Divergence
 	(*HookFailure)(nil),        // 117: llmos.v1.HookFailure
-	(*ChargedGpuMeter)(nil),    // 118: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 119: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 120: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 121: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 122: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 123: llmos.v1.GpuMeter
-	(Doing)(0),                 // 124: llmos.v1.Doing
+	(*LocalData)(nil),          // 118: llmos.v1.LocalData
+	(*ChargedGpuMeter)(nil),    // 119: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 120: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 121: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 122: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 123: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 124: llmos.v1.GpuMeter
+	(Doing)(0),                 // 125: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -10843,39 +10875,40 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	11,  // 87: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
 	59,  // 88: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
 	117, // 89: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	67,  // 90: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	69,  // 91: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	118, // 92: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	73,  // 93: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	72,  // 94: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	119, // 95: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	20,  // 96: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	120, // 97: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	121, // 98: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	21,  // 99: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	34,  // 100: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	22,  // 101: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	78,  // 102: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	95,  // 103: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	78,  // 104: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	122, // 105: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	96,  // 106: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	84,  // 107: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	106, // 108: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	123, // 109: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	85,  // 110: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	85,  // 111: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	124, // 112: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	65,  // 113: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	88,  // 114: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	89,  // 115: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	87,  // 116: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	91,  // 117: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	118, // [118:118] is the sub-list for method output_type
-	118, // [118:118] is the sub-list for method input_type
-	118, // [118:118] is the sub-list for extension type_name
-	118, // [118:118] is the sub-list for extension extendee
-	0,   // [0:118] is the sub-list for field type_name
+	118, // 90: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	67,  // 91: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	69,  // 92: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	119, // 93: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	73,  // 94: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	72,  // 95: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	120, // 96: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	20,  // 97: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	121, // 98: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	122, // 99: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	21,  // 100: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	34,  // 101: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	22,  // 102: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	78,  // 103: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	95,  // 104: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	78,  // 105: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	123, // 106: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	96,  // 107: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	84,  // 108: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	106, // 109: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	124, // 110: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	85,  // 111: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	85,  // 112: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	125, // 113: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	65,  // 114: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	88,  // 115: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	89,  // 116: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	87,  // 117: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	91,  // 118: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	119, // [119:119] is the sub-list for method output_type
+	119, // [119:119] is the sub-list for method input_type
+	119, // [119:119] is the sub-list for extension type_name
+	119, // [119:119] is the sub-list for extension extendee
+	0,   // [0:119] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -10889,6 +10922,7 @@ func file_llmos_v1_types_proto_init() {
 	file_llmos_v1_hooks_proto_init()
 	file_llmos_v1_keys_proto_init()
 	file_llmos_v1_notify_event_proto_init()
+	file_llmos_v1_removal_proto_init()
 	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_service_proto_init()

@@ -1,0 +1,84 @@
+package pools
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+func TestLogWithoutKeeperSurvivesItsHost(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1)
+	c.setPool("--min", "1", "--max", "1")
+	c.waitForHosts(1, "idle")
+	permanent := c.Agents[0]
+	permanent.Kill()
+	c.WaitForOutput("silent", "nodes", permanent.Name)
+	c.MustRun("run", "--wait", "--name", "train", "--gpus", "1", "--", "echo", "the only output")
+	c.MustRun("pool", "set", "gpu", "--min", "0")
+	c.WaitForOutput("no other node in service has 1 task log", "pool", "ls", "gpu")
+	c.Must(permanent.Start())
+	c.waitForHosts(0, "")
+	c.WaitForOutput("the only output", "logs", "train")
+}
+
+func TestUnstoredFilesKeepTheirHostUntilForced(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1)
+	c.setPool("--max", "1")
+	c.write("train.yaml", "name: train\nresources: {gpus: 1}\ncommand: truncate --size 257M model\n")
+	c.MustRun("run", "--wait", filepath.Join(c.commands, "train.yaml"))
+	c.WaitForOutput("keeps 1 unused host with 1 GPU", "status")
+	if text, err := readMetrics(c.metrics); !strings.Contains(text, `llmos_pool_failing{pool="gpu"} 1`) {
+		t.Errorf("the metrics have no failing pool (error: %v):\n%s", err, text)
+	}
+	host := c.calls("create")[0]
+	c.WaitForOutput("the unstored files of 1 task (train-1.e1.r0): to download the files", "nodes", host)
+	if _, err := c.Run(c.Ctx, "nodes", "rm", host); err == nil || !strings.Contains(err.Error(), "would lose the unstored files") {
+		t.Errorf("llmos nodes rm returned %v, want an error that names the files", err)
+	}
+	c.MustRun("nodes", "rm", host, "--force")
+	c.waitForHosts(0, "")
+}
+
+func TestStoredCheckpointLetsTheLastHostGo(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1)
+	c.MustRun("drain", c.Agents[0].Name)
+	c.setPool("--min", "1", "--max", "1")
+	store := filepath.Join(t.TempDir(), "store")
+	c.Must(os.Mkdir(store, 0o755))
+	c.MustRun("run", "--wait", "--name", "train", "--gpus", "1", "--checkpoint-path", "out", "--store", store,
+		"--", "sh", "-c", "mkdir -p out; echo weights > out/.new; mv out/.new out/step-1")
+	c.WaitForOutput("has step 1", "checkpoints", "train")
+	resp, err := pb.NewClusterServiceClient(c.API).ListNodes(c.Ctx, &pb.ListNodesRequest{Node: c.calls("create")[0]})
+	c.Must(err)
+	if loss := resp.Nodes[0].RemovalLoss; loss.Content != nil || loss.StoredContent.GetCheckpoints() != 1 {
+		t.Errorf("the removal would lose %v, want only a checkpoint that is in the store", loss)
+	}
+	c.MustRun("pool", "rm", "gpu")
+	c.WaitForOutput("no pools found", "pool", "ls")
+}
+
+func TestUpdateAndDrainUseNewHosts(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1)
+	c.setPool("--max", "3")
+	serve := func(revision string) {
+		c.write("chat.yaml", "name: chat\nservice: {replicas: 1, health: /}\nresources: {gpus: 1, cpu: 100m}\nenv: {REVISION: "+revision+"}\n"+
+			"command: exec python3 -m http.server $LLMOS_PORT_HTTP\n")
+		c.MustRun("serve", filepath.Join(c.commands, "chat.yaml"))
+	}
+	serve("one")
+	serve("two")
+	c.waitForHosts(1, "busy")
+	host := filepath.Base(filepath.Dir(c.existingHosts()[0]))
+	c.MustRun("drain", host, "--now")
+	c.WaitForOutput("removing the node would lose nothing", "nodes", host)
+	if job := c.WaitForJob("chat-1_1", "its end", func(v *pb.JobView) bool { return v.Job.FinishedMs > 0 }).Job; job.Preemptions > 0 {
+		t.Errorf("the replica was evicted, want it retired after its replacement was ready")
+	}
+}
