@@ -69,6 +69,7 @@ func (s *Sender) sendEmail(ctx context.Context, server *pb.SMTPServer, to string
 	if server == nil {
 		return errors.New("the cluster has no SMTP server; an administrator can set one with llmos notify smtp")
 	}
+	hostName := s.hostName(ctx)
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", server.Address)
 	if err != nil {
 		return smtpError("connection", err)
@@ -76,7 +77,8 @@ func (s *Sender) sendEmail(ctx context.Context, server *pb.SMTPServer, to string
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })
 	defer stop()
-	client, err := s.startSMTPSession(conn, server.Address)
+	local := conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr()
+	client, err := s.startSMTPSession(conn, server.Address, smtpClientName(hostName, local))
 	if err != nil {
 		return err
 	}
@@ -99,7 +101,7 @@ func (s *Sender) sendEmail(ctx context.Context, server *pb.SMTPServer, to string
 }
 
 // startSMTPSession greets the server, and encrypts the connection if the server supports TLS.
-func (s *Sender) startSMTPSession(conn net.Conn, address string) (*smtp.Client, error) {
+func (s *Sender) startSMTPSession(conn net.Conn, address, clientName string) (*smtp.Client, error) {
 	host, port, _ := net.SplitHostPort(address) // validated by CheckSMTPServer
 	config := &tls.Config{ServerName: host, RootCAs: s.rootCAs, MinVersion: tls.VersionTLS12}
 	if port == implicitTLSPort {
@@ -108,6 +110,9 @@ func (s *Sender) startSMTPSession(conn net.Conn, address string) (*smtp.Client, 
 	client, err := smtp.NewClient(conn, host)
 	if err != nil {
 		return nil, smtpError("connection", err)
+	}
+	if err := client.Hello(clientName); err != nil {
+		return nil, smtpError("greeting", err)
 	}
 	if offered, _ := client.Extension("STARTTLS"); offered && port != implicitTLSPort {
 		if err := client.StartTLS(config); err != nil {

@@ -20,13 +20,14 @@ const sendTimeout = 15 * time.Second
 // A Sender is not safe for concurrent use.
 type Sender struct {
 	keys     Keys
-	rootCAs  *x509.CertPool // nil means the host's CAs
-	client   *http.Client   // nil before the first webhook
-	wildcard bool           // only a wildcard entry of the allowlist allows the destination
+	hostName func(context.Context) string // returns the name of the server's host
+	rootCAs  *x509.CertPool               // nil means the host's CAs
+	client   *http.Client                 // nil before the first webhook
+	wildcard bool                         // only a wildcard entry of the allowlist allows the destination
 }
 
 // NewSender returns a Sender that decrypts addresses and passwords with keys.
-func NewSender(keys Keys) *Sender { return &Sender{keys: keys} }
+func NewSender(keys Keys) *Sender { return &Sender{keys: keys, hostName: lookupHostName} }
 
 // Close closes the Sender's idle connection.
 func (s *Sender) Close() {

@@ -1,6 +1,7 @@
 package notifier
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -60,8 +61,8 @@ func TestCheckWildcardAddress(t *testing.T) {
 	}
 }
 
-// startSMTPServer serves one connection, and then sends the verbs that it received. The server offers
-// STARTTLS if config is not nil.
+// startSMTPServer serves one connection, and then sends the verbs that it received, and the
+// arguments of EHLO. The server offers STARTTLS if config is not nil.
 func startSMTPServer(t *testing.T, config *tls.Config) (address string, verbs <-chan []string) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -94,7 +95,11 @@ func serveSMTP(conn net.Conn, config *tls.Config) (verbs []string) {
 			return verbs
 		}
 		verb, _, _ := strings.Cut(line, " ")
-		verbs = append(verbs, verb)
+		if verb == "EHLO" {
+			verbs = append(verbs, line)
+		} else {
+			verbs = append(verbs, verb)
+		}
 		_ = text.PrintfLine("%s", replies[verb])
 		switch verb {
 		case "STARTTLS":
@@ -111,9 +116,10 @@ func TestEmailLogsInOnlyAfterVerifiedSTARTTLS(t *testing.T) {
 	defer certSource.Close()
 	trusted := x509.NewCertPool()
 	trusted.AddCert(certSource.Certificate())
-	for roots, want := range map[*x509.CertPool]string{trusted: "EHLO STARTTLS EHLO AUTH MAIL RCPT DATA QUIT", x509.NewCertPool(): "EHLO STARTTLS"} {
+	for roots, want := range map[*x509.CertPool]string{trusted: "EHLO [127.0.0.1] STARTTLS EHLO [127.0.0.1] AUTH MAIL RCPT DATA QUIT",
+		x509.NewCertPool(): "EHLO [127.0.0.1] STARTTLS"} {
 		address, verbs := startSMTPServer(t, &tls.Config{Certificates: certSource.TLS.Certificates})
-		sender := &Sender{keys: testKeys(t), rootCAs: roots}
+		sender := &Sender{keys: testKeys(t), rootCAs: roots, hostName: func(context.Context) string { return "head" }}
 		server := &pb.SMTPServer{Address: address, From: "llmos@example.com", Username: "relay"}
 		server.SealedPassword, _ = EncryptPassword(sender.keys, server, "password")
 		err := sender.sendEmail(t.Context(), server, "ann@example.com", NewTestMessage(state.New(), "mail", certSource.Certificate().NotBefore))
