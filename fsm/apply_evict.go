@@ -51,8 +51,7 @@ func (a *applier) evictAttempt(e *pb.Eviction) *pb.Fault {
 		kind = "job.resized"
 	}
 	a.addEvent(kind, job.Id, "", "", "attempt %d was %s", a.attemptNumber(job, e.Epoch), truncateText(words))
-	a.notifyEviction(job)
-	return nil
+	return a.notifyEviction(job)
 }
 
 // endEvictedAttempt starts to end an evicted attempt. If the eviction names a task as the cause,

@@ -121,6 +121,9 @@ func (a *applier) recordDeliveries(c *pb.RecordDeliveries) *pb.Fault {
 		d.LastError = truncateText(c.Error)
 		d.LastErrorMs = a.txn.TimeMS()
 	}
+	if c.PauseMs > 0 && a.txn.Supports(stateversion.DeliveryPauses) {
+		d.PausedUntilMs = max(d.PausedUntilMs, a.txn.TimeMS()+c.PauseMs)
+	}
 	a.txn.PutDestination(d)
 	return nil
 }

@@ -78,6 +78,9 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 	if f := a.flushJobCharges(job); f != nil {
 		return f
 	}
+	if f := a.recordReplicaCrash(job, attempt); f != nil {
+		return f
+	}
 	why := attemptEndCause(attempt)
 	switch {
 	case succeeded == attempt.WorldSize && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED && !a.overridesSuccess(job, attempt):

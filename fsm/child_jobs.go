@@ -142,6 +142,7 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 	ticket, replaced, rejection := a.admitCronRun(job)
 	if rejection != nil {
 		text := a.addCronSkippedEvent(job, c.DueMs, rejection.Message)
+		a.notifyCronRejection(job, text)
 		return cmp.Or(a.txn.PutJob(next), a.recordRejection(job.Id, "llmos "+text))
 	}
 	created := a.newChildJob(job, ticket, a.nextChildNumber(job), replaced)

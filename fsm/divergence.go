@@ -80,7 +80,9 @@ func (a *applier) recordDivergence(task *pb.Task, d *pb.Divergence) *pb.Fault {
 	text := runmetrics.DescribeDivergence(d, attempt.WorldSize)
 	a.txn.AddEvent(&pb.Event{Kind: divergedEventKind, JobId: task.JobId, TaskId: task.Id, NodeId: task.NodeId, Message: text})
 	job := a.txn.Job(task.JobId)
-	a.notifyJobEvent(job, pb.NotifyEvent_NOTIFY_EVENT_DIVERGED, pb.EndKind_END_KIND_UNSPECIFIED, text)
+	if f := a.notifyJobWarning(job, pb.NotifyEvent_NOTIFY_EVENT_DIVERGED, pb.EndKind_END_KIND_UNSPECIFIED, text); f != nil {
+		return f
+	}
 	if !job.Spec.StopOnDivergence || job.StopRequested {
 		return nil
 	}

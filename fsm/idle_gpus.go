@@ -33,7 +33,9 @@ func (a *applier) reportIdleGPUs(c *pb.ReportIdleGpus, r *pb.Result) *pb.Fault {
 			text = a.txn.Textf("%s; the job will be stopped if they stay idle for another %s", text, formatIdleTime(policy.NoticeMS()))
 		}
 		a.addEvent("job.idle", job.Id, "", "", "%s", text)
-		a.notifyJobEvent(job, pb.NotifyEvent_NOTIFY_EVENT_IDLE, pb.EndKind_END_KIND_UNSPECIFIED, text)
+		if f := a.notifyJobWarning(job, pb.NotifyEvent_NOTIFY_EVENT_IDLE, pb.EndKind_END_KIND_UNSPECIFIED, text); f != nil {
+			return f
+		}
 		next.IdleWarnedMs, next.IdleSinceMs = now, now-idleMS
 	case state.IdleGPUsClearWarning:
 		next.IdleWarnedMs, next.IdleSinceMs = 0, 0

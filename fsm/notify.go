@@ -3,9 +3,11 @@ package fsm
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -14,37 +16,107 @@ import (
 // in the transaction of its event. Destinations exist only from stateversion.Notifications on, and
 // without destinations no function here allocates.
 
+// elementNoticeIntervalMS is the minimum time between two notifications about the same event of an
+// array's elements.
+const elementNoticeIntervalMS = int64(time.Hour / time.Millisecond)
+
 // notifyJobEnd notifies the subscribers of a job that has just finished.
 func (a *applier) notifyJobEnd(job *pb.Job) {
-	kind := job.EndReason.GetKind()
 	event := pb.NotifyEvent_NOTIFY_EVENT_FINISHED
-	if job.State == pb.JobState_JOB_STATE_FAILED && kind != pb.EndKind_END_KIND_STOPPED {
+	if a.isReportedAsFailed(job) {
 		event = pb.NotifyEvent_NOTIFY_EVENT_FAILED
 	}
-	a.notifyJobEvent(job, event, kind, job.Reason)
+	a.notifyJobEvent(job, event, job.EndReason.GetKind(), job.Reason)
+}
+
+// isReportedAsFailed reports whether a finished job failed, or was cancelled because a job before
+// it failed. A user's stop is not a failure, and neither is a skipped job.
+func (a *applier) isReportedAsFailed(job *pb.Job) bool {
+	kind := job.EndReason.GetKind()
+	if kind == pb.EndKind_END_KIND_DEPENDENCY_UNMET && a.txn.Supports(stateversion.IndirectNotifications) {
+		return a.countsAsFailed(job)
+	}
+	return job.State == pb.JobState_JOB_STATE_FAILED && kind != pb.EndKind_END_KIND_STOPPED
+}
+
+// notifyCronRejection notifies the subscribers of a cron job whose run was just rejected. job is
+// the record from before the rejection. Further rejections send nothing until a run has started.
+func (a *applier) notifyCronRejection(job *pb.Job, message string) {
+	if job.LastRejection == "" && a.txn.Supports(stateversion.IndirectNotifications) {
+		a.notifyJobEvent(job, pb.NotifyEvent_NOTIFY_EVENT_FAILED, pb.EndKind_END_KIND_UNSPECIFIED, message)
+	}
 }
 
 // notifyEviction notifies the subscribers of a job whose attempt has just been evicted. A resize is
 // not a preemption. A job can be restarted as hung before any stall was reported.
-func (a *applier) notifyEviction(job *pb.Job) {
+func (a *applier) notifyEviction(job *pb.Job) *pb.Fault {
 	if a.txn.DestinationCount() == 0 {
-		return
+		return nil
 	}
 	attempt := a.txn.Attempt(job.Id, job.Epoch)
 	switch kind := attempt.GetEndReason().GetKind(); kind {
 	case pb.EndKind_END_KIND_PREEMPTED, pb.EndKind_END_KIND_DRAINED:
-		a.notifyJobEvent(job, pb.NotifyEvent_NOTIFY_EVENT_PREEMPTED, kind, attempt.Cause)
+		return a.notifyJobWarning(job, pb.NotifyEvent_NOTIFY_EVENT_PREEMPTED, kind, attempt.Cause)
 	case pb.EndKind_END_KIND_HUNG:
-		a.notifyJobEvent(job, pb.NotifyEvent_NOTIFY_EVENT_STALLED, kind, attempt.Cause)
+		return a.notifyJobWarning(job, pb.NotifyEvent_NOTIFY_EVENT_STALLED, kind, attempt.Cause)
 	}
+	return nil
 }
 
-// notifyJobEvent adds one notification for each destination that subscribes to the job's event.
+// notifyJobWarning notifies the subscribers of an event that does not end a job. The warnings of an
+// array element or an inner job also follow the subscription of the job that owns it.
+func (a *applier) notifyJobWarning(job *pb.Job, event pb.NotifyEvent, kind pb.EndKind, message string) *pb.Fault {
+	if a.txn.DestinationCount() == 0 {
+		return nil
+	}
+	link := state.JobOwner(job)
+	owner := a.txn.Job(link.JobID)
+	switch {
+	case owner == nil || !a.txn.Supports(stateversion.IndirectNotifications):
+	case link.Relation == state.Child && owner.Spec.Array != nil:
+		return a.notifyElementWarning(owner, job, event, kind, message)
+	case link.Relation == state.Service, link.Relation == state.Evaluation:
+		subscribers := a.findSubscribers(func(d *pb.Destination) bool {
+			return subscribesToJob(d, job, event) || subscribesToJob(d, owner, event)
+		})
+		a.addJobNotifications(subscribers, job, event, kind, message)
+		return nil
+	}
+	a.notifyJobEvent(job, event, kind, message)
+	return nil
+}
+
+// notifyElementWarning notifies the subscribers of an array about one element, unless they were
+// recently notified about the same event of any element.
+func (a *applier) notifyElementWarning(array, element *pb.Job, event pb.NotifyEvent, kind pb.EndKind, message string) *pb.Fault {
+	now := a.txn.TimeMS()
+	isSameEvent := func(n *pb.ElementNotice) bool { return n.Event == event }
+	if i := slices.IndexFunc(array.ElementNotices, isSameEvent); i >= 0 && now-array.ElementNotices[i].TimeMs < elementNoticeIntervalMS {
+		return nil
+	}
+	subscribers := a.findSubscribers(func(d *pb.Destination) bool { return subscribesToJob(d, array, event) })
+	if len(subscribers) == 0 {
+		return nil
+	}
+	message = a.txn.Textf("%s; for the next hour, array %s does not report this event for its other jobs", message, array.Id)
+	a.addJobNotifications(subscribers, element, event, kind, message)
+	next := state.CopyJob(array)
+	next.ElementNotices = slices.DeleteFunc(slices.Clone(array.ElementNotices), isSameEvent)
+	next.ElementNotices = append(next.ElementNotices, &pb.ElementNotice{Event: event, TimeMs: now})
+	return a.txn.PutJob(next)
+}
+
+// notifyJobEvent notifies the destinations that subscribe to a job's own event.
 func (a *applier) notifyJobEvent(job *pb.Job, event pb.NotifyEvent, kind pb.EndKind, message string) {
 	if a.txn.DestinationCount() == 0 || !a.sendsNotifications(job) {
 		return
 	}
 	subscribers := a.findSubscribers(func(d *pb.Destination) bool { return subscribesToJob(d, job, event) })
+	a.addJobNotifications(subscribers, job, event, kind, message)
+}
+
+// addJobNotifications adds one notification about a job for each subscriber.
+func (a *applier) addJobNotifications(subscribers []*pb.Destination, job *pb.Job, event pb.NotifyEvent, kind pb.EndKind, message string) {
 	if len(subscribers) == 0 {
 		return
 	}
@@ -90,7 +162,7 @@ func isEnvironmentBuild(spec *pb.JobSpec) bool {
 // the job's owner or queue.
 func subscribesToJob(d *pb.Destination, job *pb.Job, event pb.NotifyEvent) bool {
 	if own := job.Spec.GetNotify(); own != nil && d.User == job.User && d.Name == own.Destination {
-		if includesEvent(own.Events, event) || len(own.Events) == 0 && isJobEnd(event) {
+		if includesEvent(own.Events, event) || len(own.Events) == 0 && coversEvent(pb.NotifyEvent_NOTIFY_EVENT_FINISHED, event) {
 			return true
 		}
 	}
@@ -103,12 +175,20 @@ func subscribesToJob(d *pb.Destination, job *pb.Job, event pb.NotifyEvent) bool 
 	return d.Queue == access.RootQueue || state.IsQueueWithin(state.JobQueue(job.Spec), d.Queue)
 }
 
-func isJobEnd(event pb.NotifyEvent) bool {
-	return event == pb.NotifyEvent_NOTIFY_EVENT_FINISHED || event == pb.NotifyEvent_NOTIFY_EVENT_FAILED
+// coversEvent reports whether a subscription to the event subscribed includes event. A crash loop
+// counts as a failure, because a service restarts its replicas forever instead of failing.
+func coversEvent(subscribed, event pb.NotifyEvent) bool {
+	switch {
+	case subscribed == event:
+		return true
+	case event == pb.NotifyEvent_NOTIFY_EVENT_CRASHING:
+		return coversEvent(subscribed, pb.NotifyEvent_NOTIFY_EVENT_FAILED)
+	}
+	return subscribed == pb.NotifyEvent_NOTIFY_EVENT_FINISHED && event == pb.NotifyEvent_NOTIFY_EVENT_FAILED
 }
 
 func includesEvent(events []pb.NotifyEvent, event pb.NotifyEvent) bool {
-	return slices.Contains(events, event) || isJobEnd(event) && slices.Contains(events, pb.NotifyEvent_NOTIFY_EVENT_FINISHED)
+	return slices.ContainsFunc(events, func(subscribed pb.NotifyEvent) bool { return coversEvent(subscribed, event) })
 }
 
 func (a *applier) findSubscribers(subscribes func(*pb.Destination) bool) (found []*pb.Destination) {

@@ -31,7 +31,7 @@ func (a *applier) recordRemark(c *pb.Remark) *pb.Fault {
 	}
 	txn.AddEvent(&pb.Event{Kind: c.Kind, JobId: task.JobId, TaskId: task.Id, NodeId: task.NodeId, Message: c.Message})
 	if c.Kind == "task.stalled" {
-		a.notifyJobEvent(txn.Job(task.JobId), pb.NotifyEvent_NOTIFY_EVENT_STALLED, pb.EndKind_END_KIND_UNSPECIFIED, c.Message)
+		return a.notifyJobWarning(txn.Job(task.JobId), pb.NotifyEvent_NOTIFY_EVENT_STALLED, pb.EndKind_END_KIND_UNSPECIFIED, c.Message)
 	}
 	return nil
 }

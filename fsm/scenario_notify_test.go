@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -40,11 +41,12 @@ func init() {
 		change := &pb.ChangeNotifySettings{Allow: w.args, Disallow: splitList(w.set["remove"])}
 		return &pb.Command{Op: &pb.Command_ChangeNotifySettings{ChangeNotifySettings: change}}
 	}
-	// delivered USER NAME OUTCOME index= ordinal= error=
+	// delivered USER NAME OUTCOME index= ordinal= error= pause=
 	commandBuilders["delivered"] = func(_ *scenario, w scriptLine) *pb.Command {
 		result := &pb.DeliveryResult{Index: uint64(w.int64Option("index", 0)), Ordinal: uint32(w.int64Option("ordinal", 0)),
 			Outcome: pb.DeliveryOutcome(pb.DeliveryOutcome_value["DELIVERY_OUTCOME_"+w.arg(2)])}
-		record := &pb.RecordDeliveries{User: w.arg(0), Destination: w.arg(1), Results: []*pb.DeliveryResult{result}, Error: w.set["error"]}
+		record := &pb.RecordDeliveries{User: w.arg(0), Destination: w.arg(1), Results: []*pb.DeliveryResult{result}, Error: w.set["error"],
+			PauseMs: w.int64Option("pause", 0)}
 		return &pb.Command{Op: &pb.Command_RecordDeliveries{RecordDeliveries: record}}
 	}
 	queries["outbox"] = showOutbox
@@ -55,6 +57,9 @@ func showOutbox(s *state.State, _ scriptLine) string {
 	fmt.Fprintf(&out, "allowlist %v\n", s.NotifySettings().GetAllowlist())
 	for d := range s.Destinations() {
 		fmt.Fprintf(&out, "%s/%s delivered=%d dropped=%d error=%q\n", d.User, d.Name, d.Delivered, d.Dropped, d.LastError)
+		if d.PausedUntilMs > 0 {
+			fmt.Fprintf(&out, "  paused until %d\n", d.PausedUntilMs)
+		}
 		for n := range s.Outbox(d) {
 			fmt.Fprintf(&out, "  %s %s %s%s: %s", n.Id, strings.TrimPrefix(n.Event.String(), "NOTIFY_EVENT_"), n.Job.GetId(), n.Node, n.Message)
 			if a := n.Job.GetArray(); a != nil {
@@ -102,10 +107,37 @@ func TestJobEventsAllocateNothingWithoutDestinations(t *testing.T) {
 	a := &applier{txn: state.Begin(state.New(), 1, 1)}
 	job := &pb.Job{Id: "train-1", Spec: &pb.JobSpec{}}
 	allocs := testing.AllocsPerRun(10, func() {
-		a.notifyEviction(job)
+		_ = a.notifyEviction(job)
+		_ = a.notifyJobWarning(job, pb.NotifyEvent_NOTIFY_EVENT_IDLE, pb.EndKind_END_KIND_UNSPECIFIED, "")
 		a.notifyJobEnd(job)
 	})
 	if allocs != 0 {
 		t.Errorf("the notification hooks made %v allocations, want 0", allocs)
+	}
+}
+
+func TestSubscriptionOfJobCoversWarningsOfInnerJobs(t *testing.T) {
+	s := newTeamState(t, StateVersion)
+	s.must(textCommand(`change_destination {add {user: "ann", name: "hook", sealed: "x"}}`))
+	trainer := trainerWith(redSpec("eval"))
+	trainer.Notify = &pb.JobNotify{Destination: "hook", Events: parseNotifyEvents("stalled,failed")}
+	trainer.Services = []*pb.JobSpec{asService(redSpec("rollout"))}
+	trainer.Services[0].Retries = crashLoopRounds
+	s.must(saveStep(s.start(trainer), 1))
+
+	s.must(textCommand(`apply_plan {gangs {job_id: "train-eval-1", epoch: 1, tasks {node_id: "n-a"}}}`))
+	s.must(textCommand(`remark {task_id: "train-eval-1.e1.r0", kind: "task.stalled"}`))
+	const replica = "train-rollout-1_0"
+	for epoch := uint64(1); epoch <= crashLoopRounds; epoch++ {
+		s.must(textCommand(`apply_plan {gangs {job_id: %q, epoch: %d, tasks {node_id: "n-a", ports: 20000}}}`, replica, epoch))
+		s.must(textCommand(`report_tasks {node_id: "n-a", reports {task_id: %q, epoch: %d, state: TASK_STATE_FAILED}}`, state.TaskID(replica, epoch, 0), epoch))
+	}
+	var got []string
+	for n := range s.State().Outbox(s.State().Destination("ann", "hook")) {
+		got = append(got, n.Job.Id+" "+n.Event.String())
+	}
+	want := []string{"train-eval-1 NOTIFY_EVENT_STALLED", "train-rollout-1 NOTIFY_EVENT_CRASHING"}
+	if !slices.Equal(got, want) {
+		t.Errorf("the outbox has %q, want %q", got, want)
 	}
 }

@@ -212,21 +212,22 @@ func CopyDestination(m *pb.Destination) *pb.Destination {
 		return &pb.Destination{}
 	}
 	return &pb.Destination{
-		User:        m.User,
-		Name:        m.Name,
-		Kind:        m.Kind,
-		Receiver:    m.Receiver,
-		Sealed:      m.Sealed,
-		Events:      m.Events,
-		Queue:       m.Queue,
-		Limit:       m.Limit,
-		CreatedMs:   m.CreatedMs,
-		Pending:     m.Pending,
-		Delivered:   m.Delivered,
-		Dropped:     m.Dropped,
-		LastError:   m.LastError,
-		LastErrorMs: m.LastErrorMs,
-		Credential:  m.Credential,
+		User:          m.User,
+		Name:          m.Name,
+		Kind:          m.Kind,
+		Receiver:      m.Receiver,
+		Sealed:        m.Sealed,
+		Events:        m.Events,
+		Queue:         m.Queue,
+		Limit:         m.Limit,
+		CreatedMs:     m.CreatedMs,
+		Pending:       m.Pending,
+		Delivered:     m.Delivered,
+		Dropped:       m.Dropped,
+		LastError:     m.LastError,
+		LastErrorMs:   m.LastErrorMs,
+		Credential:    m.Credential,
+		PausedUntilMs: m.PausedUntilMs,
 	}
 }
 
@@ -341,6 +342,7 @@ func CopyJob(m *pb.Job) *pb.Job {
 		BestRun:           m.BestRun,
 		PersonalSecrets:   m.PersonalSecrets,
 		OtherAuthor:       m.OtherAuthor,
+		ElementNotices:    m.ElementNotices,
 	}
 }
 
@@ -612,6 +614,7 @@ func CopyServiceStatus(m *pb.ServiceStatus) *pb.ServiceStatus {
 		YieldedTo:        m.YieldedTo,
 		Owner:            m.Owner,
 		Weights:          m.Weights,
+		Crashes:          m.Crashes,
 	}
 }
 

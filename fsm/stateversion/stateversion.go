@@ -104,6 +104,12 @@ const (
 	Admission   = 9 // the rights rules of package admission, Job.last_rejection and the transfer of spares
 	ArrayResume = 9 // each element of an array resumes from the same index of another array
 	BestRuns    = 9 // a sweep's tags and the inputs of its dependents come from the best run
+	CrashLoops  = 9 // ServiceStatus.crashes, and the event and the notification for a crash loop
+	// DeliveryPauses stores the pause that a notification's receiver has requested.
+	DeliveryPauses = 9
+	// IndirectNotifications reports a failed dependency and a rejected cron run as failures, and sends
+	// the warnings of array elements and inner jobs to the subscribers of their owner.
+	IndirectNotifications = 9
 	// EvaluationMetrics adds Job.evaluation_metrics, and keeps a job until its evaluations finish.
 	EvaluationMetrics = 9
 	// InnerJobs resolves the inputs of services and evaluations with those of their owner, and passes the

@@ -92,7 +92,7 @@ func checkSubscription(caller *auth.Principal, req *pb.AddDestinationRequest) er
 	case req.Kind == 0 || pb.DestinationKind_name[int32(req.Kind)] == "":
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown destination kind %d", req.Kind).Hint("use webhook, Slack or email")
 	case slices.ContainsFunc(req.Events, isUnknown):
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has an unknown event").Hint("use finished, failed, preempted, stalled, diverged, idle or unhealthy")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has an unknown event").Hint("use finished, failed, preempted, stalled, diverged, idle, crashing or unhealthy")
 	case req.Queue != "" && len(req.Events) == 0:
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a subscription to a queue needs events").Hint("add the events, such as --events failed")
 	}
@@ -178,6 +178,10 @@ func (s *notifyService) TestDestination(ctx context.Context, req *pb.TestDestina
 	if !ownsDestination(caller, d) {
 		return nil, fault.Of(state.UnknownDestinationFault(req.GetName()))
 	}
+	if pause := notifier.RemainingPause(d, time.Now()); pause > 0 {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the receiver of destination %s has requested a pause with Retry-After", d.Name).
+			Hint("try again in %s", pause.Truncate(time.Second)+time.Second)
+	}
 	if _, busy := s.testing.LoadOrStore(d.User, true); busy {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "your previous test message is still being sent").Hint("try again in a few seconds")
 	}
@@ -186,10 +190,21 @@ func (s *notifyService) TestDestination(ctx context.Context, req *pb.TestDestina
 	defer sender.Close()
 	message := notifier.NewTestMessage(st, d.Name, time.Now())
 	if err := sender.Send(ctx, st.NotifySettings(), d, message); err != nil {
+		s.storePause(ctx, st, d, err)
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the test of destination %s failed: %w", d.Name, err).
 			Hint("check the receiver, and that the servers can connect to the receiver")
 	}
 	return &pb.TestDestinationResponse{Id: message.ID}, nil
+}
+
+// storePause stores the pause that a receiver has requested in response to a test message, if any.
+func (s *notifyService) storePause(ctx context.Context, st *state.State, d *pb.Destination, sendErr error) {
+	record := &pb.RecordDeliveries{User: d.User, Destination: d.Name}
+	notifier.RecordError(st, record, sendErr)
+	if record.PauseMs > 0 {
+		// After an error, the receiver repeats its request in response to the next message.
+		_, _ = s.propose(ctx, &pb.Command{Op: &pb.Command_RecordDeliveries{RecordDeliveries: record}})
+	}
 }
 
 // SetNotifySettings changes the allowlist or the SMTP server.

@@ -12,9 +12,9 @@ import (
 // that a job's destination exists.
 
 // notifyEventNames lists the names of the values of pb.NotifyEvent, starting at 1.
-var notifyEventNames = []string{"finished", "failed", "preempted", "stalled", "diverged", "unhealthy", "idle"}
+var notifyEventNames = []string{"finished", "failed", "preempted", "stalled", "diverged", "unhealthy", "idle", "crashing"}
 
-const jobEventsHint = "use finished, failed, preempted, stalled, diverged or idle"
+const jobEventsHint = "use finished, failed, preempted, stalled, diverged, idle or crashing"
 
 // ParseNotifyEvents parses the names of events.
 func ParseNotifyEvents(names []string) ([]pb.NotifyEvent, error) {
@@ -87,7 +87,7 @@ func (vl *validator) checkNotify(n *pb.JobNotify) {
 		vl.addErrorf("notify", "expected the name of a notification destination").Hint("to list your destinations, run: llmos notify ls")
 	}
 	isOtherEvent := func(e pb.NotifyEvent) bool {
-		return e < pb.NotifyEvent_NOTIFY_EVENT_FINISHED || e > pb.NotifyEvent_NOTIFY_EVENT_IDLE || e == pb.NotifyEvent_NOTIFY_EVENT_UNHEALTHY
+		return e < pb.NotifyEvent_NOTIFY_EVENT_FINISHED || e > pb.NotifyEvent_NOTIFY_EVENT_CRASHING || e == pb.NotifyEvent_NOTIFY_EVENT_UNHEALTHY
 	}
 	if slices.ContainsFunc(n.Events, isOtherEvent) {
 		vl.addErrorf("notify.events", "a job can subscribe only to the events of jobs").Hint(jobEventsHint)

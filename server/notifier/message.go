@@ -95,6 +95,12 @@ func describeJobEvent(n *pb.Notification) string {
 		return "has diverged"
 	case n.Event == pb.NotifyEvent_NOTIFY_EVENT_IDLE:
 		return "has idle GPUs"
+	case n.Event == pb.NotifyEvent_NOTIFY_EVENT_CRASHING:
+		return "keeps crashing"
+	case n.Job.State == pb.JobState_JOB_STATE_SCHEDULED:
+		return "failed to start a run"
+	case n.Job.State == pb.JobState_JOB_STATE_CANCELLED && n.Event == pb.NotifyEvent_NOTIFY_EVENT_FAILED:
+		return "was cancelled because a dependency failed"
 	case n.Job.State == pb.JobState_JOB_STATE_CANCELLED:
 		return "was cancelled"
 	}

@@ -85,15 +85,19 @@ func (s *Sender) sendWebhook(ctx context.Context, kind pb.DestinationKind, targe
 	}
 	defer resp.Body.Close()
 	_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, maxResponseBytes)) // the status decides
-	return statusError(resp.StatusCode)
+	return responseError(resp)
 }
 
-func statusError(status int) error {
+func responseError(resp *http.Response) error {
+	status := resp.StatusCode
+	pause := parseRetryAfter(resp.Header, time.Now())
 	switch {
 	case status/100 == 2:
 		return nil
 	case status/100 == 3:
 		return fmt.Errorf("the receiver returned HTTP %d, and llmos does not follow redirects", status)
+	case pause > 0:
+		return pauseError{status, pause}
 	case status == http.StatusTooManyRequests:
 		return errors.New("the receiver returned HTTP 429")
 	}

@@ -30,7 +30,8 @@ const (
 // worker delivers the notifications of one destination in batches.
 //
 // After a rejection, only the rejected notifications wait for the backoff, so that one unacceptable
-// message does not block the messages after it. If the receiver is unavailable, all of them wait.
+// message does not block the messages after it. If the receiver is unavailable or has requested a
+// pause, all of them wait.
 type worker struct {
 	Cluster
 	id        destinationID
@@ -56,7 +57,7 @@ func (w *worker) run(ctx context.Context) {
 			return
 		}
 		var due []*pb.Notification
-		if !w.paused || !time.Now().Before(w.retryAt) {
+		if !w.mustWait() {
 			due = w.selectDue(slices.Collect(st.Outbox(d)))
 		}
 		if len(due) == 0 {
@@ -68,6 +69,16 @@ func (w *worker) run(ctx context.Context) {
 			_ = ctxtime.Sleep(ctx, proposeRetryDelay)
 		}
 	}
+}
+
+// mustWait reports whether all notifications wait, either for the backoff or for the end of a
+// stored pause.
+func (w *worker) mustWait() bool {
+	return w.paused && time.Now().Before(w.retryAt) || w.hasStoredPause()
+}
+
+func (w *worker) hasStoredPause() bool {
+	return RemainingPause(w.State().Destination(w.id.user, w.id.name), w.Now()) > 0
 }
 
 // selectDue returns the notifications that may be attempted now, those with the fewest failures
@@ -104,10 +115,11 @@ func (w *worker) deliverBatch(ctx context.Context, d *pb.Destination, due []*pb.
 	}
 	start := time.Now()
 	consecutiveFailures := 0
+	var pause time.Duration
 	w.paused = false
 	for _, n := range fresh {
 		// The destination may have been removed, or the notification dropped, since the batch began.
-		if w.paused || ctx.Err() != nil || time.Since(start) > maxBatchDuration || !w.State().IsInOutbox(n) {
+		if w.paused || w.hasStoredPause() || ctx.Err() != nil || time.Since(start) > maxBatchDuration || !w.State().IsInOutbox(n) {
 			break
 		}
 		message, visible := w.messageForOwner(d, n)
@@ -122,13 +134,14 @@ func (w *worker) deliverBatch(ctx context.Context, d *pb.Destination, due []*pb.
 			w.backoff.Reset()
 			continue
 		}
-		record.Error = err.Error()
+		RecordError(w.State(), record, err)
+		pause = requestedPause(err)
 		w.failures[n.Id]++
 		consecutiveFailures++
 		w.paused = consecutiveFailures >= maxConsecutiveFailures || !errors.As(err, new(rejectedError))
 	}
 	if record.Error != "" && (w.paused || !start.Before(w.retryAt)) {
-		w.retryAt = time.Now().Add(w.backoff.Next())
+		w.retryAt = time.Now().Add(max(w.backoff.Next(), pause))
 	}
 	return record
 }

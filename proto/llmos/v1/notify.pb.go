@@ -156,7 +156,9 @@ type Destination struct {
 	LastErrorMs int64        `protobuf:"varint,14,opt,name=last_error_ms,json=lastErrorMs,proto3" json:"last_error_ms,omitempty"`
 	// ID of the credential that created the destination, if that credential is limited. Notifications
 	// are withheld once the credential is revoked or expired.
-	Credential    string `protobuf:"bytes,15,opt,name=credential,proto3" json:"credential,omitempty"`
+	Credential string `protobuf:"bytes,15,opt,name=credential,proto3" json:"credential,omitempty"`
+	// No message is sent before this time, because the receiver requested a pause with Retry-After.
+	PausedUntilMs int64 `protobuf:"varint,16,opt,name=paused_until_ms,json=pausedUntilMs,proto3" json:"paused_until_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -294,6 +296,13 @@ func (x *Destination) GetCredential() string {
 		return x.Credential
 	}
 	return ""
+}
+
+func (x *Destination) GetPausedUntilMs() int64 {
+	if x != nil {
+		return x.PausedUntilMs
+	}
+	return 0
 }
 
 // DestinationTarget is the confidential part of a destination.
@@ -889,7 +898,8 @@ type RecordDeliveries struct {
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	Destination   string                 `protobuf:"bytes,2,opt,name=destination,proto3" json:"destination,omitempty"`
 	Results       []*DeliveryResult      `protobuf:"bytes,3,rep,name=results,proto3" json:"results,omitempty"`
-	Error         string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"` // The latest delivery error. Empty if no delivery failed.
+	Error         string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`                     // The latest delivery error. Empty if no delivery failed.
+	PauseMs       int64                  `protobuf:"varint,5,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"` // Length of the pause that the receiver requested, or 0.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -950,6 +960,13 @@ func (x *RecordDeliveries) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *RecordDeliveries) GetPauseMs() int64 {
+	if x != nil {
+		return x.PauseMs
+	}
+	return 0
 }
 
 // DeliveryResult is the final outcome of one notification.
@@ -1548,7 +1565,7 @@ var File_llmos_v1_notify_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/notify.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/types.proto\"\xe4\x03\n" +
+	"\x15llmos/v1/notify.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x92\x04\n" +
 	"\vDestination\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12-\n" +
@@ -1569,7 +1586,8 @@ const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\rlast_error_ms\x18\x0e \x01(\x03R\vlastErrorMs\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x0f \x01(\tR\n" +
-	"credential\"Z\n" +
+	"credential\x12,\n" +
+	"\x0fpaused_until_ms\x18\x10 \x01(\x03B\x04\xc0\xf3\x18\tR\rpausedUntilMs\"Z\n" +
 	"\x11DestinationTarget\x12\x1e\n" +
 	"\aaddress\x18\x01 \x01(\tB\x04\xc0\x8c\x19\x01R\aaddress\x12%\n" +
 	"\vsigning_key\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\n" +
@@ -1619,12 +1637,13 @@ const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\bdisallow\x18\x02 \x03(\tR\bdisallow\x12(\n" +
 	"\x04smtp\x18\x03 \x01(\v2\x14.llmos.v1.SMTPServerR\x04smtp\x12\x1f\n" +
 	"\vremove_smtp\x18\x04 \x01(\bR\n" +
-	"removeSmtp\"\x92\x01\n" +
+	"removeSmtp\"\xb3\x01\n" +
 	"\x10RecordDeliveries\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12 \n" +
 	"\vdestination\x18\x02 \x01(\tR\vdestination\x122\n" +
 	"\aresults\x18\x03 \x03(\v2\x18.llmos.v1.DeliveryResultR\aresults\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"u\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\x12\x1f\n" +
+	"\bpause_ms\x18\x05 \x01(\x03B\x04\xc0\xf3\x18\tR\apauseMs\"u\n" +
 	"\x0eDeliveryResult\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
 	"\aordinal\x18\x02 \x01(\rR\aordinal\x123\n" +
@@ -1767,6 +1786,7 @@ func file_llmos_v1_notify_proto_init() {
 	file_llmos_v1_notify_event_proto_init()
 	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()
+	file_llmos_v1_since_proto_init()
 	file_llmos_v1_types_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

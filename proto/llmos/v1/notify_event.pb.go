@@ -29,13 +29,16 @@ type NotifyEvent int32
 const (
 	NotifyEvent_NOTIFY_EVENT_UNSPECIFIED NotifyEvent = 0
 	// A job ended. A subscription to this event includes NOTIFY_EVENT_FAILED.
-	NotifyEvent_NOTIFY_EVENT_FINISHED  NotifyEvent = 1
-	NotifyEvent_NOTIFY_EVENT_FAILED    NotifyEvent = 2 // A job failed and has no retries left, or reached its time limit.
+	NotifyEvent_NOTIFY_EVENT_FINISHED NotifyEvent = 1
+	// A job failed and has no retries left, reached its time limit, or cannot run because something
+	// that it needs failed. A subscription to this event includes NOTIFY_EVENT_CRASHING.
+	NotifyEvent_NOTIFY_EVENT_FAILED    NotifyEvent = 2
 	NotifyEvent_NOTIFY_EVENT_PREEMPTED NotifyEvent = 3 // A job was stopped for another job, a drain or a reservation.
 	NotifyEvent_NOTIFY_EVENT_STALLED   NotifyEvent = 4 // A task stopped making progress.
 	NotifyEvent_NOTIFY_EVENT_DIVERGED  NotifyEvent = 5 // A job's training diverged.
 	NotifyEvent_NOTIFY_EVENT_UNHEALTHY NotifyEvent = 6 // A node became unreachable or unschedulable, or lost a device.
 	NotifyEvent_NOTIFY_EVENT_IDLE      NotifyEvent = 7 // A job's GPUs stayed idle for the warning time of the job's queue.
+	NotifyEvent_NOTIFY_EVENT_CRASHING  NotifyEvent = 8 // The replicas of a service keep exiting. Sent once per crash loop.
 )
 
 // Enum value maps for NotifyEvent.
@@ -49,6 +52,7 @@ var (
 		5: "NOTIFY_EVENT_DIVERGED",
 		6: "NOTIFY_EVENT_UNHEALTHY",
 		7: "NOTIFY_EVENT_IDLE",
+		8: "NOTIFY_EVENT_CRASHING",
 	}
 	NotifyEvent_value = map[string]int32{
 		"NOTIFY_EVENT_UNSPECIFIED": 0,
@@ -59,6 +63,7 @@ var (
 		"NOTIFY_EVENT_DIVERGED":    5,
 		"NOTIFY_EVENT_UNHEALTHY":   6,
 		"NOTIFY_EVENT_IDLE":        7,
+		"NOTIFY_EVENT_CRASHING":    8,
 	}
 )
 
@@ -142,6 +147,59 @@ func (x *JobNotify) GetEvents() []NotifyEvent {
 	return nil
 }
 
+// ElementNotice records the last notification about an event of any element of an array.
+type ElementNotice struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Event         NotifyEvent            `protobuf:"varint,1,opt,name=event,proto3,enum=llmos.v1.NotifyEvent" json:"event,omitempty"`
+	TimeMs        int64                  `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ElementNotice) Reset() {
+	*x = ElementNotice{}
+	mi := &file_llmos_v1_notify_event_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ElementNotice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ElementNotice) ProtoMessage() {}
+
+func (x *ElementNotice) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_notify_event_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ElementNotice.ProtoReflect.Descriptor instead.
+func (*ElementNotice) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_notify_event_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ElementNotice) GetEvent() NotifyEvent {
+	if x != nil {
+		return x.Event
+	}
+	return NotifyEvent_NOTIFY_EVENT_UNSPECIFIED
+}
+
+func (x *ElementNotice) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
 var File_llmos_v1_notify_event_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_notify_event_proto_rawDesc = "" +
@@ -149,7 +207,10 @@ const file_llmos_v1_notify_event_proto_rawDesc = "" +
 	"\x1bllmos/v1/notify_event.proto\x12\bllmos.v1\"\\\n" +
 	"\tJobNotify\x12 \n" +
 	"\vdestination\x18\x01 \x01(\tR\vdestination\x12-\n" +
-	"\x06events\x18\x02 \x03(\x0e2\x15.llmos.v1.NotifyEventR\x06events*\xe3\x01\n" +
+	"\x06events\x18\x02 \x03(\x0e2\x15.llmos.v1.NotifyEventR\x06events\"U\n" +
+	"\rElementNotice\x12+\n" +
+	"\x05event\x18\x01 \x01(\x0e2\x15.llmos.v1.NotifyEventR\x05event\x12\x17\n" +
+	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs*\xfe\x01\n" +
 	"\vNotifyEvent\x12\x1c\n" +
 	"\x18NOTIFY_EVENT_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15NOTIFY_EVENT_FINISHED\x10\x01\x12\x17\n" +
@@ -158,7 +219,8 @@ const file_llmos_v1_notify_event_proto_rawDesc = "" +
 	"\x14NOTIFY_EVENT_STALLED\x10\x04\x12\x19\n" +
 	"\x15NOTIFY_EVENT_DIVERGED\x10\x05\x12\x1a\n" +
 	"\x16NOTIFY_EVENT_UNHEALTHY\x10\x06\x12\x15\n" +
-	"\x11NOTIFY_EVENT_IDLE\x10\aB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\x11NOTIFY_EVENT_IDLE\x10\a\x12\x19\n" +
+	"\x15NOTIFY_EVENT_CRASHING\x10\bB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_notify_event_proto_rawDescOnce sync.Once
@@ -173,18 +235,20 @@ func file_llmos_v1_notify_event_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_notify_event_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_notify_event_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_llmos_v1_notify_event_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_llmos_v1_notify_event_proto_goTypes = []any{
-	(NotifyEvent)(0),  // 0: llmos.v1.NotifyEvent
-	(*JobNotify)(nil), // 1: llmos.v1.JobNotify
+	(NotifyEvent)(0),      // 0: llmos.v1.NotifyEvent
+	(*JobNotify)(nil),     // 1: llmos.v1.JobNotify
+	(*ElementNotice)(nil), // 2: llmos.v1.ElementNotice
 }
 var file_llmos_v1_notify_event_proto_depIdxs = []int32{
 	0, // 0: llmos.v1.JobNotify.events:type_name -> llmos.v1.NotifyEvent
-	1, // [1:1] is the sub-list for method output_type
-	1, // [1:1] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	0, // 1: llmos.v1.ElementNotice.event:type_name -> llmos.v1.NotifyEvent
+	2, // [2:2] is the sub-list for method output_type
+	2, // [2:2] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_notify_event_proto_init() }
@@ -198,7 +262,7 @@ func file_llmos_v1_notify_event_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_notify_event_proto_rawDesc), len(file_llmos_v1_notify_event_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   1,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -3414,9 +3414,11 @@ type Job struct {
 	PersonalSecrets []string `protobuf:"bytes,2341,rep,name=personal_secrets,json=personalSecrets,proto3" json:"personal_secrets,omitempty"`
 	// True if the job was transferred or another user has updated it, or if such a job created it.
 	// The job then gets no personal secrets. Unlike limit, this also applies to cluster operators.
-	OtherAuthor   bool `protobuf:"varint,2342,opt,name=other_author,json=otherAuthor,proto3" json:"other_author,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OtherAuthor bool `protobuf:"varint,2342,opt,name=other_author,json=otherAuthor,proto3" json:"other_author,omitempty"`
+	// For an array job, limits the rate of notifications about the elements. One entry per event.
+	ElementNotices []*ElementNotice `protobuf:"bytes,2470,rep,name=element_notices,json=elementNotices,proto3" json:"element_notices,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Job) Reset() {
@@ -3869,6 +3871,13 @@ func (x *Job) GetOtherAuthor() bool {
 	return false
 }
 
+func (x *Job) GetElementNotices() []*ElementNotice {
+	if x != nil {
+		return x.ElementNotices
+	}
+	return nil
+}
+
 // BestRun identifies the run of a sweep that provides the sweep's outputs.
 type BestRun struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4271,9 +4280,11 @@ type ServiceStatus struct {
 	// The model names that select the service's LoRA adapters, in the order of recording.
 	AdapterNames []*AdapterName `protobuf:"bytes,1300,rep,name=adapter_names,json=adapterNames,proto3" json:"adapter_names,omitempty"`
 	// ID of the service for which the last decision stopped idle replicas. Empty for other decisions.
-	YieldedTo     string         `protobuf:"bytes,1400,opt,name=yielded_to,json=yieldedTo,proto3" json:"yielded_to,omitempty"`
-	Owner         *ServiceOwner  `protobuf:"bytes,1700,opt,name=owner,proto3" json:"owner,omitempty"`     // Set if a job owns the service.
-	Weights       *WeightsStatus `protobuf:"bytes,1701,opt,name=weights,proto3" json:"weights,omitempty"` // Set if the weights follow a job or an artifact.
+	YieldedTo string         `protobuf:"bytes,1400,opt,name=yielded_to,json=yieldedTo,proto3" json:"yielded_to,omitempty"`
+	Owner     *ServiceOwner  `protobuf:"bytes,1700,opt,name=owner,proto3" json:"owner,omitempty"`     // Set if a job owns the service.
+	Weights   *WeightsStatus `protobuf:"bytes,1701,opt,name=weights,proto3" json:"weights,omitempty"` // Set if the weights follow a job or an artifact.
+	// The latest series of replica crashes, which may have ended. Unset if no replica has crashed.
+	Crashes       *CrashSeries `protobuf:"bytes,2470,opt,name=crashes,proto3" json:"crashes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4406,6 +4417,76 @@ func (x *ServiceStatus) GetWeights() *WeightsStatus {
 	return nil
 }
 
+func (x *ServiceStatus) GetCrashes() *CrashSeries {
+	if x != nil {
+		return x.Crashes
+	}
+	return nil
+}
+
+// CrashSeries describes unexpected exits of a service's replicas that followed each other closely.
+type CrashSeries struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"` // Revision of the first replica that crashed.
+	// Number of rounds of crashes. A replica starts a new round if it was placed after the current
+	// round began.
+	Rounds        int32 `protobuf:"varint,2,opt,name=rounds,proto3" json:"rounds,omitempty"`
+	RoundMs       int64 `protobuf:"varint,3,opt,name=round_ms,json=roundMs,proto3" json:"round_ms,omitempty"` // When the current round began.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CrashSeries) Reset() {
+	*x = CrashSeries{}
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CrashSeries) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CrashSeries) ProtoMessage() {}
+
+func (x *CrashSeries) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CrashSeries.ProtoReflect.Descriptor instead.
+func (*CrashSeries) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *CrashSeries) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *CrashSeries) GetRounds() int32 {
+	if x != nil {
+		return x.Rounds
+	}
+	return 0
+}
+
+func (x *CrashSeries) GetRoundMs() int64 {
+	if x != nil {
+		return x.RoundMs
+	}
+	return 0
+}
+
 // Checkpoint describes the files that one rank of an attempt saved at one step. Later attempts
 // resume from these files. A step is complete when every required rank has a checkpoint. Agents and
 // servers also use this message for artifacts. With artifact set and no job_id, the message
@@ -4465,7 +4546,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4477,7 +4558,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4490,7 +4571,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Checkpoint) GetJobId() string {
@@ -4674,7 +4755,7 @@ type ResumePoint struct {
 
 func (x *ResumePoint) Reset() {
 	*x = ResumePoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4686,7 +4767,7 @@ func (x *ResumePoint) String() string {
 func (*ResumePoint) ProtoMessage() {}
 
 func (x *ResumePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4699,7 +4780,7 @@ func (x *ResumePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePoint.ProtoReflect.Descriptor instead.
 func (*ResumePoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ResumePoint) GetEpoch() uint64 {
@@ -4734,7 +4815,7 @@ type AvoidedNode struct {
 
 func (x *AvoidedNode) Reset() {
 	*x = AvoidedNode{}
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4746,7 +4827,7 @@ func (x *AvoidedNode) String() string {
 func (*AvoidedNode) ProtoMessage() {}
 
 func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4759,7 +4840,7 @@ func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvoidedNode.ProtoReflect.Descriptor instead.
 func (*AvoidedNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AvoidedNode) GetNodeId() string {
@@ -4793,7 +4874,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4805,7 +4886,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4818,7 +4899,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Claim) GetKind() ClaimKind {
@@ -4872,7 +4953,7 @@ type ClaimSlot struct {
 
 func (x *ClaimSlot) Reset() {
 	*x = ClaimSlot{}
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4884,7 +4965,7 @@ func (x *ClaimSlot) String() string {
 func (*ClaimSlot) ProtoMessage() {}
 
 func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4897,7 +4978,7 @@ func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimSlot.ProtoReflect.Descriptor instead.
 func (*ClaimSlot) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ClaimSlot) GetNodeId() string {
@@ -4990,7 +5071,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5002,7 +5083,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5015,7 +5096,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Attempt) GetJobId() string {
@@ -5207,7 +5288,7 @@ type EndReason struct {
 
 func (x *EndReason) Reset() {
 	*x = EndReason{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5219,7 +5300,7 @@ func (x *EndReason) String() string {
 func (*EndReason) ProtoMessage() {}
 
 func (x *EndReason) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5232,7 +5313,7 @@ func (x *EndReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndReason.ProtoReflect.Descriptor instead.
 func (*EndReason) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *EndReason) GetKind() EndKind {
@@ -5283,7 +5364,7 @@ type FoundImage struct {
 
 func (x *FoundImage) Reset() {
 	*x = FoundImage{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5295,7 +5376,7 @@ func (x *FoundImage) String() string {
 func (*FoundImage) ProtoMessage() {}
 
 func (x *FoundImage) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5308,7 +5389,7 @@ func (x *FoundImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundImage.ProtoReflect.Descriptor instead.
 func (*FoundImage) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FoundImage) GetId() string {
@@ -5373,7 +5454,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5385,7 +5466,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5398,7 +5479,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Task) GetId() string {
@@ -5581,7 +5662,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5593,7 +5674,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5606,7 +5687,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Device) GetId() string {
@@ -5841,7 +5922,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5853,7 +5934,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5866,7 +5947,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Node) GetId() string {
@@ -6265,7 +6346,7 @@ type NodeSandbox struct {
 
 func (x *NodeSandbox) Reset() {
 	*x = NodeSandbox{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6277,7 +6358,7 @@ func (x *NodeSandbox) String() string {
 func (*NodeSandbox) ProtoMessage() {}
 
 func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6290,7 +6371,7 @@ func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
 func (*NodeSandbox) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *NodeSandbox) GetFiles() bool {
@@ -6360,7 +6441,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6372,7 +6453,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6385,7 +6466,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -6415,7 +6496,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6427,7 +6508,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6440,7 +6521,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -6471,7 +6552,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6483,7 +6564,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6496,7 +6577,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -6540,7 +6621,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6552,7 +6633,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6565,7 +6646,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -6630,7 +6711,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6642,7 +6723,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6655,7 +6736,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -6699,7 +6780,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6711,7 +6792,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6724,7 +6805,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -6764,7 +6845,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6776,7 +6857,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6789,7 +6870,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -6870,7 +6951,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6882,7 +6963,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6895,7 +6976,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -6965,7 +7046,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6977,7 +7058,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6990,7 +7071,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -7096,7 +7177,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7108,7 +7189,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7121,7 +7202,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -7174,7 +7255,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7186,7 +7267,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7199,7 +7280,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -7347,7 +7428,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7359,7 +7440,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7372,7 +7453,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Queue) GetName() string {
@@ -7521,7 +7602,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7533,7 +7614,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7546,7 +7627,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -7581,7 +7662,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7593,7 +7674,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7606,7 +7687,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -7666,7 +7747,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7678,7 +7759,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7691,7 +7772,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -7818,7 +7899,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7830,7 +7911,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7843,7 +7924,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Reservation) GetName() string {
@@ -7980,7 +8061,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7992,7 +8073,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8005,7 +8086,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -8150,7 +8231,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8162,7 +8243,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8175,7 +8256,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *JoinToken) GetId() string {
@@ -8290,7 +8371,7 @@ type NodePresets struct {
 
 func (x *NodePresets) Reset() {
 	*x = NodePresets{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8302,7 +8383,7 @@ func (x *NodePresets) String() string {
 func (*NodePresets) ProtoMessage() {}
 
 func (x *NodePresets) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8315,7 +8396,7 @@ func (x *NodePresets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
 func (*NodePresets) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *NodePresets) GetLabels() map[string]string {
@@ -8354,7 +8435,7 @@ type Enrollment struct {
 
 func (x *Enrollment) Reset() {
 	*x = Enrollment{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8366,7 +8447,7 @@ func (x *Enrollment) String() string {
 func (*Enrollment) ProtoMessage() {}
 
 func (x *Enrollment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8379,7 +8460,7 @@ func (x *Enrollment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
 func (*Enrollment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Enrollment) GetNodeId() string {
@@ -8455,7 +8536,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8467,7 +8548,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8480,7 +8561,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -8582,7 +8663,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8594,7 +8675,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8607,7 +8688,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -8753,7 +8834,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8765,7 +8846,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8778,7 +8859,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -8858,7 +8939,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8870,7 +8951,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8883,7 +8964,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -8994,7 +9075,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9006,7 +9087,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9019,7 +9100,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -9110,7 +9191,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9122,7 +9203,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9135,7 +9216,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -9171,7 +9252,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9183,7 +9264,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9196,7 +9277,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -9262,7 +9343,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9274,7 +9355,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9287,7 +9368,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -9330,7 +9411,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9342,7 +9423,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9355,7 +9436,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -9397,7 +9478,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9409,7 +9490,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9422,7 +9503,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -9492,7 +9573,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9504,7 +9585,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9517,7 +9598,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -9548,7 +9629,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[68]
+	mi := &file_llmos_v1_types_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9560,7 +9641,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[68]
+	mi := &file_llmos_v1_types_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9573,7 +9654,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -9793,7 +9874,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xf9\x11\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xc2\x12\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -9866,7 +9947,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\x123\n" +
 	"\bbest_run\x18\xa4\x12 \x01(\v2\x11.llmos.v1.BestRunB\x04\xc0\xf3\x18\tR\abestRun\x120\n" +
 	"\x10personal_secrets\x18\xa5\x12 \x03(\tB\x04\xc0\xf3\x18\tR\x0fpersonalSecrets\x12(\n" +
-	"\fother_author\x18\xa6\x12 \x01(\bB\x04\xc0\xf3\x18\tR\votherAuthor\"q\n" +
+	"\fother_author\x18\xa6\x12 \x01(\bB\x04\xc0\xf3\x18\tR\votherAuthor\x12G\n" +
+	"\x0felement_notices\x18\xa6\x13 \x03(\v2\x17.llmos.v1.ElementNoticeB\x04\xc0\xf3\x18\tR\x0eelementNotices\"q\n" +
 	"\aBestRun\x12\x17\n" +
 	"\x06metric\x18\xa4\x12 \x01(\tR\x06metric\x12\x16\n" +
 	"\x06job_id\x18\xa5\x12 \x01(\tR\x05jobId\x12 \n" +
@@ -9906,7 +9988,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0f_start_after_msB\v\n" +
 	"\t_parallel\";\n" +
 	"\fDependencies\x12+\n" +
-	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\xf2\x04\n" +
+	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\xaa\x05\n" +
 	"\rServiceStatus\x12\x1a\n" +
 	"\breplicas\x18\x01 \x01(\x05R\breplicas\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12-\n" +
@@ -9924,7 +10006,12 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"yielded_to\x18\xf8\n" +
 	" \x01(\tB\x04\xc0\xf3\x18\bR\tyieldedTo\x123\n" +
 	"\x05owner\x18\xa4\r \x01(\v2\x16.llmos.v1.ServiceOwnerB\x04\xc0\xf3\x18\bR\x05owner\x128\n" +
-	"\aweights\x18\xa5\r \x01(\v2\x17.llmos.v1.WeightsStatusB\x04\xc0\xf3\x18\bR\aweights\"\xac\x06\n" +
+	"\aweights\x18\xa5\r \x01(\v2\x17.llmos.v1.WeightsStatusB\x04\xc0\xf3\x18\bR\aweights\x126\n" +
+	"\acrashes\x18\xa6\x13 \x01(\v2\x15.llmos.v1.CrashSeriesB\x04\xc0\xf3\x18\tR\acrashes\"\\\n" +
+	"\vCrashSeries\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
+	"\x06rounds\x18\x02 \x01(\x05R\x06rounds\x12\x19\n" +
+	"\bround_ms\x18\x03 \x01(\x03R\aroundMs\"\xac\x06\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -10655,7 +10742,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -10705,90 +10792,92 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*JobChange)(nil),          // 45: llmos.v1.JobChange
 	(*Dependencies)(nil),       // 46: llmos.v1.Dependencies
 	(*ServiceStatus)(nil),      // 47: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),         // 48: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 49: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 50: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 51: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 52: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 53: llmos.v1.Attempt
-	(*EndReason)(nil),          // 54: llmos.v1.EndReason
-	(*FoundImage)(nil),         // 55: llmos.v1.FoundImage
-	(*Task)(nil),               // 56: llmos.v1.Task
-	(*Device)(nil),             // 57: llmos.v1.Device
-	(*Node)(nil),               // 58: llmos.v1.Node
-	(*NodeSandbox)(nil),        // 59: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 60: llmos.v1.Departure
-	(*Stray)(nil),              // 61: llmos.v1.Stray
-	(*HostFolder)(nil),         // 62: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 63: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 64: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 65: llmos.v1.HugePages
-	(*Drain)(nil),              // 66: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 67: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 68: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 69: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 70: llmos.v1.Allocation
-	(*Queue)(nil),              // 71: llmos.v1.Queue
-	(*LogBounds)(nil),          // 72: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 73: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 74: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 75: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 76: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 77: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 78: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 79: llmos.v1.Enrollment
-	(*Event)(nil),              // 80: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 81: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 82: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 83: llmos.v1.Progress
-	(*Sample)(nil),             // 84: llmos.v1.Sample
-	(*Rate)(nil),               // 85: llmos.v1.Rate
-	(*NodeSample)(nil),         // 86: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 87: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 88: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 89: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 90: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 91: llmos.v1.XIDAction
-	nil,                        // 92: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 93: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 94: llmos.v1.Node.LabelsEntry
-	nil,                        // 95: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 96: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 97: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 98: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 99: llmos.v1.JobNotify
-	(*SlurmSpec)(nil),          // 100: llmos.v1.SlurmSpec
-	(*InputSpec)(nil),          // 101: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 102: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 103: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 104: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 105: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 106: llmos.v1.MetricSummary
-	(*SlurmStep)(nil),          // 107: llmos.v1.SlurmStep
-	(*SlurmChange)(nil),        // 108: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 109: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 110: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 111: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 112: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 113: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 114: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 115: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 116: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 117: llmos.v1.HookFailure
-	(*LocalData)(nil),          // 118: llmos.v1.LocalData
-	(*ChargedGpuMeter)(nil),    // 119: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 120: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 121: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 122: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 123: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 124: llmos.v1.GpuMeter
-	(Doing)(0),                 // 125: llmos.v1.Doing
+	(*CrashSeries)(nil),        // 48: llmos.v1.CrashSeries
+	(*Checkpoint)(nil),         // 49: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 50: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 51: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 52: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 53: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 54: llmos.v1.Attempt
+	(*EndReason)(nil),          // 55: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 56: llmos.v1.FoundImage
+	(*Task)(nil),               // 57: llmos.v1.Task
+	(*Device)(nil),             // 58: llmos.v1.Device
+	(*Node)(nil),               // 59: llmos.v1.Node
+	(*NodeSandbox)(nil),        // 60: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 61: llmos.v1.Departure
+	(*Stray)(nil),              // 62: llmos.v1.Stray
+	(*HostFolder)(nil),         // 63: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 64: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 65: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 66: llmos.v1.HugePages
+	(*Drain)(nil),              // 67: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 68: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 69: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 70: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 71: llmos.v1.Allocation
+	(*Queue)(nil),              // 72: llmos.v1.Queue
+	(*LogBounds)(nil),          // 73: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 74: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 75: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 76: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 77: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 78: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 79: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 80: llmos.v1.Enrollment
+	(*Event)(nil),              // 81: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 82: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 83: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 84: llmos.v1.Progress
+	(*Sample)(nil),             // 85: llmos.v1.Sample
+	(*Rate)(nil),               // 86: llmos.v1.Rate
+	(*NodeSample)(nil),         // 87: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 88: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 89: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 90: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 91: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 92: llmos.v1.XIDAction
+	nil,                        // 93: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 94: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 95: llmos.v1.Node.LabelsEntry
+	nil,                        // 96: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 97: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 98: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 99: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 100: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 101: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 102: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 103: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 104: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 105: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 106: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 107: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 108: llmos.v1.SlurmStep
+	(*ElementNotice)(nil),      // 109: llmos.v1.ElementNotice
+	(*SlurmChange)(nil),        // 110: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 111: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 112: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 113: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 114: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 115: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 116: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 117: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 118: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 119: llmos.v1.HookFailure
+	(*LocalData)(nil),          // 120: llmos.v1.LocalData
+	(*ChargedGpuMeter)(nil),    // 121: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 122: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 123: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 124: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 125: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 126: llmos.v1.GpuMeter
+	(Doing)(0),                 // 127: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	37,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	92,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	93,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	29,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	30,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	32,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -10796,15 +10885,15 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	26,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	27,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	97,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	98,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	98,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	99,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	99,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	100, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
 	24,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
 	24,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
 	28,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
-	100, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	101, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
 	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
@@ -10817,98 +10906,100 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	34,  // 29: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	36,  // 30: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	34,  // 31: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	93,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	94,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
 	40,  // 33: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	101, // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	102, // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	102, // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	103, // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	39,  // 36: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	38,  // 37: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	6,   // 38: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
 	24,  // 39: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
 	10,  // 40: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	51,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	50,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	52,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	51,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
 	47,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	103, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	104, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	25,  // 45: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	104, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	105, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	54,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	106, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	107, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	105, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	106, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	55,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	107, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	108, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
 	43,  // 51: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
 	42,  // 52: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
-	44,  // 53: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
-	46,  // 54: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	108, // 55: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	29,  // 56: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	24,  // 57: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	109, // 58: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	110, // 59: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	111, // 60: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	112, // 61: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	113, // 62: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	114, // 63: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	115, // 64: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	12,  // 65: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	52,  // 66: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	69,  // 67: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	13,  // 68: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	15,  // 69: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	49,  // 70: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	54,  // 71: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	116, // 72: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	14,  // 73: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	17,  // 74: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	16,  // 75: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	18,  // 76: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	19,  // 77: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	57,  // 78: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	94,  // 79: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	66,  // 80: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	64,  // 81: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	65,  // 82: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	63,  // 83: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	62,  // 84: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	61,  // 85: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	60,  // 86: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	11,  // 87: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	59,  // 88: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	117, // 89: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	118, // 90: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	67,  // 91: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	69,  // 92: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	119, // 93: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	73,  // 94: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	72,  // 95: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	120, // 96: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	20,  // 97: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	121, // 98: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	122, // 99: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	21,  // 100: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	34,  // 101: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	22,  // 102: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	78,  // 103: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	95,  // 104: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	78,  // 105: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	123, // 106: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	96,  // 107: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	84,  // 108: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	106, // 109: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	124, // 110: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	85,  // 111: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	85,  // 112: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	125, // 113: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	65,  // 114: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	88,  // 115: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	89,  // 116: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	87,  // 117: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	91,  // 118: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	119, // [119:119] is the sub-list for method output_type
-	119, // [119:119] is the sub-list for method input_type
-	119, // [119:119] is the sub-list for extension type_name
-	119, // [119:119] is the sub-list for extension extendee
-	0,   // [0:119] is the sub-list for field type_name
+	109, // 53: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
+	44,  // 54: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
+	46,  // 55: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	110, // 56: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	29,  // 57: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	24,  // 58: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	111, // 59: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	112, // 60: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	113, // 61: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	114, // 62: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	115, // 63: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	48,  // 64: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
+	116, // 65: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	117, // 66: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	12,  // 67: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	53,  // 68: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	70,  // 69: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	13,  // 70: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	15,  // 71: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	50,  // 72: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	55,  // 73: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	118, // 74: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	14,  // 75: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	17,  // 76: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	16,  // 77: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	18,  // 78: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	19,  // 79: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	58,  // 80: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	95,  // 81: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	67,  // 82: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	65,  // 83: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	66,  // 84: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	64,  // 85: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	63,  // 86: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	62,  // 87: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	61,  // 88: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	11,  // 89: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	60,  // 90: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	119, // 91: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	120, // 92: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	68,  // 93: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	70,  // 94: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	121, // 95: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	74,  // 96: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	73,  // 97: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	122, // 98: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	20,  // 99: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	123, // 100: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	124, // 101: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	21,  // 102: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	34,  // 103: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	22,  // 104: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	79,  // 105: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	96,  // 106: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	79,  // 107: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	125, // 108: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	97,  // 109: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	85,  // 110: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	107, // 111: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	126, // 112: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	86,  // 113: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	86,  // 114: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	127, // 115: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	66,  // 116: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	89,  // 117: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	90,  // 118: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	88,  // 119: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	92,  // 120: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	121, // [121:121] is the sub-list for method output_type
+	121, // [121:121] is the sub-list for method input_type
+	121, // [121:121] is the sub-list for extension type_name
+	121, // [121:121] is the sub-list for extension extendee
+	0,   // [0:121] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -10944,7 +11035,7 @@ func file_llmos_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      23,
-			NumMessages:   74,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

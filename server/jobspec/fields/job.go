@@ -101,8 +101,8 @@ var distribution = mapping(
 
 var notify = mapping(
 	Field{"destination", text, Required, "team", "The name of a destination that you created with `llmos notify add`."},
-	Field{"events", oneOrList(enum("finished", "failed", "preempted", "stalled", "diverged", "idle")), "`finished`", "[failed, stalled]",
-		"The events to send. `finished` covers every end of the job, including a failure."},
+	Field{"events", oneOrList(enum("finished", "failed", "preempted", "stalled", "diverged", "idle", "crashing")), "`finished`", "[failed, stalled]",
+		"The events to send. `finished` covers every end of the job, including a failure. `finished` and `failed` also cover `crashing`."},
 )
 
 var cron = mapping(
