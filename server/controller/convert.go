@@ -17,7 +17,7 @@ func toSchedulerNode(st *state.State, n *pb.Node, a *pb.NodeAccount) scheduler.N
 		CPU: a.GetCpuCapacity(), CPUFree: a.GetCpuCapacity() - a.GetCpuAllocated(),
 		Memory: a.GetMemoryCapacity(), MemFree: a.GetMemoryCapacity() - a.GetMemoryAllocated(),
 		MemReserved: n.MemoryKeptBytes, Disk: a.GetDiskCapacity(), DiskFree: a.GetDiskCapacity() - a.GetDiskAllocated() - n.DiskTakenBytes, DiskTaken: n.DiskTakenBytes, NoContainerRuntime: schedulerinput.LacksContainerRuntime(n),
-		PortMin: a.GetPortMin(), PortMax: a.GetPortMax(), Ports: portsInUse(n, a)}
+		PortMin: a.GetPortMin(), PortMax: a.GetPortMax(), Ports: portsInUse(n, a), Rented: n.PoolHost != ""}
 	if n.Drain.GetForHook() {
 		v.HookFailure = n.Drain.Reason
 	}

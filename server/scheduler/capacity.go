@@ -28,6 +28,7 @@ type freeCapacity struct {
 	pricing   priceScorer
 
 	hasNVLinkDomains bool // some node has nvlinkLabel
+	rentalTiers      rentalTiers
 
 	undoLog         []undoEntry
 	grants          []deviceGrant

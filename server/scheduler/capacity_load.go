@@ -51,6 +51,7 @@ func newFreeCapacity(nodes []Node, weights ScoreWeights, ratio float64, v capaci
 	}
 	r.classes = nodeClassTable{byKey: map[nodeStateHash]int32{}, classOfNode: make([]int32, len(nodes))}
 	r.classes.sortByTopology(nodes, r.topologyLevels())
+	r.rentalTiers = r.findRentalTiers()
 	for i := range nodes {
 		r.classes.classOfNode[i] = -1
 		r.nodes[i].changed = true
@@ -136,7 +137,7 @@ func (fc *freeCapacity) loadNode(node int) {
 // sameStaticAttributes reports whether a and b are equal in every attribute that
 // initStaticNodeInfo, node conditions and the topology order depend on.
 func sameStaticAttributes(a, b *Node) bool {
-	if a.CPU != b.CPU || a.Memory != b.Memory || a.NoContainerRuntime != b.NoContainerRuntime || len(a.Devices) != len(b.Devices) || !sameLabels(a.Labels, b.Labels) || a.Name != b.Name {
+	if a.CPU != b.CPU || a.Memory != b.Memory || a.Rented != b.Rented || a.NoContainerRuntime != b.NoContainerRuntime || len(a.Devices) != len(b.Devices) || !sameLabels(a.Labels, b.Labels) || a.Name != b.Name {
 		return false
 	}
 	for i := range a.Devices {

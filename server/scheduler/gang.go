@@ -72,11 +72,11 @@ func (p *gangPlacer) placeWithCounts(job *Job, counts []int32) ([]int, bool) {
 	if len(d.avoid) > 0 {
 		kind := d
 		kind.nodes, kind.cacheable = p.free.excludeNodes(d.nodes, d.avoid), false
-		if entries, ok := p.placePreferringOneModel(&kind, groups); ok {
+		if entries, ok := p.placePreferringPermanent(&kind, groups); ok {
 			return entries, true
 		}
 	}
-	return p.placePreferringOneModel(&d, groups)
+	return p.placePreferringPermanent(&d, groups)
 }
 
 // placePreferringOneModel tries each acceptable device model separately before allowing a mix of

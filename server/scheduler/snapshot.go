@@ -68,6 +68,7 @@ type Node struct {
 	DiskTaken          int64           // bytes used by files that belong to no task; already subtracted from DiskFree
 	HookFailure        string          // the failure of a site hook that drained the node; implies Drained
 	Unfit              bool            // the agent reports a hardware error; implies Drained
+	Rented             bool            // the node belongs to a node pool, which deletes the node when it is idle
 	NoContainerRuntime bool            // the node cannot run container images
 	Artifacts          []InputArtifact // artifacts stored on the node, by ID
 	LinkRate           float64         // measured network bandwidth, bytes per second; 0 if unknown
