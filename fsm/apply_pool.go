@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -21,12 +19,6 @@ import (
 const (
 	maxPools         = 100
 	maxPoolSpecBytes = 16 << 10
-
-	minPoolRetryDelay = 5 * time.Second
-	maxPoolRetryDelay = 15 * time.Minute
-	// poolFailureMemory is how long after its retry time a failure still raises the next delay. A host that
-	// joins can fail later, so a join alone does not end the backoff.
-	poolFailureMemory = time.Hour
 )
 
 func (a *applier) changePool(c *pb.ChangePool) *pb.Fault {
@@ -35,7 +27,7 @@ func (a *applier) changePool(c *pb.ChangePool) *pb.Fault {
 	}
 	switch change := c.Change.(type) {
 	case *pb.ChangePool_Set:
-		return a.setPool(change.Set)
+		return a.setPool(change.Set, c.ReplaceDelete)
 	case *pb.ChangePool_Remove, *pb.ChangePool_AddHost:
 		p := a.txn.Pool(c.Name)
 		if p == nil {
@@ -58,7 +50,7 @@ func (a *applier) changePool(c *pb.ChangePool) *pb.Fault {
 }
 
 // setPool stores a pool. Package jobspec validates the spec in full.
-func (a *applier) setPool(spec *pb.PoolSpec) *pb.Fault {
+func (a *applier) setPool(spec *pb.PoolSpec, replace *pb.DeleteCommandReplacement) *pb.Fault {
 	switch {
 	case !state.IsValidID(spec.GetName()):
 		return invalidFieldError("pool.name", "invalid pool name %q", truncateText(spec.GetName()))
@@ -67,13 +59,43 @@ func (a *applier) setPool(spec *pb.PoolSpec) *pb.Fault {
 	case a.txn.Pool(spec.Name) == nil && a.txn.PoolCount() >= maxPools:
 		return limitError("remove unused pools with llmos pool rm", "the cluster has reached the limit of %d pools", maxPools)
 	}
+	if a.txn.Supports(stateversion.PoolHostCommands) {
+		if f := a.updateHostCommands(spec.Name, replace); f != nil {
+			return f
+		}
+	}
 	a.txn.PutPool(&pb.Pool{Spec: spec, ChangedMs: a.txn.TimeMS()})
 	for _, h := range slices.Collect(a.txn.PoolHosts(spec.Name)) {
-		if h.Failure != nil { // the new delete command runs at once
+		if h.Failure != nil { // the next attempt starts at once
 			a.markHostForDeletion(h)
 		}
 	}
 	a.addEvent("pool.changed", "", "", "", "pool %s was set to between %d and %d hosts", spec.Name, spec.MinHosts, spec.MaxHosts)
+	return nil
+}
+
+// updateHostCommands runs before a pool's spec changes. It records the current commands in the hosts
+// that have none, and applies replace, which may be nil.
+func (a *applier) updateHostCommands(pool string, replace *pb.DeleteCommandReplacement) *pb.Fault {
+	if replace != nil && (len(replace.NewCommand) == 0 || proto.Size(replace) > 2*maxPoolSpecBytes) {
+		return invalidFieldError("replace_delete", "the new delete command is empty or too long")
+	}
+	replaced := false
+	for _, old := range slices.Collect(a.txn.PoolHosts(pool)) {
+		h := proto.CloneOf(old)
+		h.Commands = proto.CloneOf(state.PoolHostCommands(a.txn.Pool(pool).Spec, old))
+		if replace != nil && slices.Equal(h.Commands.DeleteCommand, replace.OldCommand) {
+			h.Commands.DeleteCommand = replace.NewCommand
+			replaced = true
+		}
+		if !proto.Equal(h, old) {
+			a.txn.PutPoolHost(h)
+		}
+	}
+	if replace != nil && !replaced {
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to see the hosts' commands, run: llmos pool ls "+pool,
+			"no host of pool %s has the delete command to replace", pool)
+	}
 	return nil
 }
 
@@ -99,7 +121,14 @@ func (a *applier) addPoolHost(p *pb.Pool, c *pb.AddPoolHost) *pb.Fault {
 	token := state.CopyJoinToken(a.txn.Token(c.Token.Id))
 	token.PoolHost = c.Name
 	a.txn.PutToken(token)
-	a.txn.PutPoolHost(&pb.PoolHost{Name: c.Name, Pool: p.Spec.Name, State: pb.PoolHostState_POOL_HOST_STATE_STARTING, RequestedMs: a.txn.TimeMS(), TokenId: token.Id})
+	h := &pb.PoolHost{Name: c.Name, Pool: p.Spec.Name, State: pb.PoolHostState_POOL_HOST_STATE_STARTING, RequestedMs: a.txn.TimeMS(), TokenId: token.Id}
+	if a.txn.Supports(stateversion.PoolHostCommands) {
+		h.Commands = c.Commands
+	}
+	if a.txn.Supports(stateversion.PoolTrials) {
+		h.Trial = c.Trial
+	}
+	a.txn.PutPoolHost(h)
 	a.addEvent("pool.host_requested", "", "", "", "pool %s requested the host %s", p.Spec.Name, c.Name)
 	return nil
 }
@@ -112,6 +141,15 @@ func (a *applier) changePoolHost(h *pb.PoolHost, c *pb.ChangePool) *pb.Fault {
 			a.markHostForDeletion(h)
 			return nil
 		}
+		if isOnTrial(h) {
+			a.failTrial(h, change.StartFailed)
+			return nil
+		}
+	case *pb.ChangePool_TrialPassed:
+		if isOnTrial(h) {
+			a.passTrial(h)
+			return nil
+		}
 	case *pb.ChangePool_Drain:
 		if n := a.txn.Node(h.NodeId); n != nil {
 			return a.drainPoolNode(n, change.Drain)
@@ -122,9 +160,7 @@ func (a *applier) changePoolHost(h *pb.PoolHost, c *pb.ChangePool) *pb.Fault {
 		}
 	case *pb.ChangePool_DeleteFailed:
 		if h.State == pb.PoolHostState_POOL_HOST_STATE_DELETING {
-			h = proto.CloneOf(h)
-			h.Failure = a.nextPoolFailure(h.Failure, change.DeleteFailed)
-			a.txn.PutPoolHost(h)
+			a.recordDeleteFailure(h, change.DeleteFailed)
 			return nil
 		}
 	case *pb.ChangePool_Deleted:
@@ -138,25 +174,8 @@ func (a *applier) changePoolHost(h *pb.PoolHost, c *pb.ChangePool) *pb.Fault {
 	return conflictError("", "the change does not apply to host %s, which is %s", h.Name, state.EnumText(h.State))
 }
 
-// nextPoolFailure returns the record of a failure that follows last, which may be nil. Failures before
-// the retry time belong to the same attempt, so a gang's hosts do not double the delay once each.
-func (a *applier) nextPoolFailure(last *pb.PoolFailure, message string) *pb.PoolFailure {
-	next := &pb.PoolFailure{Message: truncateText(message), Count: last.GetCount(), RetryMs: last.GetRetryMs()}
-	if now := a.txn.TimeMS(); now >= next.RetryMs {
-		if now >= next.RetryMs+poolFailureMemory.Milliseconds() {
-			next.Count = 0
-		}
-		next.RetryMs = now + backoff.Delay(minPoolRetryDelay, maxPoolRetryDelay, int(next.Count)).Milliseconds()
-		next.Count++
-	}
-	return next
-}
-
-func (a *applier) recordStartFailure(h *pb.PoolHost, reason string) {
-	p := proto.CloneOf(a.txn.Pool(h.Pool))
-	p.Failure = a.nextPoolFailure(p.Failure, "host "+h.Name+" "+reason)
-	a.txn.PutPool(p)
-	a.addEvent("pool.failed", "", "", "", "pool %s: %s", h.Pool, p.Failure.Message)
+func isOnTrial(h *pb.PoolHost) bool {
+	return h.State == pb.PoolHostState_POOL_HOST_STATE_JOINED && h.Trial != nil
 }
 
 // markHostForDeletion revokes the token of a host that has no node, and requests the delete command.
@@ -186,22 +205,23 @@ func (a *applier) registerPoolNode(n *pb.Node) *pb.Fault {
 	h.State, h.NodeId = pb.PoolHostState_POOL_HOST_STATE_JOINED, n.Id
 	a.txn.PutPoolHost(h)
 	a.recordPoolSample(h, n)
-	p := proto.CloneOf(a.txn.Pool(h.Pool))
-	if mismatch := state.PoolShapeMismatch(p.Spec, n); mismatch != "" {
+	if h.Trial != nil {
+		return nil
+	}
+	// The host was requested before stateversion.PoolTrials.
+	if mismatch := state.PoolShapeMismatch(a.txn.Pool(h.Pool).Spec, n); mismatch != "" {
 		a.recordStartFailure(h, mismatch)
-	} else if p.Failure != nil && h.RequestedMs >= p.Failure.RetryMs { // a success in the same attempt does not clear the failure
-		p.Failure.Message = ""
-		a.txn.PutPool(p)
+	} else {
+		a.clearStartFailure(h)
 	}
 	return nil
 }
 
 // recordPoolSample stores what a pool's hosts really offer. Otherwise, a job that fits only the
-// configured shape would request hosts without end. A host with missing GPUs or with earlier settings
-// is not typical of the next host.
+// configured shape would request hosts without end.
 func (a *applier) recordPoolSample(h *pb.PoolHost, n *pb.Node) {
 	p := a.txn.Pool(h.Pool)
-	if state.PoolShapeMismatch(p.Spec, n) != "" || h.RequestedMs < p.ChangedMs {
+	if !isTypicalHost(p, h, n) {
 		return
 	}
 	p = proto.CloneOf(p)
@@ -238,7 +258,7 @@ func (a *applier) releasePoolNode(h *pb.PoolHost, n *pb.Node) *pb.Fault {
 	if f := a.checkNothingIsLost(n); f != nil {
 		return f
 	}
-	if problem := cmp.Or(n.HookFailure.GetMessage(), n.Unfit); problem != "" { // the next host may have the same problem
+	if problem := cmp.Or(n.HookFailure.GetMessage(), n.Unfit); problem != "" && !a.txn.Supports(stateversion.PoolTrials) {
 		a.recordStartFailure(h, "was unusable: "+problem)
 	}
 	a.addEvent("node.removed", "", "", "", "node %s (%s) was removed because its pool does not need it", n.Name, n.Id)

@@ -92,6 +92,14 @@ func PoolStartTimeoutMS(s *pb.PoolSpec) int64 {
 	return cmp.Or(s.StartTimeoutMs, defaultPoolStartTimeoutMS)
 }
 
+// PoolHostCommands returns the commands that apply to a host of the pool with the spec s.
+func PoolHostCommands(s *pb.PoolSpec, h *pb.PoolHost) *pb.PoolCommands {
+	if h.Commands != nil {
+		return h.Commands
+	}
+	return &pb.PoolCommands{CreateCommand: s.CreateCommand, DeleteCommand: s.DeleteCommand}
+}
+
 // PoolLabels returns the labels that a pool sets on its nodes.
 func PoolLabels(s *pb.PoolSpec) map[string]string {
 	labels := map[string]string{}

@@ -20,8 +20,8 @@ func (s *State) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
 	loss.Services = s.servicesOnNode(n.Id)
 	if n.State != pb.NodeState_NODE_STATE_LOST {
 		loss.OrphanedTasks = int32(len(n.Strays))
-		loss.LogsUnchecked = n.Drain != nil && n.LocalData != nil && n.LocalData.DrainSinceMs != n.Drain.SinceMs
 	}
+	loss.LogsUnchecked = isNodeReady(n) && HasUncheckedLogs(n)
 	all := append(neededContent(s, s.NodeArtifacts(n.Id), s.NodeCheckpoints(n.Id)), s.partsOfIncompleteSteps(n.Id)...)
 	for _, c := range withoutOtherCopy(s, all, n.Id, IsNodeInService) {
 		if c.isStored {
@@ -41,6 +41,11 @@ func LocalDataLoss(n *pb.Node) *pb.RemovalLoss {
 		loss.Logs = data.GetLogs()
 	}
 	return loss
+}
+
+// HasUncheckedLogs reports whether a node is drained, and its agent has yet to count the logs.
+func HasUncheckedLogs(n *pb.Node) bool {
+	return n.Drain != nil && n.LocalData != nil && n.LocalData.DrainSinceMs != n.Drain.SinceMs
 }
 
 // LiveTaskCount returns the number of a node's tasks that have not ended and are not lost.

@@ -135,6 +135,8 @@ const (
 	HiddenArtifacts      = 9 // an artifact that the actor may not list is reported as missing
 	OwnJobNames          = 9 // a job name in a spec prefers the submitter's own job
 	PersonalSecrets      = 9 // secrets that only the jobs of one user receive
+	PoolHostCommands     = 9 // a pool's host keeps the commands that the pool had when it requested the host
+	PoolTrials           = 9 // a pool's host fails if it does not start its work, and failing pools send notifications
 	SavedModels          = 9 // CheckpointSpec.model, and the models in a CheckpointTree
 	ServiceKeyRevocation = 9 // RemoveAccessKey also revokes the key of a job's services
 	WeightsNames         = 9 // a service reserves the name of its weights artifact

@@ -92,11 +92,11 @@ func checkSubscription(caller *auth.Principal, req *pb.AddDestinationRequest) er
 	case req.Kind == 0 || pb.DestinationKind_name[int32(req.Kind)] == "":
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown destination kind %d", req.Kind).Hint("use webhook, Slack or email")
 	case slices.ContainsFunc(req.Events, isUnknown):
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has an unknown event").Hint("use finished, failed, preempted, stalled, diverged, idle, crashing or unhealthy")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has an unknown event").Hint("use finished, failed, preempted, stalled, diverged, idle, crashing, unhealthy or pool-failed")
 	case req.Queue != "" && len(req.Events) == 0:
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a subscription to a queue needs events").Hint("add the events, such as --events failed")
 	}
-	if slices.Contains(req.Events, pb.NotifyEvent_NOTIFY_EVENT_UNHEALTHY) {
+	if slices.Contains(req.Events, pb.NotifyEvent_NOTIFY_EVENT_UNHEALTHY) || slices.Contains(req.Events, pb.NotifyEvent_NOTIFY_EVENT_POOL_FAILED) {
 		if err := caller.RequirePermission(access.ManageNodes, access.RootQueue, ""); err != nil {
 			return err
 		}

@@ -6,6 +6,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -26,12 +27,53 @@ func (s *clusterService) SetPool(ctx context.Context, req *pb.SetPoolRequest) (*
 	if err := s.b.CheckPoolCommand(spec.DeleteCommand[0]); err != nil {
 		return nil, fault.From(err).At("delete_command", 0)
 	}
-	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_ChangePool{ChangePool: &pb.ChangePool{Change: &pb.ChangePool_Set{Set: spec}}}})
+	if err := s.checkHostsStayDeletable(req); err != nil {
+		return nil, err
+	}
+	commands := []*pb.Command{changePoolCommand(&pb.ChangePool{Change: &pb.ChangePool_Set{Set: spec}, ReplaceDelete: req.ReplaceDelete})}
+	if req.Removing {
+		commands = append(commands, changePoolCommand(&pb.ChangePool{Name: spec.Name, Change: &pb.ChangePool_Remove{Remove: true}}))
+	}
+	results, err := proposeCommands(ctx, s.b, commands)
 	if err != nil {
 		return nil, err
 	}
+	for _, r := range results {
+		if err := fault.Of(r.GetFault()); err != nil {
+			return nil, err
+		}
+	}
 	s.log.Info("pool set", "name", spec.Name, "user", callerUserID(ctx))
-	return &pb.SetPoolResponse{Index: res.Index}, nil
+	return &pb.SetPoolResponse{Index: results[0].Index}, nil
+}
+
+// checkHostsStayDeletable rejects a change that would leave the pool's hosts without a working delete
+// command. Before stateversion.PoolHostCommands, a new command applies to all hosts.
+func (s *clusterService) checkHostsStayDeletable(req *pb.SetPoolRequest) error {
+	if replace := req.ReplaceDelete; replace != nil {
+		if err := jobspec.ValidateDeleteCommand(replace.NewCommand); err != nil {
+			return err
+		}
+		if err := s.b.CheckPoolCommand(replace.NewCommand[0]); err != nil {
+			return fault.From(err).At("delete_command", 0)
+		}
+	}
+	st := s.b.LocalState()
+	old := st.Pool(req.Pool.Name).GetSpec()
+	hosts := slices.Collect(st.PoolHosts(req.Pool.Name))
+	if st.Supports(stateversion.PoolHostCommands) || len(hosts) == 0 || slices.Equal(old.DeleteCommand, req.Pool.DeleteCommand) {
+		return nil
+	}
+	isFailing := slices.ContainsFunc(hosts, func(h *pb.PoolHost) bool { return h.Failure != nil })
+	if isFailing && slices.Equal(old.CreateCommand, req.Pool.CreateCommand) {
+		return nil
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "pool %s has hosts, and the cluster's state version cannot keep their delete command", old.Name).
+		Hint("upgrade every server, then run: llmos upgrade finish")
+}
+
+func changePoolCommand(c *pb.ChangePool) *pb.Command {
+	return &pb.Command{Op: &pb.Command_ChangePool{ChangePool: c}}
 }
 
 // RemovePool starts the removal of a node pool.
@@ -40,7 +82,7 @@ func (s *clusterService) RemovePool(ctx context.Context, req *pb.RemovePoolReque
 		return nil, err
 	}
 	change := &pb.ChangePool{Name: req.GetName(), Change: &pb.ChangePool_Remove{Remove: true}}
-	if _, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_ChangePool{ChangePool: change}}); err != nil {
+	if _, err := s.proposeCommand(ctx, changePoolCommand(change)); err != nil {
 		return nil, err
 	}
 	s.log.Info("pool removed", "name", req.GetName(), "user", callerUserID(ctx))
@@ -68,6 +110,9 @@ func (s *clusterService) poolViews(ctx context.Context, st *state.State) (views 
 		v := pools.View(st, p, s.b.Servers(), s.nowMS(st))
 		if !auth.FromContext(ctx).IsAllowed(access.Administer, access.RootQueue, "") {
 			v.Spec.CreateCommand, v.Spec.DeleteCommand = nil, nil
+			for _, h := range v.Hosts {
+				h.DeleteCommand = nil
+			}
 		}
 		views = append(views, v)
 	}

@@ -31,10 +31,10 @@ func (l *logHandoverLoop) noteNode(n *pb.Node) {
 }
 
 func hasLogsToHandOver(n *pb.Node) bool {
-	if n.GetDrain() == nil || n.LocalData == nil || n.State != pb.NodeState_NODE_STATE_READY {
+	if n.GetDrain() == nil || n.State != pb.NodeState_NODE_STATE_READY {
 		return false
 	}
-	return n.LocalData.DrainSinceMs != n.Drain.SinceMs || n.LocalData.Logs > 0
+	return state.HasUncheckedLogs(n) || n.LocalData.GetLogs() > 0
 }
 
 func (l *logHandoverLoop) nextWakeup(c *Controller) time.Duration {

@@ -14,6 +14,9 @@ import (
 // notifyEventNames lists the names of the values of pb.NotifyEvent, starting at 1.
 var notifyEventNames = []string{"finished", "failed", "preempted", "stalled", "diverged", "unhealthy", "idle", "crashing"}
 
+// poolFailedEventName is the name of NOTIFY_EVENT_POOL_FAILED.
+const poolFailedEventName = "pool-failed"
+
 const jobEventsHint = "use finished, failed, preempted, stalled, diverged, idle or crashing"
 
 // ParseNotifyEvents parses the names of events.
@@ -21,6 +24,9 @@ func ParseNotifyEvents(names []string) ([]pb.NotifyEvent, error) {
 	var events []pb.NotifyEvent
 	for _, name := range names {
 		event := pb.NotifyEvent(slices.Index(notifyEventNames, name) + 1)
+		if name == poolFailedEventName {
+			event = pb.NotifyEvent_NOTIFY_EVENT_POOL_FAILED
+		}
 		if event == pb.NotifyEvent_NOTIFY_EVENT_UNSPECIFIED {
 			return nil, invalidf("unknown event %s", fault.Quoted(name)).Hint(jobEventsHint + " for jobs, or unhealthy for nodes")
 		}
@@ -34,7 +40,11 @@ func ParseNotifyEvents(names []string) ([]pb.NotifyEvent, error) {
 // FormatNotifyEvents returns the names of events.
 func FormatNotifyEvents(events []pb.NotifyEvent) (names []string) {
 	for _, event := range events {
-		names = append(names, enumWord(event, notifyEventNames...))
+		name := enumWord(event, notifyEventNames...)
+		if event == pb.NotifyEvent_NOTIFY_EVENT_POOL_FAILED {
+			name = poolFailedEventName
+		}
+		names = append(names, name)
 	}
 	return names
 }

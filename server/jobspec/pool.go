@@ -44,6 +44,13 @@ func ValidatePool(p *pb.PoolSpec) error {
 	return c.errs.errOrNil()
 }
 
+// ValidateDeleteCommand is like ValidatePool for only a delete command.
+func ValidateDeleteCommand(command []string) error {
+	c := &validator{}
+	c.checkPoolCommand("delete_command", command)
+	return c.errs.errOrNil()
+}
+
 func (vl *validator) checkPoolShape(p *pb.PoolSpec) {
 	switch {
 	case p.Gpus < 0 || p.Gpus > limits.Devices:

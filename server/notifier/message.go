@@ -28,6 +28,7 @@ type messageData struct {
 	Message string   `json:"message"`
 	Job     *jobData `json:"job,omitempty"`
 	Node    string   `json:"node,omitempty"`
+	Pool    string   `json:"pool,omitempty"`
 }
 
 type jobData struct {
@@ -58,6 +59,12 @@ func NewTestMessage(st *state.State, destination string, now time.Time) Message 
 func newMessage(st *state.State, n *pb.Notification, text string) Message {
 	event := enumName(n.Event, "NOTIFY_EVENT_")
 	m := Message{ID: n.Id, Timestamp: time.UnixMilli(n.TimeMs).UTC(), Data: messageData{Cluster: clusterName(st), Message: text}}
+	if n.Pool != "" {
+		m.Type = "pool.failed"
+		m.Data.Pool = n.Pool
+		m.Data.Title = "Pool " + n.Pool + " is failing"
+		return m
+	}
 	if n.Job == nil {
 		m.Type = "node." + event
 		m.Data.Node = n.Node

@@ -30,6 +30,11 @@ type obstacles struct {
 func findObstacles(st *state.State, n *pb.Node, servers []*pb.ServerStatus, nowMS int64) obstacles {
 	o := obstacles{loss: st.RemovalLoss(n)}
 	o.loss.Servers = serversDeletedWith(st, n, servers)
+	if isGone(n, nowMS) {
+		o.loss.OrphanedTasks = 0
+	} else {
+		o.loss.LogsUnchecked = state.HasUncheckedLogs(n) // the node may be reconnecting
+	}
 	if n.Drain.GetForPool() {
 		bytes := o.loss.Content.GetSizeBytes() + o.loss.StoredContent.GetSizeBytes()
 		o.overdue = nowMS >= n.Drain.SinceMs+copyStartTime.Milliseconds()+bytes/minCopyRate*1000

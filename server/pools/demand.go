@@ -20,12 +20,19 @@ const labelPlannedGPUHost = "planned GPU host"
 
 // demand is what the pending jobs need from the pools.
 type demand struct {
-	newHosts    map[string]int      // by pool
-	neededNodes map[string]bool     // IDs of the nodes on which pending jobs would start
+	newHosts map[string][]*pb.PoolHostTrial // the work of each host that a pool can request now
+	// laterHosts is the number of new hosts that the jobs would get from each pool with laterHeadroom.
+	laterHosts  map[string]int
+	neededNodes map[string]bool     // IDs of the nodes on which pending jobs would start, now or later
 	poolsByJob  map[string][]string // the pools for whose hosts each job waits
 	// atMaximum is the pass with all hosts that the pools could request. It is nil if no job is pending.
 	atMaximum *scheduler.Plan
 	platform  string // the task platform of most nodes
+}
+
+// needsNewHosts reports whether a job waits for a pool that has to request further hosts.
+func (d *demand) needsNewHosts(jobID string) bool {
+	return slices.ContainsFunc(d.poolsByJob[jobID], func(pool string) bool { return len(d.newHosts[pool]) > 0 })
 }
 
 // supply is what one pool can add to the cluster.
@@ -34,17 +41,45 @@ type supply struct {
 	node     scheduler.Node
 	starting int // hosts that were requested
 	extra    int // further hosts in the simulation
+	later    int // see laterHeadroom
 }
 
 // findDemand returns the fewest new hosts with which as many jobs start as with all pools at their maximum.
 func findDemand(st *state.State, s scheduler.Snapshot, policy scheduler.Policy, nowMS int64) demand {
-	d := demand{newHosts: map[string]int{}, neededNodes: map[string]bool{}, poolsByJob: map[string][]string{}}
+	d := demand{laterHosts: map[string]int{}, neededNodes: map[string]bool{}, poolsByJob: map[string][]string{}}
 	if len(s.Pending) == 0 {
 		return d
 	}
 	sim := newSimulation(st, s, policy, nowMS)
-	d.atMaximum, d.platform = sim.run(), schedulerinput.MostCommonPlatform(st.Nodes())
-	best := d.atMaximum.Placements
+	isRestricted := slices.ContainsFunc(sim.supplies, func(p supply) bool { return p.later > p.extra })
+	d.platform = schedulerinput.MostCommonPlatform(st.Nodes())
+	d.atMaximum = sim.run()
+	best := sim.shrink(d.atMaximum.Placements)
+	d.newHosts = sim.workOfNewHosts(best)
+	for _, placement := range best {
+		for _, t := range placement.Tasks {
+			if pool, planned := sim.poolByNode[t.NodeID]; planned && !slices.Contains(d.poolsByJob[placement.JobID], pool) {
+				d.poolsByJob[placement.JobID] = append(d.poolsByJob[placement.JobID], pool)
+			}
+		}
+	}
+	sim.addRealNodes(d.neededNodes, best)
+	if isRestricted { // a gang also keeps its hosts while a pool cannot request the remaining ones
+		for i := range sim.supplies {
+			sim.supplies[i].extra = sim.supplies[i].later
+		}
+		sim.snapshot.Pending = sim.jobsThatMayAddHosts(s.Pending)
+		sim.addRealNodes(d.neededNodes, sim.shrink(sim.run().Placements))
+	}
+	for _, p := range sim.supplies {
+		d.laterHosts[p.pool] = p.extra
+	}
+	return d
+}
+
+// shrink reduces the supplies to the fewest hosts that start the same jobs as best, and returns the
+// placements on those hosts.
+func (sim *simulation) shrink(best []scheduler.Placement) []scheduler.Placement {
 	for i := len(sim.supplies) - 1; i >= 0; i-- { // the least preferred pool shrinks first
 		p := &sim.supplies[i]
 		if !sim.usesPool(best, p.pool) {
@@ -59,18 +94,49 @@ func findDemand(st *state.State, s scheduler.Snapshot, policy scheduler.Policy, 
 			best = plan
 			return true
 		})
-		d.newHosts[p.pool] = p.extra
 	}
-	for _, placement := range best {
+	return best
+}
+
+// addRealNodes adds the IDs of the registered nodes that a plan uses to ids.
+func (sim *simulation) addRealNodes(ids map[string]bool, plan []scheduler.Placement) {
+	for _, placement := range plan {
 		for _, t := range placement.Tasks {
-			if pool, planned := sim.poolByNode[t.NodeID]; !planned {
-				d.neededNodes[t.NodeID] = true
-			} else if !slices.Contains(d.poolsByJob[placement.JobID], pool) {
-				d.poolsByJob[placement.JobID] = append(d.poolsByJob[placement.JobID], pool)
+			if _, planned := sim.poolByNode[t.NodeID]; !planned {
+				ids[t.NodeID] = true
 			}
 		}
 	}
-	return d
+}
+
+// workOfNewHosts returns, by pool, the task with the most GPUs that a plan puts on each extra host.
+func (sim *simulation) workOfNewHosts(plan []scheduler.Placement) map[string][]*pb.PoolHostTrial {
+	rolesByJob := map[string][]scheduler.Role{}
+	for _, j := range sim.snapshot.Pending {
+		rolesByJob[j.ID] = j.Roles
+	}
+	workByNode := map[string]*pb.PoolHostTrial{}
+	for _, placement := range plan {
+		tasks := placement.Tasks
+		for i, role := range rolesByJob[placement.JobID] {
+			if placement.Counts != nil {
+				role.Count = placement.Counts[i]
+			}
+			for _, t := range tasks[:role.Count] {
+				if w := workByNode[t.NodeID]; w == nil || rolesByJob[w.JobId][w.Role].Task.GPUs < role.Task.GPUs {
+					workByNode[t.NodeID] = &pb.PoolHostTrial{JobId: placement.JobID, Role: int32(i)}
+				}
+			}
+			tasks = tasks[role.Count:]
+		}
+	}
+	work := map[string][]*pb.PoolHostTrial{}
+	for _, p := range sim.supplies {
+		for i := range p.extra {
+			work[p.pool] = append(work[p.pool], cmp.Or(workByNode[plannedNodeID(p.pool, p.starting+i)], &pb.PoolHostTrial{}))
+		}
+	}
+	return work
 }
 
 // startsSameJobs reports whether plan starts every job that other starts.
@@ -96,10 +162,12 @@ func newSimulation(st *state.State, s scheduler.Snapshot, policy scheduler.Polic
 	sim := &simulation{snapshot: s, policy: policy, poolByNode: map[string]string{}}
 	reusable := map[string]bool{} // the pools that can cancel the release of a host
 	for p := range st.Pools() {
-		c := countHosts(st, p)
+		c := countHosts(st, p, nowMS)
 		_, maxHosts := state.PoolLimits(p)
 		reusable[p.Spec.Name] = c.live <= maxHosts
 		next := supply{pool: p.Spec.Name, node: schedulerinput.EmptyNode(schedulerinput.PoolNode(st, p)), starting: c.starting, extra: headroom(p, c, nowMS)}
+		next.later = laterHeadroom(st, p, c, nowMS)
+		next.node.Rented = true
 		if len(next.node.Devices) > 0 {
 			next.node.Labels[labelPlannedGPUHost] = ""
 		}
@@ -112,7 +180,7 @@ func newSimulation(st *state.State, s scheduler.Snapshot, policy scheduler.Polic
 	sim.snapshot.Nodes = slices.Clone(s.Nodes)
 	for i := range sim.snapshot.Nodes {
 		v, n := &sim.snapshot.Nodes[i], st.Node(s.Nodes[i].ID)
-		if v.Status == scheduler.NodeUnreachable { // the node may be reconnecting to a new leader
+		if v.Status == scheduler.NodeUnreachable && (n.GetPoolHost() == "" || !isGone(n, nowMS)) { // the node may be reconnecting to a new leader
 			v.Status = scheduler.NodeReady
 		}
 		if n.GetDrain().GetForPool() && isUsable(n) && reusable[st.PoolHost(n.PoolHost).GetPool()] {
@@ -155,13 +223,15 @@ func (sim *simulation) jobsThatMayAddHosts(pending []scheduler.Job) (jobs []sche
 func (sim *simulation) appendHosts(nodes []scheduler.Node, p supply) []scheduler.Node {
 	for i := range p.starting + p.extra {
 		n := p.node
-		// Ties go to the lowest ID, and no node ID sorts after a tilde and a space.
-		n.ID = "~ " + p.pool + " " + strconv.Itoa(i)
+		n.ID = plannedNodeID(p.pool, i)
 		sim.poolByNode[n.ID] = p.pool
 		nodes = append(nodes, n)
 	}
 	return nodes
 }
+
+// plannedNodeID returns an ID that sorts after every real node ID, because ties go to the lowest ID.
+func plannedNodeID(pool string, i int) string { return "~ " + pool + " " + strconv.Itoa(i) }
 
 func (sim *simulation) run() *scheduler.Plan {
 	s := sim.snapshot
@@ -182,44 +252,4 @@ func (sim *simulation) usesPool(plan []scheduler.Placement, pool string) bool {
 		}
 	}
 	return false
-}
-
-// hostCounts counts the hosts of a pool.
-type hostCounts struct {
-	all      int
-	starting int
-	live     int // hosts that are starting or have joined
-	usable   int // the live hosts that count toward the minimum
-}
-
-func countHosts(st *state.State, p *pb.Pool) (c hostCounts) {
-	for h := range st.PoolHosts(p.Spec.Name) {
-		c.all++
-		if h.State == pb.PoolHostState_POOL_HOST_STATE_DELETING {
-			continue
-		}
-		c.live++
-		n := st.Node(h.NodeId)
-		if n == nil {
-			c.starting++
-		}
-		if n == nil || isUsable(n) {
-			c.usable++
-		}
-	}
-	return c
-}
-
-// headroom returns the number of hosts that a pool may request now.
-func headroom(p *pb.Pool, c hostCounts, nowMS int64) int {
-	if nowMS < p.Failure.GetRetryMs() {
-		return 0
-	}
-	_, maxHosts := state.PoolLimits(p)
-	return max(maxHosts-c.all, 0)
-}
-
-// isUsable reports whether a node can run tasks, now or after it has reconnected.
-func isUsable(n *pb.Node) bool {
-	return n.State != pb.NodeState_NODE_STATE_LOST && n.Unfit == "" && n.Departure == nil && (n.HookFailure == nil || n.Drain == nil)
 }

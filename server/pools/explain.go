@@ -41,7 +41,7 @@ func (d *demand) explain(st *state.State, jobID string, spec *pb.JobSpec, x *pb.
 		if !slices.Contains(awaited, name) && !d.fitsOneTask(p, spec) {
 			continue
 		}
-		c := countHosts(st, p)
+		c := countHosts(st, p, nowMS)
 		_, maxHosts := state.PoolLimits(p)
 		names, limits = append(names, name), append(limits, "pool "+name+" at its maximum of "+humanize.Plural(maxHosts, "host"))
 		sizes = append(sizes, fmt.Sprintf("pool %s has %s, of which %d are starting", name, humanize.Plural(c.all, "host"), c.starting))

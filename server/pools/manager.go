@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -77,13 +78,13 @@ func (m *Manager) Run(ctx context.Context) {
 			return
 		}
 		nowMS := m.cluster.Now().UnixMilli()
-		d := findDemand(st, snapshot, policy, nowMS)
-		m.previous.Store(m.demand.Swap(&d))
-		m.idle = m.idle.update(st, d.neededNodes, nowMS)
-		changes := planReleases(st, m.idle, m.cluster.Servers(), nowMS)
+		next := planScan(st, snapshot, policy, m.idle, m.cluster.Servers(), nowMS)
+		m.previous.Store(m.demand.Swap(&next.demand))
+		m.idle = next.idle
 		pause = max(pause, scanCostFactor*time.Since(start))
+		changes := next.changes
 		for p := range st.Pools() {
-			changes = append(changes, m.advance(ctx, st, p, d.newHosts[p.Spec.Name], nowMS)...)
+			changes = append(changes, m.advance(ctx, st, p, next.newHosts[p.Spec.Name], nowMS)...)
 		}
 		m.propose(ctx, changes[:min(len(changes), maxChangesPerScan)]...)
 	}
@@ -107,7 +108,7 @@ func (m *Manager) AwaitsHosts(jobID string) bool {
 }
 
 // advance starts the commands of a pool, and returns the changes for the hosts that did not join in time.
-func (m *Manager) advance(ctx context.Context, st *state.State, p *pb.Pool, wanted int, nowMS int64) (changes []*pb.ChangePool) {
+func (m *Manager) advance(ctx context.Context, st *state.State, p *pb.Pool, newHosts []*pb.PoolHostTrial, nowMS int64) (changes []*pb.ChangePool) {
 	running := map[pb.PoolHostState]int{}
 	var toDelete []*pb.PoolHost
 	for h := range st.PoolHosts(p.Spec.Name) {
@@ -121,12 +122,10 @@ func (m *Manager) advance(ctx context.Context, st *state.State, p *pb.Pool, want
 		}
 	}
 	for _, h := range toDelete[:min(len(toDelete), max(maxCommandsPerPool-running[pb.PoolHostState_POOL_HOST_STATE_DELETING], 0))] {
-		m.start(h.Name, func() { m.deleteHost(ctx, p.Spec, h.Name) })
+		m.start(h.Name, func() { m.deleteHost(ctx, h.Name) })
 	}
-	c := countHosts(st, p)
-	minHosts, _ := state.PoolLimits(p)
-	wanted = max(wanted, minHosts-c.usable)
-	m.createHosts(ctx, p.Spec, min(wanted, headroom(p, c, nowMS), maxCommandsPerPool-running[pb.PoolHostState_POOL_HOST_STATE_STARTING]))
+	free := max(maxCommandsPerPool-running[pb.PoolHostState_POOL_HOST_STATE_STARTING], 0)
+	m.createHosts(ctx, st, p.Spec, newHosts[:min(len(newHosts), free)])
 	return changes
 }
 
@@ -138,17 +137,24 @@ func (m *Manager) start(host string, work func()) {
 	}()
 }
 
-// createHosts records n hosts, and starts the create command for each record that is known to be committed.
-func (m *Manager) createHosts(ctx context.Context, spec *pb.PoolSpec, n int) {
+// createHosts records one host for each element of work, and starts the create command for each record
+// that is known to be committed.
+func (m *Manager) createHosts(ctx context.Context, st *state.State, spec *pb.PoolSpec, work []*pb.PoolHostTrial) {
 	var changes []*pb.ChangePool
 	var tokens []string
-	for range n {
+	for _, trial := range work {
 		token, record, err := m.cluster.NewJoinToken(pb.MemberRole_MEMBER_ROLE_AGENT, timeoutOf(spec))
 		if err != nil {
 			m.cluster.Log.Error("failed to create a join token for a pool", "pool", spec.Name, "error", err)
 			return
 		}
 		add := &pb.AddPoolHost{Name: state.PoolHostName(spec.Name, strings.ToLower(rand.Text()[:hostSuffixLength])), Token: record}
+		if st.Supports(stateversion.PoolHostCommands) { // the pool can change before the record is committed
+			add.Commands = &pb.PoolCommands{CreateCommand: spec.CreateCommand, DeleteCommand: spec.DeleteCommand}
+		}
+		if st.Supports(stateversion.PoolTrials) {
+			add.Trial = trial
+		}
 		changes, tokens = append(changes, &pb.ChangePool{Name: spec.Name, Change: &pb.ChangePool_AddHost{AddHost: add}}), append(tokens, token)
 	}
 	for i, result := range m.propose(ctx, changes...) {
@@ -162,13 +168,33 @@ func (m *Manager) createHosts(ctx context.Context, spec *pb.PoolSpec, n int) {
 	}
 }
 
-func (m *Manager) deleteHost(ctx context.Context, spec *pb.PoolSpec, host string) {
+// deleteCommands returns the commands to try for a host, until one succeeds. Only the recorded command
+// is known to look in the right place, such as a zone. The pool's current command counts as a
+// correction if the pool still creates hosts as it created this one.
+func deleteCommands(spec *pb.PoolSpec, h *pb.PoolHost) [][]string {
+	own := state.PoolHostCommands(spec, h)
+	if slices.Equal(own.CreateCommand, spec.CreateCommand) && !slices.Equal(own.DeleteCommand, spec.DeleteCommand) {
+		return [][]string{own.DeleteCommand, spec.DeleteCommand}
+	}
+	return [][]string{own.DeleteCommand}
+}
+
+func (m *Manager) deleteHost(ctx context.Context, host string) {
 	// The state from which the scan started can predate the end of the previous attempt.
-	if h := m.cluster.State().PoolHost(host); h == nil || m.cluster.Now().UnixMilli() < h.Failure.GetRetryMs() {
+	st := m.cluster.State()
+	h := st.PoolHost(host)
+	if h == nil || m.cluster.Now().UnixMilli() < h.Failure.GetRetryMs() {
 		return
 	}
+	spec := st.Pool(h.Pool).Spec
+	var err error
+	for _, command := range deleteCommands(spec, h) {
+		if err = m.run(ctx, spec, command, host, ""); err == nil {
+			break
+		}
+	}
 	change := &pb.ChangePool{Name: host, Change: &pb.ChangePool_Deleted{Deleted: true}}
-	if err := m.run(ctx, spec, spec.DeleteCommand, host, ""); err != nil {
+	if err != nil {
 		change.Change = &pb.ChangePool_DeleteFailed{DeleteFailed: "was not deleted: " + err.Error()}
 	}
 	m.propose(ctx, change)

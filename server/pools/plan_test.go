@@ -21,10 +21,11 @@ const (
 
 // testCluster applies real commands to a state machine.
 type testCluster struct {
-	t       *testing.T
-	machine *fsm.FSM
-	nowMS   int64
-	idle    idleTimes
+	t        *testing.T
+	machine  *fsm.FSM
+	nowMS    int64
+	idle     idleTimes
+	newHosts map[string][]*pb.PoolHostTrial // from the last scan
 }
 
 func newCluster(t *testing.T, pools ...*pb.PoolSpec) *testCluster {
@@ -64,9 +65,11 @@ func (c *testCluster) mustApply(command *pb.Command) {
 
 var fakeHash = make([]byte, 32)
 
-func (c *testCluster) request(host string) *pb.Fault {
+func (c *testCluster) request(host string) *pb.Fault { return c.requestFor(host, nil) }
+
+func (c *testCluster) requestFor(host string, work *pb.PoolHostTrial) *pb.Fault {
 	token := &pb.JoinToken{Id: "t-" + host, SecretSha256: fakeHash, Role: pb.MemberRole_MEMBER_ROLE_AGENT, ExpiresMs: c.nowMS + hourMS}
-	return c.apply(change(&pb.ChangePool{Name: host[:strings.LastIndex(host, "-")], Change: &pb.ChangePool_AddHost{AddHost: &pb.AddPoolHost{Name: host, Token: token}}}))
+	return c.apply(change(&pb.ChangePool{Name: host[:strings.LastIndex(host, "-")], Change: &pb.ChangePool_AddHost{AddHost: &pb.AddPoolHost{Name: host, Token: token, Trial: work}}}))
 }
 
 func consumeToken(host string) *pb.Command {
@@ -95,19 +98,29 @@ func gang(id string, tasks, gpus int32) scheduler.Job {
 	return scheduler.Job{ID: id, Roles: []scheduler.Role{{Count: tasks, Task: scheduler.TaskRequest{CPU: 1000, Memory: gib, GPUs: gpus}}}}
 }
 
-func (c *testCluster) demand(jobs ...scheduler.Job) demand {
+func (c *testCluster) snapshot(jobs []scheduler.Job) scheduler.Snapshot {
 	s := scheduler.Snapshot{NowMS: c.nowMS, Pending: jobs}
 	for n := range c.state().Nodes() {
 		v := schedulerinput.EmptyNode(n)
-		v.Drained = n.Drain != nil
+		v.DiskFree -= n.DiskTakenBytes
+		v.Drained = n.Drain != nil || n.Unfit != ""
+		if n.State != pb.NodeState_NODE_STATE_READY {
+			v.Status = scheduler.NodeUnreachable
+		}
+		for i := range v.Devices {
+			v.Devices[i].Available = n.Devices[i].Health == pb.DeviceHealth_DEVICE_HEALTH_OK
+		}
 		s.Nodes = append(s.Nodes, v)
 	}
-	return findDemand(c.state(), s, scheduler.Policy{}, c.nowMS)
+	return s
 }
 
 func (c *testCluster) checkDemand(want map[string]int, jobs ...scheduler.Job) {
 	c.t.Helper()
-	got := c.demand(jobs...).newHosts
+	got := map[string]int{}
+	for pool, work := range findDemand(c.state(), c.snapshot(jobs), scheduler.Policy{}, c.nowMS).newHosts {
+		got[pool] = len(work)
+	}
 	if maps.DeleteFunc(got, func(_ string, n int) bool { return n == 0 }); !maps.Equal(got, want) {
 		c.t.Errorf("the jobs need the new hosts %v, want %v", got, want)
 	}
@@ -117,13 +130,20 @@ func (c *testCluster) checkDemand(want map[string]int, jobs ...scheduler.Job) {
 func (c *testCluster) scan(afterMS int64, want string, jobs ...scheduler.Job) {
 	c.t.Helper()
 	c.nowMS += afterMS
-	c.idle = c.idle.update(c.state(), c.demand(jobs...).neededNodes, c.nowMS)
+	next := planScan(c.state(), c.snapshot(jobs), scheduler.Policy{}, c.idle, nil, c.nowMS)
+	c.idle = next.idle
+	c.newHosts = next.newHosts
 	var got []string
-	for _, p := range planReleases(c.state(), c.idle, nil, c.nowMS) {
+	for _, p := range next.changes {
 		c.mustApply(change(p))
 		got = append(got, map[bool]string{true: "drain ", false: "undrain "}[p.GetDrain()]+p.Name)
-		if p.GetRelease() {
+		switch {
+		case p.GetRelease():
 			got[len(got)-1] = "release " + p.Name
+		case p.GetTrialPassed():
+			got[len(got)-1] = "pass " + p.Name
+		case p.GetStartFailed() != "":
+			got[len(got)-1] = "fail " + p.Name
 		}
 	}
 	if text := strings.Join(got, ", "); text != want {
@@ -225,7 +245,7 @@ func TestLostHostIsReleasedBelowMinimum(t *testing.T) {
 	for _, s := range []pb.NodeState{pb.NodeState_NODE_STATE_SILENT, pb.NodeState_NODE_STATE_LOST} {
 		c.mustApply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "p-a", State: s}}})
 	}
-	if n := countHosts(c.state(), c.state().Pool("p")).usable; n != 0 {
+	if n := countHosts(c.state(), c.state().Pool("p"), c.nowMS).usable; n != 0 {
 		t.Errorf("%d hosts count toward the minimum, want 0", n)
 	}
 	c.scan(0, "")
@@ -269,21 +289,6 @@ func TestHostThatJoinsTooLateIsRejected(t *testing.T) {
 	}
 	if want := []int64{5000, 10000, 20000}; !slices.Equal(delays, want) {
 		t.Errorf("the retry delays are %v, want %v", delays, want)
-	}
-}
-
-func TestHostThatFailsItsHealthCheckIsReleased(t *testing.T) {
-	c := newCluster(t, poolSpec("p", 8, 1, 2))
-	c.join(8, "p-a")
-	report := register("p-a", 8)
-	report.GetRegisterNode().Node.HookFailure = &pb.HookFailure{Hook: pb.Hook_HOOK_HEALTH_CHECK, Message: "no network"}
-	c.mustApply(report)
-	c.checkDemand(map[string]int{"p": 1}, gang("a", 1, 8))
-	c.scan(0, "")
-	c.scan(hourMS, "drain p-a")
-	c.scan(1, "release p-a", gang("a", 1, 8))
-	if got := Problem(c.state(), c.state().Pool("p"), c.nowMS); got != "host p-a was unusable: no network; next attempt in 5s" {
-		t.Errorf("the pool's problem is %q, want the health check's message", got)
 	}
 }
 

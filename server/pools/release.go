@@ -17,6 +17,8 @@ type idleTimes map[string]idleTime
 type idleTime struct {
 	sinceMS int64
 	account *pb.NodeAccount // changes with every allocation, so a short task between two scans is noticed
+	// replaced is true if the node is released without waiting for the idle timeout.
+	replaced bool
 }
 
 // update returns the idle times at nowMS. A node that a pending job needs is not idle.
@@ -24,17 +26,43 @@ func (old idleTimes) update(st *state.State, needed map[string]bool, nowMS int64
 	next := idleTimes{}
 	for p := range st.Pools() {
 		for _, n := range poolNodes(st, p) {
-			if needed[n.Id] || hasTasks(st, n) || isReserved(st, n) {
+			if needed[n.Id] || hasTasks(st, n, nowMS) || isReserved(st, n) {
 				continue
 			}
 			t, known := old[n.Id]
 			if account := st.Account(n.Id); !known || t.account != account && !n.Drain.GetForPool() {
-				t = idleTime{nowMS, account}
+				t = idleTime{sinceMS: nowMS, account: account}
 			}
+			t.replaced = false
 			next[n.Id] = t
 		}
 	}
 	return next
+}
+
+// markReplaced selects the replaceable nodes that are released at once: those that have failed their
+// trial or have departed, and as many others as the pool lacks places for new hosts. The remaining
+// nodes get the idle timeout to return, because their hosts may only be rebooting.
+func (idle idleTimes) markReplaced(st *state.State, replaceable []*pb.Node, missingPlaces int) {
+	var certain, uncertain []*pb.Node
+	for _, n := range replaceable {
+		_, isIdle := idle[n.Id]
+		hasDeparted := n.Departure != nil && n.State != pb.NodeState_NODE_STATE_READY
+		switch {
+		case !isIdle:
+		case hasDeparted || hasFailedTrial(st, n) || n.Drain.GetForPool():
+			certain = append(certain, n)
+		default:
+			uncertain = append(uncertain, n)
+		}
+	}
+	slices.SortStableFunc(uncertain, func(a, b *pb.Node) int { return cmp.Compare(a.StateSinceMs, b.StateSinceMs) })
+	further := min(max(missingPlaces-len(certain), 0), len(uncertain))
+	for _, n := range append(certain, uncertain[:further]...) {
+		t := idle[n.Id]
+		t.replaced = true
+		idle[n.Id] = t
+	}
 }
 
 func poolNodes(st *state.State, p *pb.Pool) (nodes []*pb.Node) {
@@ -47,8 +75,8 @@ func poolNodes(st *state.State, p *pb.Pool) (nodes []*pb.Node) {
 }
 
 // hasTasks reports whether a node runs a task, including a task that a restored state lacks.
-func hasTasks(st *state.State, n *pb.Node) bool {
-	return st.LiveTaskCount(n.Id) > 0 || len(n.Strays) > 0 && n.State != pb.NodeState_NODE_STATE_LOST
+func hasTasks(st *state.State, n *pb.Node, nowMS int64) bool {
+	return st.LiveTaskCount(n.Id) > 0 || len(n.Strays) > 0 && !isGone(n, nowMS)
 }
 
 func isReserved(st *state.State, n *pb.Node) bool {
@@ -96,25 +124,27 @@ func planReleases(st *state.State, idle idleTimes, servers []*pb.ServerStatus, n
 }
 
 // selectSurplus returns the nodes that a pool does not need: those above its maximum, and those above its
-// minimum that have been idle for too long. An idle host with missing GPUs makes room for another at once.
+// minimum that have been idle for too long. An idle host that has missing GPUs or is being replaced
+// leaves at once.
 func selectSurplus(st *state.State, p *pb.Pool, nodes []*pb.Node, idle idleTimes, nowMS int64) (surplus []*pb.Node) {
 	minHosts, maxHosts := state.PoolLimits(p)
-	c := countHosts(st, p)
+	c := countHosts(st, p, nowMS)
 	kept, usable := c.live, c.usable
 	rank := func(n *pb.Node) int { // lower ranks leave first
 		_, isIdle := idle[n.Id]
-		return slices.Index([]bool{!isUsable(n), isIdle && n.Drain.GetForPool(), isIdle, n.Drain.GetForPool(), true}, true)
+		return slices.Index([]bool{!countsTowardMinimum(st, n, nowMS), isIdle && n.Drain.GetForPool(), isIdle, n.Drain.GetForPool(), true}, true)
 	}
 	nodes = slices.SortedStableFunc(slices.Values(nodes), func(a, b *pb.Node) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(idle[a.Id].sinceMS, idle[b.Id].sinceMS))
 	})
 	for _, n := range nodes {
 		t, isIdle := idle[n.Id]
-		expired := isIdle && (n.Drain.GetForPool() || state.PoolShapeMismatch(p.Spec, n) != "" || nowMS-t.sinceMS >= state.PoolIdleTimeoutMS(p.Spec))
-		if isHeld(n) || kept <= maxHosts && (!expired || isUsable(n) && usable <= minHosts) {
+		expired := isIdle && (t.replaced || n.Drain.GetForPool() || state.PoolShapeMismatch(p.Spec, n) != "" || nowMS-t.sinceMS >= state.PoolIdleTimeoutMS(p.Spec))
+		counts := countsTowardMinimum(st, n, nowMS)
+		if isHeld(n) || kept <= maxHosts && (!expired || counts && usable <= minHosts) {
 			continue
 		}
-		if surplus, kept = append(surplus, n), kept-1; isUsable(n) {
+		if surplus, kept = append(surplus, n), kept-1; counts {
 			usable--
 		}
 	}
@@ -130,7 +160,7 @@ func selectContentHolder(st *state.State, leaving []*pb.Node, found map[string]o
 	for _, n := range leaving {
 		o := found[n.Id]
 		isReceiving := n.Drain == nil && st.HasNeededContent(n.Id)
-		if n.State == pb.NodeState_NODE_STATE_LOST || o.needOperator() || !o.hasDataToMove() && !isReceiving {
+		if n.State != pb.NodeState_NODE_STATE_READY || o.needOperator() || !o.hasDataToMove() && !isReceiving {
 			continue
 		}
 		senders++

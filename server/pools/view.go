@@ -3,6 +3,7 @@ package pools
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,6 +29,10 @@ func View(st *state.State, p *pb.Pool, servers []*pb.ServerStatus, nowMS int64) 
 	for h := range st.PoolHosts(p.Spec.Name) {
 		host := &pb.PoolHostView{Name: h.Name, NodeName: st.Node(h.NodeId).GetName()}
 		host.Status, host.Detail = hostStatus(st, p, h, servers, nowMS)
+		host.Detail = cmp.Or(host.Detail, h.TrialFailure)
+		if own := state.PoolHostCommands(p.Spec, h).DeleteCommand; !slices.Equal(own, p.Spec.DeleteCommand) {
+			host.DeleteCommand = own
+		}
 		v.Hosts = append(v.Hosts, host)
 	}
 	return v
@@ -43,7 +48,7 @@ func hostStatus(st *state.State, p *pb.Pool, h *pb.PoolHost, servers []*pb.Serve
 	case isHeld(n):
 		return "unavailable", "the pool keeps a drained node; to release the node, run: llmos drain " + n.Name + " --undo"
 	}
-	if hasTasks(st, n) && n.Drain == nil && len(n.Strays) == 0 {
+	if st.LiveTaskCount(n.Id) > 0 && n.Drain == nil && len(n.Strays) == 0 {
 		return "busy", ""
 	}
 	o := findObstacles(st, n, servers, nowMS)
@@ -67,7 +72,7 @@ func hostStatus(st *state.State, p *pb.Pool, h *pb.PoolHost, servers []*pb.Serve
 // Problem returns why a pool cannot create the hosts of its shape or delete hosts, or "".
 // A failed start is reported until two start timeouts after its retry time, which covers the next attempt.
 func Problem(st *state.State, p *pb.Pool, nowMS int64) string {
-	if f := p.Failure; f.GetMessage() != "" && nowMS < f.RetryMs+2*state.PoolStartTimeoutMS(p.Spec) {
+	if f := p.Failure; f.GetMessage() != "" && nowMS < f.RetryMs+2*state.PoolStartTimeoutMS(p.Spec) && !isRetryWorking(st, p) {
 		return describeFailure(f, nowMS)
 	}
 	for h := range st.PoolHosts(p.Spec.Name) {
@@ -75,10 +80,23 @@ func Problem(st *state.State, p *pb.Pool, nowMS int64) string {
 			return "host " + h.Name + " " + describeFailure(h.Failure, nowMS)
 		}
 	}
+	for _, n := range poolNodes(st, p) {
+		if mismatch := state.PoolShapeMismatch(p.Spec, n); mismatch != "" && st.PoolHost(n.PoolHost).RequestedMs >= p.ChangedMs {
+			return "host " + n.PoolHost + " " + mismatch
+		}
+	}
 	if n := p.Sample; n != nil && min(float64(n.MemoryBytes+n.MemoryKeptBytes)/float64(p.Spec.MemoryBytes), float64(n.CpuMilli)/float64(p.Spec.CpuMilli)) < minShareOfShape {
 		return fmt.Sprintf("the hosts have %g CPU cores and %s of memory, which is less than the pool's shape", float64(n.CpuMilli)/1000, humanize.Bytes(n.MemoryBytes+n.MemoryKeptBytes))
 	}
 	return ""
+}
+
+// isRetryWorking reports whether a host that was requested after a pool's failure runs a task. The
+// failure remains in the state until that host has passed its trial.
+func isRetryWorking(st *state.State, p *pb.Pool) bool {
+	return slices.ContainsFunc(poolNodes(st, p), func(n *pb.Node) bool {
+		return st.PoolHost(n.PoolHost).RequestedMs >= p.Failure.RetryMs && n.State == pb.NodeState_NODE_STATE_READY && hasRunningTask(st, n)
+	})
 }
 
 func describeFailure(f *pb.PoolFailure, nowMS int64) string {

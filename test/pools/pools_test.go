@@ -281,15 +281,19 @@ esac`)
 		return strings.Contains(text, `llmos_pool_failing{pool="gpu"} 1`) && strings.Contains(text, `llmos_pool_hosts{pool="gpu",state="deleting"} 1`)
 	})
 	c.setPool("--start-timeout", "5m")
+	c.WaitForOutput("EARLIER DELETE COMMAND", "pool", "ls", "gpu")
+	c.MustRun("pool", "set", "gpu", "--delete", "local delete "+c.hosts, "--replaces", "bad fail")
 	c.MustRun("wait", "train")
 	c.waitForHosts(0, "")
 
 	for flags, want := range map[string]string{
-		"--create missing":   `--create: the leader has no executable file "missing" in its --pool-commands directory`,
-		"--delete /bin/rm":   `--delete: invalid program name "/bin/rm"`,
-		"--min 2":            "--min: invalid minimum of 2 hosts",
-		"--label pool=x":     "--label: the label pool cannot be set",
-		"--idle-timeout 5ms": "--idle-timeout: the timeout is out of range",
+		"--create missing":              `--create: the leader has no executable file "missing" in its --pool-commands directory`,
+		"--delete /bin/rm":              `--delete: invalid program name "/bin/rm"`,
+		"--replaces bad":                "--replaces cannot be used without --delete",
+		"--delete bad --replaces other": "no host of pool gpu has the delete command to replace",
+		"--min 2":                       "--min: invalid minimum of 2 hosts",
+		"--label pool=x":                "--label: the label pool cannot be set",
+		"--idle-timeout 5ms":            "--idle-timeout: the timeout is out of range",
 	} {
 		if _, err := c.Run(c.Ctx, append([]string{"pool", "set", "gpu"}, strings.Fields(flags)...)...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("llmos pool set gpu %s returned %v, want %q", flags, err, want)

@@ -52,7 +52,7 @@ For a webhook, the command prints the key that verifies the signatures. The key 
 	var queue, format, file string
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().StringSliceVar(&events, "events", nil, "subscribe to these `EVENTS`: finished, failed, preempted, stalled, diverged, idle or crashing for jobs, and unhealthy for nodes")
+	cmd.Flags().StringSliceVar(&events, "events", nil, "subscribe to these `EVENTS`: finished, failed, preempted, stalled, diverged, idle or crashing for jobs, unhealthy for nodes and pools, and pool-failed for only pools")
 	cmd.Flags().StringVar(&queue, "queue", "", "subscribe to all jobs in `QUEUE` and its child queues; / means all queues (default: your own jobs)")
 	cmd.Flags().StringVar(&format, "format", "json", "send webhooks in this `FORMAT`: json or slack")
 	cmd.Flags().StringVar(&file, "url-file", "", "read the URL from `FILE`")

@@ -103,6 +103,25 @@ func (a *app) showPoolDetails(p *pb.PoolView) {
 	}
 	a.printf("\n")
 	a.printTable(t)
+	a.showEarlierDeleteCommands(p)
+}
+
+// showEarlierDeleteCommands lists the hosts whose delete command differs from the pool's.
+func (a *app) showEarlierDeleteCommands(p *pb.PoolView) {
+	t := &table{header: []string{"HOST", "EARLIER DELETE COMMAND"}}
+	found := false
+	for _, h := range p.Hosts {
+		if len(h.DeleteCommand) > 0 {
+			t.addRow(plainCell(h.Name), plainCell(strings.Join(h.DeleteCommand, " ")))
+			found = true
+		}
+	}
+	if !found {
+		return
+	}
+	a.printf("\n")
+	a.printTable(t)
+	a.printf("to correct such a command, run: llmos pool set %s --delete NEW --replaces OLD\n", p.Spec.Name)
 }
 
 // formatPoolHosts counts a pool's hosts by status, such as "6 busy, 2 starting".
@@ -127,7 +146,8 @@ func (a *app) poolRemoveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete the hosts of a node pool, and then remove the pool", Args: requireArgCount(1, 1, "the name of one pool"),
 		Long: `Remove a node pool. The pool drains its nodes, and deletes each host after the host's tasks have ended
-and its checkpoints and artifacts have a copy on another node. To cancel the removal, run "llmos pool set NAME".`,
+and its checkpoints and artifacts have a copy on another node. To cancel the removal, run
+"llmos pool set NAME --max N".`,
 		Example: "  llmos pool rm h100",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -19,7 +19,7 @@ type poolSetFlags struct {
 	conn                      connectionFlags
 	minHosts, maxHosts, gpus  int32
 	gpuModel, cpu, memory     string
-	create, delete            string
+	create, delete, replaces  string
 	idleTimeout, startTimeout string
 	labels                    []string
 }
@@ -33,7 +33,12 @@ LLMOS_POOL_HOST has the name of the host. The create command also receives LLMOS
 LLMOS_POOL_TOKEN, for the agent's --join and --token-file. The delete command must succeed if the host does
 not exist.
 
-This command also ends the pool's retry delay. Without flags, the command does nothing else.`
+Each host keeps the delete command that the pool had when it created the host. If that command fails and
+--create has not changed since, the pool also tries its current delete command. To correct the command of
+other hosts, use --delete with --replaces.
+
+This command also ends the pool's retry delay. Without flags, the command does nothing else. The removal of
+a pool continues unless you specify --max.`
 
 func (a *app) poolSetCommand() *cobra.Command {
 	o := &poolSetFlags{}
@@ -49,23 +54,30 @@ func (a *app) poolSetCommand() *cobra.Command {
 					return err
 				}
 				spec, verb := &pb.PoolSpec{Name: args[0]}, "created"
+				req := &pb.SetPoolRequest{}
 				for _, p := range resp.Pools {
 					if p.Spec.Name == args[0] {
 						spec, verb = p.Spec, "updated"
+						req.Removing = p.Removing && !cmd.Flags().Changed("max")
 					}
 				}
 				if verb == "created" && !cmd.Flags().Changed("max") {
 					return invalidInputf("there is no pool %s, and a new pool needs --max", fault.Quoted(args[0])).Hint("for an example, run: llmos pool set --help")
 				}
-				if err := o.applyTo(spec, cmd.Flags()); err != nil {
+				req.Pool = spec
+				if err := o.applyToRequest(req, cmd.Flags()); err != nil {
 					return err
 				}
-				if _, err := s.SetPool(ctx, &pb.SetPoolRequest{Pool: spec}); err != nil {
+				if _, err := s.SetPool(ctx, req); err != nil {
 					f := fault.From(err)
 					if field, _, _ := strings.Cut(f.Fault.Field, "."); flagByPoolField[field] != "" {
 						return f.At(flagByPoolField[field], 0)
 					}
 					return err
+				}
+				if req.Removing {
+					a.printf("pool %s is still being removed; to cancel the removal, run: llmos pool set %s --max %d\n", spec.Name, spec.Name, spec.MaxHosts)
+					return nil
 				}
 				a.printf("%s pool %s, which has between %d and %d hosts\n", verb, spec.Name, spec.MinHosts, spec.MaxHosts)
 				if nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{}); err == nil && !slices.ContainsFunc(nodes.Nodes, func(v *pb.NodeView) bool { return v.Node.PoolHost == "" }) {
@@ -86,6 +98,7 @@ func (a *app) poolSetCommand() *cobra.Command {
 	f.StringArrayVar(&o.labels, "label", nil, "set the label `NAME=VALUE` on new nodes (repeatable); replaces all labels of the pool")
 	f.StringVar(&o.create, "create", "", "create a host with `COMMAND`")
 	f.StringVar(&o.delete, "delete", "", "delete a host with `COMMAND`")
+	f.StringVar(&o.replaces, "replaces", "", "use --delete only in place of `COMMAND`, including for the hosts that exist")
 	f.StringVar(&o.idleTimeout, "idle-timeout", "", "release a host that has had no task for `DURATION` (default: 10m)")
 	f.StringVar(&o.startTimeout, "start-timeout", "", "delete a host that has not joined after `DURATION`, and stop each command after that time (default: 15m)")
 	return cmd
@@ -95,6 +108,25 @@ func (a *app) poolSetCommand() *cobra.Command {
 var flagByPoolField = map[string]string{"min_hosts": "--min", "max_hosts": "--max", "gpus": "--gpus", "gpu_model": "--gpu-model", "cpu_milli": "--cpu",
 	"memory_bytes": "--memory", "labels": "--label", "create_command": "--create", "delete_command": "--delete",
 	"idle_timeout_ms": "--idle-timeout", "start_timeout_ms": "--start-timeout"}
+
+// applyToRequest copies the flags that are set to req, which has the pool's current settings.
+func (o *poolSetFlags) applyToRequest(req *pb.SetPoolRequest, flags *pflag.FlagSet) error {
+	current := req.Pool.DeleteCommand
+	if err := o.applyTo(req.Pool, flags); err != nil {
+		return err
+	}
+	if !flags.Changed("replaces") {
+		return nil
+	}
+	if !flags.Changed("delete") {
+		return invalidInputf("--replaces cannot be used without --delete").Hint("add the corrected command with --delete")
+	}
+	req.ReplaceDelete = &pb.DeleteCommandReplacement{OldCommand: strings.Fields(o.replaces), NewCommand: req.Pool.DeleteCommand}
+	if !slices.Equal(current, req.ReplaceDelete.OldCommand) {
+		req.Pool.DeleteCommand = current
+	}
+	return nil
+}
 
 // applyTo copies the flags that are set to spec.
 func (o *poolSetFlags) applyTo(spec *pb.PoolSpec, flags *pflag.FlagSet) (first error) {

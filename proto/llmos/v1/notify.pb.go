@@ -370,8 +370,9 @@ type Notification struct {
 	TimeMs        int64                  `protobuf:"varint,6,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Event         NotifyEvent            `protobuf:"varint,7,opt,name=event,proto3,enum=llmos.v1.NotifyEvent" json:"event,omitempty"`
 	Message       string                 `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"` // Describes the cause. May contain text from a job.
-	Job           *NotifiedJob           `protobuf:"bytes,9,opt,name=job,proto3" json:"job,omitempty"`         // Unset for the event of a node.
+	Job           *NotifiedJob           `protobuf:"bytes,9,opt,name=job,proto3" json:"job,omitempty"`         // Unset for the event of a node or a pool.
 	Node          string                 `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`      // Name of the unhealthy node.
+	Pool          string                 `protobuf:"bytes,30,opt,name=pool,proto3" json:"pool,omitempty"`      // Name of the failing node pool.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -472,6 +473,13 @@ func (x *Notification) GetJob() *NotifiedJob {
 func (x *Notification) GetNode() string {
 	if x != nil {
 		return x.Node
+	}
+	return ""
+}
+
+func (x *Notification) GetPool() string {
+	if x != nil {
+		return x.Pool
 	}
 	return ""
 }
@@ -1591,7 +1599,7 @@ const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\x11DestinationTarget\x12\x1e\n" +
 	"\aaddress\x18\x01 \x01(\tB\x04\xc0\x8c\x19\x01R\aaddress\x12%\n" +
 	"\vsigning_key\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\n" +
-	"signingKey\"\xa1\x02\n" +
+	"signingKey\"\xbb\x02\n" +
 	"\fNotification\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12 \n" +
@@ -1603,7 +1611,8 @@ const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\amessage\x18\b \x01(\tR\amessage\x12'\n" +
 	"\x03job\x18\t \x01(\v2\x15.llmos.v1.NotifiedJobR\x03job\x12\x12\n" +
 	"\x04node\x18\n" +
-	" \x01(\tR\x04node\"\xea\x01\n" +
+	" \x01(\tR\x04node\x12\x18\n" +
+	"\x04pool\x18\x1e \x01(\tB\x04\xc0\xf3\x18\tR\x04pool\"\xea\x01\n" +
 	"\vNotifiedJob\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x12\n" +

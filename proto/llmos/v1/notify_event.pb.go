@@ -39,20 +39,23 @@ const (
 	NotifyEvent_NOTIFY_EVENT_UNHEALTHY NotifyEvent = 6 // A node became unreachable or unschedulable, or lost a device.
 	NotifyEvent_NOTIFY_EVENT_IDLE      NotifyEvent = 7 // A job's GPUs stayed idle for the warning time of the job's queue.
 	NotifyEvent_NOTIFY_EVENT_CRASHING  NotifyEvent = 8 // The replicas of a service keep exiting. Sent once per crash loop.
+	// A node pool started to fail. A subscription to NOTIFY_EVENT_UNHEALTHY includes this event.
+	NotifyEvent_NOTIFY_EVENT_POOL_FAILED NotifyEvent = 20
 )
 
 // Enum value maps for NotifyEvent.
 var (
 	NotifyEvent_name = map[int32]string{
-		0: "NOTIFY_EVENT_UNSPECIFIED",
-		1: "NOTIFY_EVENT_FINISHED",
-		2: "NOTIFY_EVENT_FAILED",
-		3: "NOTIFY_EVENT_PREEMPTED",
-		4: "NOTIFY_EVENT_STALLED",
-		5: "NOTIFY_EVENT_DIVERGED",
-		6: "NOTIFY_EVENT_UNHEALTHY",
-		7: "NOTIFY_EVENT_IDLE",
-		8: "NOTIFY_EVENT_CRASHING",
+		0:  "NOTIFY_EVENT_UNSPECIFIED",
+		1:  "NOTIFY_EVENT_FINISHED",
+		2:  "NOTIFY_EVENT_FAILED",
+		3:  "NOTIFY_EVENT_PREEMPTED",
+		4:  "NOTIFY_EVENT_STALLED",
+		5:  "NOTIFY_EVENT_DIVERGED",
+		6:  "NOTIFY_EVENT_UNHEALTHY",
+		7:  "NOTIFY_EVENT_IDLE",
+		8:  "NOTIFY_EVENT_CRASHING",
+		20: "NOTIFY_EVENT_POOL_FAILED",
 	}
 	NotifyEvent_value = map[string]int32{
 		"NOTIFY_EVENT_UNSPECIFIED": 0,
@@ -64,6 +67,7 @@ var (
 		"NOTIFY_EVENT_UNHEALTHY":   6,
 		"NOTIFY_EVENT_IDLE":        7,
 		"NOTIFY_EVENT_CRASHING":    8,
+		"NOTIFY_EVENT_POOL_FAILED": 20,
 	}
 )
 
@@ -210,7 +214,7 @@ const file_llmos_v1_notify_event_proto_rawDesc = "" +
 	"\x06events\x18\x02 \x03(\x0e2\x15.llmos.v1.NotifyEventR\x06events\"U\n" +
 	"\rElementNotice\x12+\n" +
 	"\x05event\x18\x01 \x01(\x0e2\x15.llmos.v1.NotifyEventR\x05event\x12\x17\n" +
-	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs*\xfe\x01\n" +
+	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs*\x9c\x02\n" +
 	"\vNotifyEvent\x12\x1c\n" +
 	"\x18NOTIFY_EVENT_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15NOTIFY_EVENT_FINISHED\x10\x01\x12\x17\n" +
@@ -220,7 +224,8 @@ const file_llmos_v1_notify_event_proto_rawDesc = "" +
 	"\x15NOTIFY_EVENT_DIVERGED\x10\x05\x12\x1a\n" +
 	"\x16NOTIFY_EVENT_UNHEALTHY\x10\x06\x12\x15\n" +
 	"\x11NOTIFY_EVENT_IDLE\x10\a\x12\x19\n" +
-	"\x15NOTIFY_EVENT_CRASHING\x10\bB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\x15NOTIFY_EVENT_CRASHING\x10\b\x12\x1c\n" +
+	"\x18NOTIFY_EVENT_POOL_FAILED\x10\x14B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_notify_event_proto_rawDescOnce sync.Once

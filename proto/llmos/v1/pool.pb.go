@@ -221,7 +221,7 @@ type Pool struct {
 	// The node record of a recent host. Shows what the next host will offer. Unset until a host has
 	// joined.
 	Sample        *Node        `protobuf:"bytes,3,opt,name=sample,proto3" json:"sample,omitempty"`
-	Failure       *PoolFailure `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`                       // Set if the latest host did not start or does not match the shape.
+	Failure       *PoolFailure `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`                       // Set if a recent host did not join, or did not start its work.
 	ChangedMs     int64        `protobuf:"varint,5,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"` // When the spec was set.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -356,14 +356,20 @@ func (x *PoolFailure) GetRetryMs() int64 {
 // PoolHost is a host that may exist. The record is written before the create command runs, and is
 // deleted after the delete command has succeeded.
 type PoolHost struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Never reused.
-	Pool          string                 `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
-	State         PoolHostState          `protobuf:"varint,3,opt,name=state,proto3,enum=llmos.v1.PoolHostState" json:"state,omitempty"`
-	RequestedMs   int64                  `protobuf:"varint,4,opt,name=requested_ms,json=requestedMs,proto3" json:"requested_ms,omitempty"`
-	TokenId       string                 `protobuf:"bytes,5,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
-	NodeId        string                 `protobuf:"bytes,6,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // Set while the state is JOINED.
-	Failure       *PoolFailure           `protobuf:"bytes,7,opt,name=failure,proto3" json:"failure,omitempty"`             // Set if the delete command has failed.
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Never reused.
+	Pool        string                 `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
+	State       PoolHostState          `protobuf:"varint,3,opt,name=state,proto3,enum=llmos.v1.PoolHostState" json:"state,omitempty"`
+	RequestedMs int64                  `protobuf:"varint,4,opt,name=requested_ms,json=requestedMs,proto3" json:"requested_ms,omitempty"`
+	TokenId     string                 `protobuf:"bytes,5,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
+	NodeId      string                 `protobuf:"bytes,6,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // Set while the state is JOINED.
+	Failure     *PoolFailure           `protobuf:"bytes,7,opt,name=failure,proto3" json:"failure,omitempty"`             // Set if the delete command has failed.
+	// The pool's commands when the host was requested. A host from an earlier state version gets
+	// the commands when the pool next changes.
+	Commands *PoolCommands  `protobuf:"bytes,8,opt,name=commands,proto3" json:"commands,omitempty"`
+	Trial    *PoolHostTrial `protobuf:"bytes,9,opt,name=trial,proto3" json:"trial,omitempty"` // Set until the host has passed or failed its trial.
+	// Why the host failed its trial. The pool releases such a host as soon as the host is idle.
+	TrialFailure  string `protobuf:"bytes,10,opt,name=trial_failure,json=trialFailure,proto3" json:"trial_failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -447,6 +453,133 @@ func (x *PoolHost) GetFailure() *PoolFailure {
 	return nil
 }
 
+func (x *PoolHost) GetCommands() *PoolCommands {
+	if x != nil {
+		return x.Commands
+	}
+	return nil
+}
+
+func (x *PoolHost) GetTrial() *PoolHostTrial {
+	if x != nil {
+		return x.Trial
+	}
+	return nil
+}
+
+func (x *PoolHost) GetTrialFailure() string {
+	if x != nil {
+		return x.TrialFailure
+	}
+	return ""
+}
+
+// PoolCommands is a create command and the delete command that belongs to it.
+type PoolCommands struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	CreateCommand []string               `protobuf:"bytes,1,rep,name=create_command,json=createCommand,proto3" json:"create_command,omitempty"`
+	DeleteCommand []string               `protobuf:"bytes,2,rep,name=delete_command,json=deleteCommand,proto3" json:"delete_command,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PoolCommands) Reset() {
+	*x = PoolCommands{}
+	mi := &file_llmos_v1_pool_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PoolCommands) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PoolCommands) ProtoMessage() {}
+
+func (x *PoolCommands) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_pool_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PoolCommands.ProtoReflect.Descriptor instead.
+func (*PoolCommands) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *PoolCommands) GetCreateCommand() []string {
+	if x != nil {
+		return x.CreateCommand
+	}
+	return nil
+}
+
+func (x *PoolCommands) GetDeleteCommand() []string {
+	if x != nil {
+		return x.DeleteCommand
+	}
+	return nil
+}
+
+// PoolHostTrial is the work that a new host must start.
+type PoolHostTrial struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Empty for a host that was requested for the pool's minimum.
+	Role          int32                  `protobuf:"varint,2,opt,name=role,proto3" json:"role,omitempty"`               // Index of the role whose task was planned on the host.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PoolHostTrial) Reset() {
+	*x = PoolHostTrial{}
+	mi := &file_llmos_v1_pool_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PoolHostTrial) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PoolHostTrial) ProtoMessage() {}
+
+func (x *PoolHostTrial) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_pool_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PoolHostTrial.ProtoReflect.Descriptor instead.
+func (*PoolHostTrial) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *PoolHostTrial) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *PoolHostTrial) GetRole() int32 {
+	if x != nil {
+		return x.Role
+	}
+	return 0
+}
+
 // ChangePool is the Raft command for node pools.
 type ChangePool struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -462,14 +595,17 @@ type ChangePool struct {
 	//	*ChangePool_Release
 	//	*ChangePool_DeleteFailed
 	//	*ChangePool_Deleted
-	Change        isChangePool_Change `protobuf_oneof:"change"`
+	//	*ChangePool_TrialPassed
+	Change isChangePool_Change `protobuf_oneof:"change"`
+	// With set: see SetPoolRequest.replace_delete.
+	ReplaceDelete *DeleteCommandReplacement `protobuf:"bytes,12,opt,name=replace_delete,json=replaceDelete,proto3" json:"replace_delete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangePool) Reset() {
 	*x = ChangePool{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[4]
+	mi := &file_llmos_v1_pool_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -481,7 +617,7 @@ func (x *ChangePool) String() string {
 func (*ChangePool) ProtoMessage() {}
 
 func (x *ChangePool) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[4]
+	mi := &file_llmos_v1_pool_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -494,7 +630,7 @@ func (x *ChangePool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePool.ProtoReflect.Descriptor instead.
 func (*ChangePool) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ChangePool) GetName() string {
@@ -583,6 +719,22 @@ func (x *ChangePool) GetDeleted() bool {
 	return false
 }
 
+func (x *ChangePool) GetTrialPassed() bool {
+	if x != nil {
+		if x, ok := x.Change.(*ChangePool_TrialPassed); ok {
+			return x.TrialPassed
+		}
+	}
+	return false
+}
+
+func (x *ChangePool) GetReplaceDelete() *DeleteCommandReplacement {
+	if x != nil {
+		return x.ReplaceDelete
+	}
+	return nil
+}
+
 type isChangePool_Change interface {
 	isChangePool_Change()
 }
@@ -600,7 +752,7 @@ type ChangePool_AddHost struct {
 }
 
 type ChangePool_StartFailed struct {
-	// Records why a host did not start. A host that has not joined is deleted.
+	// Records why a host did not join, or failed its trial. A host that has not joined is deleted.
 	StartFailed string `protobuf:"bytes,6,opt,name=start_failed,json=startFailed,proto3,oneof"`
 }
 
@@ -620,6 +772,10 @@ type ChangePool_Deleted struct {
 	Deleted bool `protobuf:"varint,10,opt,name=deleted,proto3,oneof"`
 }
 
+type ChangePool_TrialPassed struct {
+	TrialPassed bool `protobuf:"varint,11,opt,name=trial_passed,json=trialPassed,proto3,oneof"`
+}
+
 func (*ChangePool_Set) isChangePool_Change() {}
 
 func (*ChangePool_Remove) isChangePool_Change() {}
@@ -636,18 +792,75 @@ func (*ChangePool_DeleteFailed) isChangePool_Change() {}
 
 func (*ChangePool_Deleted) isChangePool_Change() {}
 
+func (*ChangePool_TrialPassed) isChangePool_Change() {}
+
+// DeleteCommandReplacement corrects the delete command that a pool's hosts have recorded.
+type DeleteCommandReplacement struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	OldCommand    []string               `protobuf:"bytes,1,rep,name=old_command,json=oldCommand,proto3" json:"old_command,omitempty"`
+	NewCommand    []string               `protobuf:"bytes,2,rep,name=new_command,json=newCommand,proto3" json:"new_command,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteCommandReplacement) Reset() {
+	*x = DeleteCommandReplacement{}
+	mi := &file_llmos_v1_pool_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteCommandReplacement) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteCommandReplacement) ProtoMessage() {}
+
+func (x *DeleteCommandReplacement) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_pool_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteCommandReplacement.ProtoReflect.Descriptor instead.
+func (*DeleteCommandReplacement) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *DeleteCommandReplacement) GetOldCommand() []string {
+	if x != nil {
+		return x.OldCommand
+	}
+	return nil
+}
+
+func (x *DeleteCommandReplacement) GetNewCommand() []string {
+	if x != nil {
+		return x.NewCommand
+	}
+	return nil
+}
+
 // AddPoolHost records a host before it is created.
 type AddPoolHost struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Token         *JoinToken             `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	Commands      *PoolCommands          `protobuf:"bytes,3,opt,name=commands,proto3" json:"commands,omitempty"`
+	Trial         *PoolHostTrial         `protobuf:"bytes,4,opt,name=trial,proto3" json:"trial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddPoolHost) Reset() {
 	*x = AddPoolHost{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[5]
+	mi := &file_llmos_v1_pool_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -659,7 +872,7 @@ func (x *AddPoolHost) String() string {
 func (*AddPoolHost) ProtoMessage() {}
 
 func (x *AddPoolHost) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[5]
+	mi := &file_llmos_v1_pool_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -672,7 +885,7 @@ func (x *AddPoolHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolHost.ProtoReflect.Descriptor instead.
 func (*AddPoolHost) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AddPoolHost) GetName() string {
@@ -689,17 +902,35 @@ func (x *AddPoolHost) GetToken() *JoinToken {
 	return nil
 }
 
+func (x *AddPoolHost) GetCommands() *PoolCommands {
+	if x != nil {
+		return x.Commands
+	}
+	return nil
+}
+
+func (x *AddPoolHost) GetTrial() *PoolHostTrial {
+	if x != nil {
+		return x.Trial
+	}
+	return nil
+}
+
 // SetPoolRequest creates or replaces a node pool.
 type SetPoolRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Pool          *PoolSpec              `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Pool  *PoolSpec              `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
+	// If true, the pool is being removed after the change. Otherwise, the change cancels a removal.
+	Removing bool `protobuf:"varint,2,opt,name=removing,proto3" json:"removing,omitempty"`
+	// If set, the hosts that have the old delete command get the new command.
+	ReplaceDelete *DeleteCommandReplacement `protobuf:"bytes,3,opt,name=replace_delete,json=replaceDelete,proto3" json:"replace_delete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetPoolRequest) Reset() {
 	*x = SetPoolRequest{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[6]
+	mi := &file_llmos_v1_pool_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -711,7 +942,7 @@ func (x *SetPoolRequest) String() string {
 func (*SetPoolRequest) ProtoMessage() {}
 
 func (x *SetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[6]
+	mi := &file_llmos_v1_pool_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -724,12 +955,26 @@ func (x *SetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoolRequest.ProtoReflect.Descriptor instead.
 func (*SetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SetPoolRequest) GetPool() *PoolSpec {
 	if x != nil {
 		return x.Pool
+	}
+	return nil
+}
+
+func (x *SetPoolRequest) GetRemoving() bool {
+	if x != nil {
+		return x.Removing
+	}
+	return false
+}
+
+func (x *SetPoolRequest) GetReplaceDelete() *DeleteCommandReplacement {
+	if x != nil {
+		return x.ReplaceDelete
 	}
 	return nil
 }
@@ -744,7 +989,7 @@ type SetPoolResponse struct {
 
 func (x *SetPoolResponse) Reset() {
 	*x = SetPoolResponse{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[7]
+	mi := &file_llmos_v1_pool_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -756,7 +1001,7 @@ func (x *SetPoolResponse) String() string {
 func (*SetPoolResponse) ProtoMessage() {}
 
 func (x *SetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[7]
+	mi := &file_llmos_v1_pool_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -769,7 +1014,7 @@ func (x *SetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoolResponse.ProtoReflect.Descriptor instead.
 func (*SetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SetPoolResponse) GetIndex() uint64 {
@@ -789,7 +1034,7 @@ type RemovePoolRequest struct {
 
 func (x *RemovePoolRequest) Reset() {
 	*x = RemovePoolRequest{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[8]
+	mi := &file_llmos_v1_pool_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -801,7 +1046,7 @@ func (x *RemovePoolRequest) String() string {
 func (*RemovePoolRequest) ProtoMessage() {}
 
 func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[8]
+	mi := &file_llmos_v1_pool_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -814,7 +1059,7 @@ func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolRequest.ProtoReflect.Descriptor instead.
 func (*RemovePoolRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RemovePoolRequest) GetName() string {
@@ -834,7 +1079,7 @@ type RemovePoolResponse struct {
 
 func (x *RemovePoolResponse) Reset() {
 	*x = RemovePoolResponse{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[9]
+	mi := &file_llmos_v1_pool_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -846,7 +1091,7 @@ func (x *RemovePoolResponse) String() string {
 func (*RemovePoolResponse) ProtoMessage() {}
 
 func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[9]
+	mi := &file_llmos_v1_pool_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -859,7 +1104,7 @@ func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolResponse.ProtoReflect.Descriptor instead.
 func (*RemovePoolResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RemovePoolResponse) GetHosts() int32 {
@@ -878,7 +1123,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[10]
+	mi := &file_llmos_v1_pool_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +1135,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[10]
+	mi := &file_llmos_v1_pool_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +1148,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{13}
 }
 
 // ListPoolsResponse lists the node pools by name.
@@ -916,7 +1161,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[11]
+	mi := &file_llmos_v1_pool_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -928,7 +1173,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[11]
+	mi := &file_llmos_v1_pool_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -941,7 +1186,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListPoolsResponse) GetPools() []*PoolView {
@@ -966,7 +1211,7 @@ type PoolView struct {
 
 func (x *PoolView) Reset() {
 	*x = PoolView{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[12]
+	mi := &file_llmos_v1_pool_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -978,7 +1223,7 @@ func (x *PoolView) String() string {
 func (*PoolView) ProtoMessage() {}
 
 func (x *PoolView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[12]
+	mi := &file_llmos_v1_pool_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -991,7 +1236,7 @@ func (x *PoolView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolView.ProtoReflect.Descriptor instead.
 func (*PoolView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PoolView) GetSpec() *PoolSpec {
@@ -1034,16 +1279,18 @@ type PoolHostView struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "starting", "busy", "idle", "draining", "unavailable" or "deleting".
-	Status        string `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
-	NodeName      string `protobuf:"bytes,3,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
-	Detail        string `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"` // What the host waits for.
+	Status   string `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
+	NodeName string `protobuf:"bytes,3,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
+	Detail   string `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"` // What the host waits for.
+	// The host's delete command, if it differs from the pool's. Only administrators receive it.
+	DeleteCommand []string `protobuf:"bytes,5,rep,name=delete_command,json=deleteCommand,proto3" json:"delete_command,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PoolHostView) Reset() {
 	*x = PoolHostView{}
-	mi := &file_llmos_v1_pool_proto_msgTypes[13]
+	mi := &file_llmos_v1_pool_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1055,7 +1302,7 @@ func (x *PoolHostView) String() string {
 func (*PoolHostView) ProtoMessage() {}
 
 func (x *PoolHostView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_pool_proto_msgTypes[13]
+	mi := &file_llmos_v1_pool_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1068,7 +1315,7 @@ func (x *PoolHostView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolHostView.ProtoReflect.Descriptor instead.
 func (*PoolHostView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_pool_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PoolHostView) GetName() string {
@@ -1099,11 +1346,18 @@ func (x *PoolHostView) GetDetail() string {
 	return ""
 }
 
+func (x *PoolHostView) GetDeleteCommand() []string {
+	if x != nil {
+		return x.DeleteCommand
+	}
+	return nil
+}
+
 var File_llmos_v1_pool_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_pool_proto_rawDesc = "" +
 	"\n" +
-	"\x13llmos/v1/pool.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\"\xdc\x03\n" +
+	"\x13llmos/v1/pool.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\xdc\x03\n" +
 	"\bPoolSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tmin_hosts\x18\x02 \x01(\x05R\bminHosts\x12\x1b\n" +
@@ -1131,7 +1385,7 @@ const file_llmos_v1_pool_proto_rawDesc = "" +
 	"\vPoolFailure\x12\x18\n" +
 	"\amessage\x18\x01 \x01(\tR\amessage\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x19\n" +
-	"\bretry_ms\x18\x03 \x01(\x03R\aretryMs\"\xe9\x01\n" +
+	"\bretry_ms\x18\x03 \x01(\x03R\aretryMs\"\x83\x03\n" +
 	"\bPoolHost\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04pool\x18\x02 \x01(\tR\x04pool\x12-\n" +
@@ -1139,7 +1393,17 @@ const file_llmos_v1_pool_proto_rawDesc = "" +
 	"\frequested_ms\x18\x04 \x01(\x03R\vrequestedMs\x12\x19\n" +
 	"\btoken_id\x18\x05 \x01(\tR\atokenId\x12\x17\n" +
 	"\anode_id\x18\x06 \x01(\tR\x06nodeId\x12/\n" +
-	"\afailure\x18\a \x01(\v2\x15.llmos.v1.PoolFailureR\afailure\"\xbc\x02\n" +
+	"\afailure\x18\a \x01(\v2\x15.llmos.v1.PoolFailureR\afailure\x128\n" +
+	"\bcommands\x18\b \x01(\v2\x16.llmos.v1.PoolCommandsB\x04\xc0\xf3\x18\tR\bcommands\x123\n" +
+	"\x05trial\x18\t \x01(\v2\x17.llmos.v1.PoolHostTrialB\x04\xc0\xf3\x18\tR\x05trial\x12)\n" +
+	"\rtrial_failure\x18\n" +
+	" \x01(\tB\x04\xc0\xf3\x18\tR\ftrialFailure\"\\\n" +
+	"\fPoolCommands\x12%\n" +
+	"\x0ecreate_command\x18\x01 \x03(\tR\rcreateCommand\x12%\n" +
+	"\x0edelete_command\x18\x02 \x03(\tR\rdeleteCommand\":\n" +
+	"\rPoolHostTrial\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
+	"\x04role\x18\x02 \x01(\x05R\x04role\"\xb8\x03\n" +
 	"\n" +
 	"ChangePool\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
@@ -1151,13 +1415,24 @@ const file_llmos_v1_pool_proto_rawDesc = "" +
 	"\arelease\x18\b \x01(\bH\x00R\arelease\x12%\n" +
 	"\rdelete_failed\x18\t \x01(\tH\x00R\fdeleteFailed\x12\x1a\n" +
 	"\adeleted\x18\n" +
-	" \x01(\bH\x00R\adeletedB\b\n" +
-	"\x06change\"L\n" +
+	" \x01(\bH\x00R\adeleted\x12)\n" +
+	"\ftrial_passed\x18\v \x01(\bB\x04\xc0\xf3\x18\tH\x00R\vtrialPassed\x12O\n" +
+	"\x0ereplace_delete\x18\f \x01(\v2\".llmos.v1.DeleteCommandReplacementB\x04\xc0\xf3\x18\tR\rreplaceDeleteB\b\n" +
+	"\x06change\"\\\n" +
+	"\x18DeleteCommandReplacement\x12\x1f\n" +
+	"\vold_command\x18\x01 \x03(\tR\n" +
+	"oldCommand\x12\x1f\n" +
+	"\vnew_command\x18\x02 \x03(\tR\n" +
+	"newCommand\"\xbb\x01\n" +
 	"\vAddPoolHost\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x05token\x18\x02 \x01(\v2\x13.llmos.v1.JoinTokenR\x05token\"8\n" +
+	"\x05token\x18\x02 \x01(\v2\x13.llmos.v1.JoinTokenR\x05token\x128\n" +
+	"\bcommands\x18\x03 \x01(\v2\x16.llmos.v1.PoolCommandsB\x04\xc0\xf3\x18\tR\bcommands\x123\n" +
+	"\x05trial\x18\x04 \x01(\v2\x17.llmos.v1.PoolHostTrialB\x04\xc0\xf3\x18\tR\x05trial\"\x9f\x01\n" +
 	"\x0eSetPoolRequest\x12&\n" +
-	"\x04pool\x18\x01 \x01(\v2\x12.llmos.v1.PoolSpecR\x04pool\"'\n" +
+	"\x04pool\x18\x01 \x01(\v2\x12.llmos.v1.PoolSpecR\x04pool\x12\x1a\n" +
+	"\bremoving\x18\x02 \x01(\bR\bremoving\x12I\n" +
+	"\x0ereplace_delete\x18\x03 \x01(\v2\".llmos.v1.DeleteCommandReplacementR\rreplaceDelete\"'\n" +
 	"\x0fSetPoolResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\"'\n" +
 	"\x11RemovePoolRequest\x12\x12\n" +
@@ -1172,12 +1447,13 @@ const file_llmos_v1_pool_proto_rawDesc = "" +
 	"\bremoving\x18\x02 \x01(\bR\bremoving\x12,\n" +
 	"\x05hosts\x18\x03 \x03(\v2\x16.llmos.v1.PoolHostViewR\x05hosts\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12+\n" +
-	"\tnext_node\x18\x05 \x01(\v2\x0e.llmos.v1.NodeR\bnextNode\"o\n" +
+	"\tnext_node\x18\x05 \x01(\v2\x0e.llmos.v1.NodeR\bnextNode\"\x96\x01\n" +
 	"\fPoolHostView\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06status\x18\x02 \x01(\tR\x06status\x12\x1b\n" +
 	"\tnode_name\x18\x03 \x01(\tR\bnodeName\x12\x16\n" +
-	"\x06detail\x18\x04 \x01(\tR\x06detail*\x88\x01\n" +
+	"\x06detail\x18\x04 \x01(\tR\x06detail\x12%\n" +
+	"\x0edelete_command\x18\x05 \x03(\tR\rdeleteCommand*\x88\x01\n" +
 	"\rPoolHostState\x12\x1f\n" +
 	"\x1bPOOL_HOST_STATE_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18POOL_HOST_STATE_STARTING\x10\x01\x12\x1a\n" +
@@ -1197,47 +1473,56 @@ func file_llmos_v1_pool_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_pool_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_pool_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_llmos_v1_pool_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_llmos_v1_pool_proto_goTypes = []any{
-	(PoolHostState)(0),         // 0: llmos.v1.PoolHostState
-	(*PoolSpec)(nil),           // 1: llmos.v1.PoolSpec
-	(*Pool)(nil),               // 2: llmos.v1.Pool
-	(*PoolFailure)(nil),        // 3: llmos.v1.PoolFailure
-	(*PoolHost)(nil),           // 4: llmos.v1.PoolHost
-	(*ChangePool)(nil),         // 5: llmos.v1.ChangePool
-	(*AddPoolHost)(nil),        // 6: llmos.v1.AddPoolHost
-	(*SetPoolRequest)(nil),     // 7: llmos.v1.SetPoolRequest
-	(*SetPoolResponse)(nil),    // 8: llmos.v1.SetPoolResponse
-	(*RemovePoolRequest)(nil),  // 9: llmos.v1.RemovePoolRequest
-	(*RemovePoolResponse)(nil), // 10: llmos.v1.RemovePoolResponse
-	(*ListPoolsRequest)(nil),   // 11: llmos.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),  // 12: llmos.v1.ListPoolsResponse
-	(*PoolView)(nil),           // 13: llmos.v1.PoolView
-	(*PoolHostView)(nil),       // 14: llmos.v1.PoolHostView
-	nil,                        // 15: llmos.v1.PoolSpec.LabelsEntry
-	(*Node)(nil),               // 16: llmos.v1.Node
-	(*JoinToken)(nil),          // 17: llmos.v1.JoinToken
+	(PoolHostState)(0),               // 0: llmos.v1.PoolHostState
+	(*PoolSpec)(nil),                 // 1: llmos.v1.PoolSpec
+	(*Pool)(nil),                     // 2: llmos.v1.Pool
+	(*PoolFailure)(nil),              // 3: llmos.v1.PoolFailure
+	(*PoolHost)(nil),                 // 4: llmos.v1.PoolHost
+	(*PoolCommands)(nil),             // 5: llmos.v1.PoolCommands
+	(*PoolHostTrial)(nil),            // 6: llmos.v1.PoolHostTrial
+	(*ChangePool)(nil),               // 7: llmos.v1.ChangePool
+	(*DeleteCommandReplacement)(nil), // 8: llmos.v1.DeleteCommandReplacement
+	(*AddPoolHost)(nil),              // 9: llmos.v1.AddPoolHost
+	(*SetPoolRequest)(nil),           // 10: llmos.v1.SetPoolRequest
+	(*SetPoolResponse)(nil),          // 11: llmos.v1.SetPoolResponse
+	(*RemovePoolRequest)(nil),        // 12: llmos.v1.RemovePoolRequest
+	(*RemovePoolResponse)(nil),       // 13: llmos.v1.RemovePoolResponse
+	(*ListPoolsRequest)(nil),         // 14: llmos.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),        // 15: llmos.v1.ListPoolsResponse
+	(*PoolView)(nil),                 // 16: llmos.v1.PoolView
+	(*PoolHostView)(nil),             // 17: llmos.v1.PoolHostView
+	nil,                              // 18: llmos.v1.PoolSpec.LabelsEntry
+	(*Node)(nil),                     // 19: llmos.v1.Node
+	(*JoinToken)(nil),                // 20: llmos.v1.JoinToken
 }
 var file_llmos_v1_pool_proto_depIdxs = []int32{
-	15, // 0: llmos.v1.PoolSpec.labels:type_name -> llmos.v1.PoolSpec.LabelsEntry
+	18, // 0: llmos.v1.PoolSpec.labels:type_name -> llmos.v1.PoolSpec.LabelsEntry
 	1,  // 1: llmos.v1.Pool.spec:type_name -> llmos.v1.PoolSpec
-	16, // 2: llmos.v1.Pool.sample:type_name -> llmos.v1.Node
+	19, // 2: llmos.v1.Pool.sample:type_name -> llmos.v1.Node
 	3,  // 3: llmos.v1.Pool.failure:type_name -> llmos.v1.PoolFailure
 	0,  // 4: llmos.v1.PoolHost.state:type_name -> llmos.v1.PoolHostState
 	3,  // 5: llmos.v1.PoolHost.failure:type_name -> llmos.v1.PoolFailure
-	1,  // 6: llmos.v1.ChangePool.set:type_name -> llmos.v1.PoolSpec
-	6,  // 7: llmos.v1.ChangePool.add_host:type_name -> llmos.v1.AddPoolHost
-	17, // 8: llmos.v1.AddPoolHost.token:type_name -> llmos.v1.JoinToken
-	1,  // 9: llmos.v1.SetPoolRequest.pool:type_name -> llmos.v1.PoolSpec
-	13, // 10: llmos.v1.ListPoolsResponse.pools:type_name -> llmos.v1.PoolView
-	1,  // 11: llmos.v1.PoolView.spec:type_name -> llmos.v1.PoolSpec
-	14, // 12: llmos.v1.PoolView.hosts:type_name -> llmos.v1.PoolHostView
-	16, // 13: llmos.v1.PoolView.next_node:type_name -> llmos.v1.Node
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	5,  // 6: llmos.v1.PoolHost.commands:type_name -> llmos.v1.PoolCommands
+	6,  // 7: llmos.v1.PoolHost.trial:type_name -> llmos.v1.PoolHostTrial
+	1,  // 8: llmos.v1.ChangePool.set:type_name -> llmos.v1.PoolSpec
+	9,  // 9: llmos.v1.ChangePool.add_host:type_name -> llmos.v1.AddPoolHost
+	8,  // 10: llmos.v1.ChangePool.replace_delete:type_name -> llmos.v1.DeleteCommandReplacement
+	20, // 11: llmos.v1.AddPoolHost.token:type_name -> llmos.v1.JoinToken
+	5,  // 12: llmos.v1.AddPoolHost.commands:type_name -> llmos.v1.PoolCommands
+	6,  // 13: llmos.v1.AddPoolHost.trial:type_name -> llmos.v1.PoolHostTrial
+	1,  // 14: llmos.v1.SetPoolRequest.pool:type_name -> llmos.v1.PoolSpec
+	8,  // 15: llmos.v1.SetPoolRequest.replace_delete:type_name -> llmos.v1.DeleteCommandReplacement
+	16, // 16: llmos.v1.ListPoolsResponse.pools:type_name -> llmos.v1.PoolView
+	1,  // 17: llmos.v1.PoolView.spec:type_name -> llmos.v1.PoolSpec
+	17, // 18: llmos.v1.PoolView.hosts:type_name -> llmos.v1.PoolHostView
+	19, // 19: llmos.v1.PoolView.next_node:type_name -> llmos.v1.Node
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_pool_proto_init() }
@@ -1245,8 +1530,9 @@ func file_llmos_v1_pool_proto_init() {
 	if File_llmos_v1_pool_proto != nil {
 		return
 	}
+	file_llmos_v1_since_proto_init()
 	file_llmos_v1_types_proto_init()
-	file_llmos_v1_pool_proto_msgTypes[4].OneofWrappers = []any{
+	file_llmos_v1_pool_proto_msgTypes[6].OneofWrappers = []any{
 		(*ChangePool_Set)(nil),
 		(*ChangePool_Remove)(nil),
 		(*ChangePool_AddHost)(nil),
@@ -1255,6 +1541,7 @@ func file_llmos_v1_pool_proto_init() {
 		(*ChangePool_Release)(nil),
 		(*ChangePool_DeleteFailed)(nil),
 		(*ChangePool_Deleted)(nil),
+		(*ChangePool_TrialPassed)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1262,7 +1549,7 @@ func file_llmos_v1_pool_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_pool_proto_rawDesc), len(file_llmos_v1_pool_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   15,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
