@@ -8,6 +8,7 @@ import (
 	"llmos/agent/content"
 	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
+	"llmos/agent/hooks"
 	"llmos/agent/reconcile"
 	pb "llmos/proto/llmos/v1"
 )
@@ -56,16 +57,17 @@ func (sup *supervisor) releaseHeldTask(t *task) {
 	t.handle.Release()
 }
 
-// transferParkedProcesses transfers the parked processes of old to the task id and returns the
+// transferParkedProcesses transfers the parked processes of old to the task next and returns the
 // function that starts that task. The transfer runs in the supervisor loop because old may be
 // cleaned up immediately afterwards.
-func (sup *supervisor) transferParkedProcesses(old *task, id string, r taskRunner) func(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, limits []int64) {
+func (sup *supervisor) transferParkedProcesses(old *task, next *pb.Task, r taskRunner) func(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, limits []int64) {
+	id := next.GetId()
 	err := sup.site.TransferProcessDir(old.id(), id)
 	if err == nil {
 		sup.log.Info("task is reusing the processes of a previous task", "task", id, "from", old.id())
 		old.parked, sup.needsReconcile = nil, true
 		old.parking.MarkTransferred()
-		r.hooks.TransferEpilog(old.id(), id)
+		r.hooks.TransferEpilog(old.id(), id, hooks.AttemptKey(next))
 	}
 	return func(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, _ []int64) {
 		if err != nil {

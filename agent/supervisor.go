@@ -434,6 +434,9 @@ func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []recon
 		return
 	}
 	err := sup.journal.RecordAssignments(sup.index, toJournal)
+	if err == nil {
+		sup.announceToHooks(actions)
+	}
 	for _, a := range actions {
 		if a.Kind != reconcile.Start && a.Kind != reconcile.SkipStart {
 			continue
@@ -456,9 +459,10 @@ func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []recon
 			stagingCtx, cancelStaging := context.WithCancel(ctx)
 			t.cancelStaging = cancelStaging
 			r := sup.newTaskRunner(t)
+			r.hookSiblings = sup.hookSiblings(assignment)
 			start := r.startTask
 			if a.ReuseFrom != "" {
-				start = sup.transferParkedProcesses(sup.tasks[a.ReuseFrom], id, r)
+				start = sup.transferParkedProcesses(sup.tasks[a.ReuseFrom], assignment.GetTask(), r)
 			}
 			sup.work.Go(func() {
 				defer cancelStaging()

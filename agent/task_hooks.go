@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"llmos/agent/hooks"
 	"llmos/agent/journal"
 	"llmos/agent/nodestatus"
+	"llmos/agent/reconcile"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -21,13 +23,45 @@ const hookNoticeDelay = 3 * time.Second
 
 // newHookManager creates the manager of the site's hooks, which reports its failures in node.
 func newHookManager(cfg Config, h *dataDir, j *journal.Journal, node *nodestatus.NodeRecord) *hooks.Manager {
-	node.Update(func(n *pb.Node) { n.CanReboot = cfg.Hooks.Reboot != "" })
+	node.Update(func(n *pb.Node) {
+		n.CanReboot = cfg.Hooks.Reboot != ""
+		n.HasTaskHooks = cfg.Hooks.Prolog != "" || cfg.Hooks.Epilog != ""
+	})
 	journaled, _ := j.Assignments()
 	return hooks.New(hooks.Options{Config: cfg.Hooks, NodeID: h.id.MemberID, NodeName: cfg.Name, DataDir: h.Dir, Log: cfg.Log,
 		IsJournaled: func(id string) bool {
 			return slices.ContainsFunc(journaled, func(a *pb.Assignment) bool { return a.GetTask().GetId() == id })
 		},
-		Report: func(f *pb.HookFailure) { node.Update(func(n *pb.Node) { n.HookFailure = f }) }})
+		Report: func(all []*pb.HookFailure) {
+			node.Update(func(n *pb.Node) {
+				n.HookFailure = hooks.Summary(all)
+				n.HookFailures = all
+			})
+		}})
+}
+
+// announceToHooks announces the tasks that are about to run the start stages.
+func (sup *supervisor) announceToHooks(actions []reconcile.Action) {
+	for _, a := range actions {
+		if a.Kind == reconcile.Start && a.ReuseFrom == "" {
+			sup.runner.hooks.ExpectTask(a.TaskID, hooks.AttemptKey(a.Assignment.GetTask()))
+		}
+	}
+}
+
+// hookSiblings returns the tasks that share the prolog and the epilog with a, including a, in rank
+// order. It returns nil if each task has its own hooks.
+func (sup *supervisor) hookSiblings(a *pb.Assignment) (siblings []*pb.Assignment) {
+	if m := sup.runner.hooks; !m.HasTaskHooks() || !m.PerJob {
+		return nil
+	}
+	for _, other := range sup.desired {
+		if other.GetTask().GetJobId() == a.GetTask().GetJobId() && other.GetTask().GetEpoch() == a.GetTask().GetEpoch() {
+			siblings = append(siblings, other)
+		}
+	}
+	slices.SortFunc(siblings, func(x, y *pb.Assignment) int { return cmp.Compare(x.GetTask().GetRank(), y.GetTask().GetRank()) })
+	return siblings
 }
 
 // runProlog follows the self-tests, because a prolog may check that the task's devices are idle.
@@ -36,7 +70,7 @@ func (s *taskStart) runProlog(ctx context.Context) error {
 		return nil
 	}
 	defer s.reportIfSlow(s.taskID(), hookNoticeDelay, "running the prolog on node "+s.site.NodeName)()
-	return starterror.Wrap(starterror.Node, false, s.hooks.RunProlog(ctx, s.taskID(), hooks.TaskEnv(s.site, s.assignment)))
+	return starterror.Wrap(starterror.Node, false, s.hooks.RunProlog(ctx, hooks.DescribeTask(s.site, s.assignment, s.hookSiblings)))
 }
 
 // runEpilog never changes the exit. A failed epilog only drains the node.
@@ -45,12 +79,12 @@ func (e *taskExit) runEpilog(ctx context.Context) { e.runPendingEpilog(ctx, e.ta
 // runPendingEpilog runs the epilog of a task that has reached its prolog. If ctx is canceled first,
 // the next agent process runs the epilog.
 func (r taskRunner) runPendingEpilog(ctx context.Context, id string, e exec.Exit) {
-	if !r.hooks.HasPendingEpilog(id) {
-		return
-	}
-	r.post(epilogStartedEvent{id})
-	defer r.reportIfSlow(id, hookNoticeDelay, "running the epilog on node "+r.site.NodeName)()
-	r.hooks.RunEpilog(ctx, id, hooks.ExitEnv(e))
+	done := func() {}
+	r.hooks.RunEpilog(ctx, id, e, func() {
+		r.post(epilogStartedEvent{id})
+		done = r.reportIfSlow(id, hookNoticeDelay, "running the epilog on node "+r.site.NodeName)
+	})
+	done()
 }
 
 // epilogStartedEvent reports that a task's processes have exited and that its epilog is running.

@@ -46,6 +46,8 @@ type taskRunner struct {
 
 	inherited bool // the task was started by an earlier agent of a portable data directory
 
+	hookSiblings []*pb.Assignment // see supervisor.hookSiblings; set only for a task that is starting
+
 	restored *content.RestoreMount     // serves the task's on-demand files; may be nil
 	renames  *checkpoint.RenameWatcher // watches the checkpoint directory since before the task started; may be nil
 }
@@ -87,7 +89,7 @@ func (r taskRunner) adoptTask(ctx context.Context, a *pb.Assignment, thisBoot bo
 	id := a.GetTask().GetId()
 	if thisBoot && r.driver.IsUnclaimed(ctx, r.site.TaskDir(id)) {
 		// The task starts over with its prolog, so the epilog first cleans up after the earlier prolog.
-		if r.hooks.RunEpilog(ctx, id, hooks.ExitEnv(exec.Exit{State: exec.Stopped})); ctx.Err() != nil {
+		if r.hooks.RunEpilog(ctx, id, exec.Exit{State: exec.Stopped}, func() {}); ctx.Err() != nil {
 			return
 		}
 		err := ondemand.Mount{TaskDir: r.site.TaskDir(id)}.Remove()

@@ -296,6 +296,7 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why 
 	job.Claim = nil
 	job.BlockedBy = nil
 	job.SealedPayload = nil
+	clearHookHold(job)
 	a.countFinishedJob(job)
 	if f := a.txn.PutJob(job); f != nil {
 		return f

@@ -80,6 +80,15 @@ func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 // applyToJob changes one job. For an array job, applyToJob also changes the array tasks that are
 // neither finished nor stopping.
 func (jc *jobChanger) applyToJob(job *pb.Job) *pb.Fault {
+	if release := (&pb.JobChange{Held: proto.Bool(false)}); job.HookHold != "" && jc.change.Held != nil && !*jc.change.Held {
+		if f := jc.applier.releaseHookHold(job.Id); f != nil {
+			return f
+		}
+		if (state.IsService(job) || state.IsReplica(job)) && proto.Equal(jc.change, release) {
+			return nil // a service accepts no other change
+		}
+		job = jc.txn.Job(job.Id)
+	}
 	if f := jc.checkAllowed(job); f != nil {
 		return f
 	}
@@ -313,6 +322,9 @@ func (jc *jobChanger) putJob(job, next *pb.Job, blocked []string) *pb.Fault {
 	isPending := job.State == pb.JobState_JOB_STATE_PENDING
 	if c.Held != nil && (isPending || c.Requeue || !*c.Held || job.State == pb.JobState_JOB_STATE_SCHEDULED) {
 		next.Held = *c.Held
+	}
+	if !next.Held {
+		next.HookHold = ""
 	}
 	if c.StartAfterMs != nil && isPending {
 		next.RetryMs = jc.applier.futureTime(*c.StartAfterMs)

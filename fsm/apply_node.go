@@ -43,7 +43,11 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	next.State, next.RegisteredMs, next.StateSinceMs = pb.NodeState_NODE_STATE_READY, a.txn.TimeMS(), a.txn.TimeMS()
 	next.Departure = a.departureAtStateVersion(n.Departure)
 	next.Drain = a.drainAfterReport(old.GetDrain(), next.Departure) // an agent never sets the drain itself
-	next.HookFailure, next.LastMaintenance = a.hookFailureAtStateVersion(n.HookFailure), old.GetLastMaintenance()
+	next.LastMaintenance = old.GetLastMaintenance()
+	if f := a.recordHookFailures(old, n, next); f != nil {
+		return f
+	}
+	next.HasTaskHooks = n.HasTaskHooks && a.txn.Supports(stateversion.JobHookLimit)
 	next.CanReboot = n.CanReboot && a.txn.Supports(stateversion.Hooks)
 	next.LocalData = a.localDataAtStateVersion(n.LocalData)
 	a.applyEnrollment(enrollment, next)
@@ -130,7 +134,7 @@ func (a *applier) addNodeEvents(old, n *pb.Node) {
 	case old.State != n.State:
 		a.addEvent("node.ready", "", "", n.Id, "node %s is reachable again", n.Name)
 	case differsOnlyInLocalData(old, n):
-	case proto.Equal(old.Departure, n.Departure) && proto.Equal(old.HookFailure, n.HookFailure):
+	case proto.Equal(old.Departure, n.Departure) && hasSameHookFailures(old, n):
 		a.addEvent("node.changed", "", "", n.Id, "node %s reported a change in its capacity, devices or configuration", n.Name)
 	}
 	a.addDepartureEvent(old, n)

@@ -85,6 +85,11 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 		if f := a.txn.PutJob(next); f != nil {
 			return f
 		}
+		if !keepsReplicas && next.HookHold != "" { // the new revision may fix the cause
+			if f := a.releaseHookHold(job.Id); f != nil {
+				return f
+			}
+		}
 	}
 	a.recordRequest(request, job.Id, r.Revision)
 	return nil

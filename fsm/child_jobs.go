@@ -25,6 +25,8 @@ func (a *applier) newChildJob(parent *pb.Job, ticket admission.Ticket, n int32, 
 	c.Parent = parent.Id
 	c.Reason = a.pendingReason(blocked)
 	c.BlockedBy = blocked
+	c.HookHold = parent.HookHold
+	c.Held = c.HookHold != ""
 	if parent.Spec.Array != nil {
 		c.ArrayIndex = n
 	}

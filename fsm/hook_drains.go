@@ -14,9 +14,10 @@ import (
 // This file drains a node for as long as its agent reports a hook failure. Every other kind of drain
 // takes precedence.
 //
-// A failed prolog or epilog always drains the node, because the node would fail its next task. Failed
-// health checks drain at most state.HealthDrainLimit nodes, because a faulty check or a shared
-// dependency fails on every node at once.
+// A failed prolog or epilog drains the node, because the node would fail its next task. hook_limit.go
+// makes an exception for a job that fails on many nodes. Failed health checks drain at most
+// state.HealthDrainLimit nodes, because a faulty check or a shared dependency fails on every node at
+// once.
 
 // hookFailureAtStateVersion returns the failure to store for an agent's report.
 func (a *applier) hookFailureAtStateVersion(f *pb.HookFailure) *pb.HookFailure {
@@ -24,6 +25,11 @@ func (a *applier) hookFailureAtStateVersion(f *pb.HookFailure) *pb.HookFailure {
 		return nil
 	}
 	return &pb.HookFailure{Hook: f.Hook, Message: truncateText(f.Message)}
+}
+
+func hasSameHookFailures(x, y *pb.Node) bool {
+	isEqual := func(f, g *pb.HookFailure) bool { return proto.Equal(f, g) }
+	return isEqual(x.HookFailure, y.HookFailure) && slices.EqualFunc(x.HookFailures, y.HookFailures, isEqual)
 }
 
 // updateHookDrains adjusts the hook drains after a node has changed from old to n. old is nil for a
@@ -34,7 +40,7 @@ func (a *applier) updateHookDrains(old, n *pb.Node) *pb.Fault {
 	}
 	if n != nil && canHookDrain(n) {
 		// A health check keeps its drain here, and balanceHealthDrains applies the limit.
-		drained := n.HookFailure != nil && (!wantsHealthDrain(n) || n.Drain != nil)
+		drained := n.HookFailure != nil && !n.HookFailure.OverLimit && (!wantsHealthDrain(n) || n.Drain != nil)
 		if f := a.setHookDrain(n, drained); f != nil {
 			return f
 		}

@@ -66,6 +66,9 @@ func isElastic(spec *pb.JobSpec) bool {
 // two consecutive attempts made no progress, and if the job is a part of a run with services.
 func (a *applier) shouldClaimForRepair(jobID string, epoch uint64) bool {
 	job := a.txn.Job(jobID)
+	if job.HookHold != "" {
+		return false
+	}
 	if a.restartsInPlace(job, a.txn.Attempt(jobID, epoch)) || job.RetriesLeft > 0 && len(a.unfinishedServices(job)) > 0 {
 		return true
 	}

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -88,7 +89,7 @@ var commandBuilders = map[string]func(*scenario, scriptLine) *pb.Command{
 		return &pb.Command{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{ContentKeyEpoch: uint64(w.parseNumber("", 0, w.arg(0)))}}}
 	},
 	"submit":    func(_ *scenario, w scriptLine) *pb.Command { return submitCommand(w) },
-	"node":      func(_ *scenario, w scriptLine) *pb.Command { return nodeCommand(w) },
+	"node":      nodeCommandWithHooks,
 	"plan":      func(_ *scenario, w scriptLine) *pb.Command { return planCommand(w) },
 	"report":    func(_ *scenario, w scriptLine) *pb.Command { return reportCommand(w) },
 	"nodestate": func(_ *scenario, w scriptLine) *pb.Command { return nodeStateCommand(w) },
@@ -256,4 +257,27 @@ func reportCommand(w scriptLine) *pb.Command {
 func nodeStateCommand(w scriptLine) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: w.arg(0),
 		State: pb.NodeState(pb.NodeState_value["NODE_STATE_"+w.arg(1)]), Reason: w.set["reason"]}}}
+}
+
+// nodeCommandWithHooks is like nodeCommand. The option hooks=TASK@MS,... also reports a failed epilog
+// for each task.
+func nodeCommandWithHooks(s *scenario, w scriptLine) *pb.Command {
+	c := nodeCommand(w)
+	n := c.GetRegisterNode().Node
+	for entry := range strings.FieldsFuncSeq(w.set["hooks"], func(r rune) bool { return r == ',' }) {
+		task, ms, _ := strings.Cut(strings.ReplaceAll(entry, " ", "_"), "@")
+		jobID, _, _ := strings.Cut(task, ".")
+		st := s.fsm.State()
+		failure := &pb.HookFailure{Hook: pb.Hook_HOOK_EPILOG, Message: "the epilog of " + jobID + " failed", TaskId: task,
+			JobKey: state.HookJobKey(state.HookRoot(st.Job, st.Job(jobID)))}
+		failure.FailedMs, _ = strconv.ParseInt(ms, 10, 64)
+		n.HookFailures = append(n.HookFailures, failure)
+	}
+	if len(n.HookFailures) > 0 {
+		if n.HookFailure != nil {
+			n.HookFailures = append(n.HookFailures, n.HookFailure)
+		}
+		n.HookFailure = n.HookFailures[0]
+	}
+	return c
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"strings"
@@ -78,6 +79,15 @@ var queries = map[string]func(*state.State, scriptLine) string{
 	},
 	"drains": func(s *state.State, _ scriptLine) string {
 		return formatLines(s.Nodes(), func(n *pb.Node) string { return n.Id + " " + formatRecord(n.Drain) })
+	},
+	"holds": func(s *state.State, _ scriptLine) string {
+		var out strings.Builder
+		for j := range s.Jobs() {
+			if j.Held || j.HookHold != "" {
+				fmt.Fprintf(&out, "%s held=%t: %s\n", j.Id, j.Held, j.HookHold)
+			}
+		}
+		return cmp.Or(out.String(), "no job is held\n")
 	},
 	"jobs": func(s *state.State, _ scriptLine) string {
 		return formatLines(s.Jobs(), func(j *pb.Job) string { return j.Id + " " + jobStateName(j) })

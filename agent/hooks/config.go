@@ -2,7 +2,7 @@
 // task, a periodic health check, and a reboot program.
 //
 // The programs run as the agent's user, so only the agent's settings can name them. A [Manager]
-// reports the node's current failure, and the servers drain the node for as long as the failure
+// reports the node's current failures, and the servers drain the node for as long as a failure
 // lasts. The manager stores failures and pending epilogs, so both survive a restart of the agent.
 package hooks
 
@@ -26,6 +26,8 @@ const (
 // duration selects the default.
 type Config struct {
 	Prolog, Epilog, HealthCheck, Reboot string
+	// PerJob runs the prolog and the epilog once for all tasks of a job's attempt on the node.
+	PerJob bool
 
 	Timeout        time.Duration // limits the prolog, the epilog and the reboot program
 	HealthTimeout  time.Duration

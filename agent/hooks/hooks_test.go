@@ -4,7 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"os"
-	"os/exec"
+	osexec "os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/wait"
@@ -35,7 +36,7 @@ func newManager(t *testing.T, c Config) *Manager {
 	}
 	t.Cleanup(func() { _ = dir.Close() })
 	return New(Options{Config: c, NodeName: "gpu-1", DataDir: dir, Log: slog.New(slog.DiscardHandler),
-		IsJournaled: func(id string) bool { return id != "lost" }, Report: func(*pb.HookFailure) {}})
+		IsJournaled: func(id string) bool { return id != "lost" }, Report: func([]*pb.HookFailure) {}})
 }
 
 func TestFailureMessageHasLastLineOfOutput(t *testing.T) {
@@ -64,7 +65,7 @@ func TestKillReachesChildrenOfHook(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	done := make(chan error, 1)
-	go func() { done <- m.RunProlog(ctx, "task", nil) }()
+	go func() { done <- m.RunProlog(ctx, Task{ID: "task"}) }()
 	var pid int
 	wait.NoError(t, func() (err error) {
 		text, _ := os.ReadFile(file)
@@ -85,13 +86,13 @@ func TestPrologDrainDoublesAndSurvivesRestart(t *testing.T) {
 	m := newManager(t, Config{Prolog: writeScript(t, "exit 1")})
 	for _, delay := range []time.Duration{minRetryDelay, 2 * minRetryDelay} {
 		start := time.Now()
-		if err := m.RunProlog(t.Context(), "task", nil); err == nil {
+		if err := m.RunProlog(t.Context(), Task{ID: "task"}); err == nil {
 			t.Fatal("RunProlog() succeeded")
 		}
 		m = New(m.Options)
 		m.dueRetries(start.Add(delay - time.Millisecond))
 		const want = "the node is drained, because the prolog exited with code 1"
-		if err := m.RunProlog(t.Context(), "next", nil); err == nil || err.Error() != want {
+		if err := m.RunProlog(t.Context(), Task{ID: "next"}); err == nil || err.Error() != want {
 			t.Errorf("RunProlog() during the drain returned %v, want %q", err, want)
 		}
 		if m.dueRetries(time.Now().Add(delay)); m.Failure() != nil {
@@ -102,13 +103,13 @@ func TestPrologDrainDoublesAndSurvivesRestart(t *testing.T) {
 
 func TestEpilogIsRetriedWithItsEnvironmentAfterRestart(t *testing.T) {
 	fixed := filepath.Join(t.TempDir(), "fixed")
-	m := newManager(t, Config{Epilog: writeScript(t, `echo $JOB $CODE; test -e `+fixed+` -a "$JOB $CODE" = "train 7"`)})
-	if err := m.RunProlog(t.Context(), "parked", []string{"JOB=train"}); err != nil {
+	m := newManager(t, Config{Epilog: writeScript(t, `echo $JOB $LLMOS_EXIT_CODE; test -e `+fixed+` -a "$JOB $LLMOS_EXIT_CODE" = "train 7"`)})
+	if err := m.RunProlog(t.Context(), Task{ID: "parked", Env: []string{"JOB=train"}}); err != nil {
 		t.Fatal(err)
 	}
-	m.TransferEpilog("parked", "task")
+	m.TransferEpilog("parked", "task", "")
 	m = New(m.Options)
-	m.RunEpilog(t.Context(), "task", []string{"CODE=7"})
+	m.RunEpilog(t.Context(), "task", exec.Exit{Code: 7}, func() {})
 	if got, want := m.Failure().GetMessage(), "the epilog exited with code 1: train 7"; got != want {
 		t.Fatalf("the failure is %q, want %q", got, want)
 	}
@@ -120,14 +121,14 @@ func TestEpilogIsRetriedWithItsEnvironmentAfterRestart(t *testing.T) {
 	}
 	go m.Run(t.Context())
 	wait.For(t, "the retry to succeed", func() bool { return m.Failure() == nil })
-	if New(m.Options).HasPendingEpilog("task") {
+	if len(New(m.Options).epilogs) > 0 {
 		t.Error("the epilog is pending after it succeeded")
 	}
 }
 
 func TestEpilogOfLostTaskDrainsNode(t *testing.T) {
 	m := newManager(t, Config{Epilog: writeScript(t, "true")})
-	if err := m.RunProlog(t.Context(), "lost", nil); err != nil {
+	if err := m.RunProlog(t.Context(), Task{ID: "lost"}); err != nil {
 		t.Fatal(err)
 	}
 	m = New(m.Options)
@@ -138,7 +139,7 @@ func TestEpilogOfLostTaskDrainsNode(t *testing.T) {
 
 func TestRestartKillsHookOfCrashedAgent(t *testing.T) {
 	m := newManager(t, Config{Epilog: "/bin/true"})
-	cmd := exec.CommandContext(t.Context(), "sleep", "600")
+	cmd := osexec.CommandContext(t.Context(), "sleep", "600")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -147,5 +148,108 @@ func TestRestartKillsHookOfCrashedAgent(t *testing.T) {
 	New(m.Options)
 	if err := cmd.Wait(); err == nil {
 		t.Error("the hook was not killed")
+	}
+}
+
+func TestFailureOverLimitAdmitsOtherJobs(t *testing.T) {
+	m := newManager(t, Config{Prolog: writeScript(t, `test -z "$BAD"`)})
+	run := func(job string, env []string, overLimit ...string) error {
+		return m.RunProlog(t.Context(), Task{ID: job + ".r0", Env: env, Context: &pb.HookContext{JobKey: job, OverLimit: overLimit}})
+	}
+	if run("a", []string{"BAD=1"}) == nil || run("b", nil) == nil {
+		t.Fatal("the node accepted a task before the servers had judged the failure")
+	}
+	if err := run("b", nil, "a"); err != nil {
+		t.Fatalf("the node rejected a task although the failure is over the limit: %v", err)
+	}
+	if run("c", []string{"BAD=1"}, "a") == nil || run("b", nil, "a") == nil {
+		t.Error("the failure of a second job did not stop the node")
+	}
+	if all := New(m.Options).reported; len(all) != 2 || all[0].JobKey != "a" || all[1].TaskId != "c.r0" {
+		t.Errorf("after a restart, the node reports %v, want the failures of a and c", all)
+	}
+}
+
+func TestPrologFailureOfEarlierReleaseStillDrains(t *testing.T) {
+	m := newManager(t, Config{Prolog: "/bin/true"})
+	stored := map[string]any{"prolog": "no scratch", "prolog_until": time.Now().Add(time.Minute)}
+	if err := m.DataDir.WriteJSON(filepath.Join(dirName, failuresFile), stored); err != nil {
+		t.Fatal(err)
+	}
+	if got := New(m.Options).Failure().GetMessage(); got != "no scratch" {
+		t.Errorf("the failure is %q, want the stored failure", got)
+	}
+}
+
+func TestTasksOfAttemptShareHooks(t *testing.T) {
+	const prolog, epilog = "prolog \n", "epilog 0\n"
+	// A step names a task by its attempt and its rank.
+	for name, test := range map[string]struct{ steps, want string }{
+		"restart":         {"start:a0 start:a1 restart end:a0 restart end:a0 start:a2 end:a1 end:a2", prolog + epilog},
+		"last task":       {"start:a0 start:a1 end:a0", prolog},
+		"late task":       {"expect:a0 expect:a1 start:a0 end:a0 start:a1 end:a1", prolog + epilog},
+		"unstarted task":  {"expect:a0 expect:a1 start:a0 end:a0 end:a1", prolog + epilog},
+		"first failure":   {"start:a0 start:a1 fail:a0 restart end:a1", prolog + "epilog 7\n"},
+		"next attempt":    {"start:a0 end:a0 start:b0 end:b0", prolog + epilog + prolog + epilog},
+		"reused process":  {"start:a0 start:a1 reuse:a0 end:a1 restart start:b1 end:b0 end:b1", prolog + epilog},
+		"reuse after new": {"start:a0 start:b1 reuse:a0 end:b1 end:b0", prolog + prolog + epilog},
+	} {
+		log := filepath.Join(t.TempDir(), "log")
+		script := writeScript(t, `echo "$LLMOS_HOOK $LLMOS_EXIT_CODE" >> `+log)
+		m := newManager(t, Config{Prolog: script, Epilog: script, PerJob: true})
+		for step := range strings.FieldsSeq(test.steps) {
+			switch verb, id, _ := strings.Cut(step, ":"); verb {
+			case "expect":
+				m.ExpectTask(id, id[:1])
+			case "start":
+				if err := m.RunProlog(t.Context(), Task{ID: id, Attempt: id[:1]}); err != nil {
+					t.Fatal(err)
+				}
+			case "end":
+				m.RunEpilog(t.Context(), id, exec.Exit{State: exec.Succeeded}, func() {})
+			case "fail":
+				m.RunEpilog(t.Context(), id, exec.Exit{State: exec.Failed, Code: 7}, func() {})
+			case "reuse":
+				m.TransferEpilog(id, "b"+id[1:], "b")
+			case "restart":
+				m = New(m.Options)
+			}
+		}
+		if got, _ := os.ReadFile(log); string(got) != test.want {
+			t.Errorf("%s: the hooks ran as %q, want %q", name, got, test.want)
+		}
+	}
+}
+
+func TestInterruptedSharedPrologIsFollowedByEpilog(t *testing.T) {
+	log := filepath.Join(t.TempDir(), "log")
+	script := writeScript(t, `echo $LLMOS_HOOK >> `+log+`; test $(wc -l < `+log+`) -gt 1 || sleep 600`)
+	m := newManager(t, Config{Prolog: script, Epilog: script, PerJob: true})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	done := make(chan error, 2)
+	for _, id := range []string{"r0", "r1"} {
+		m.ExpectTask(id, "a")
+		go func() { done <- m.RunProlog(ctx, Task{ID: id, Attempt: "a"}) }()
+	}
+	wait.For(t, "the prolog to start", func() bool {
+		text, _ := os.ReadFile(log)
+		return len(text) > 0
+	})
+	cancel()
+	if first, second := <-done, <-done; first == nil || second == nil {
+		t.Fatal("a task started without the prolog")
+	}
+	m = New(m.Options)
+	for _, id := range []string{"r0", "r1"} {
+		m.RunEpilog(t.Context(), id, exec.Exit{State: exec.Stopped}, func() {})
+	}
+	for _, id := range []string{"r0", "r1"} {
+		if err := m.RunProlog(t.Context(), Task{ID: id, Attempt: "a"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, _ := os.ReadFile(log); string(got) != "prolog\nepilog\nprolog\n" {
+		t.Errorf("the hooks ran as %q, want an epilog between two prologs", got)
 	}
 }

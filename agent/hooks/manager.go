@@ -5,15 +5,12 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"time"
-
-	"google.golang.org/protobuf/proto"
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/datadir"
@@ -25,10 +22,7 @@ const (
 	maxRetryDelay = 10 * time.Minute
 )
 
-const (
-	dirName      = "hooks" // subdirectory of the data directory
-	failuresFile = "failures.json"
-)
+const dirName = "hooks" // subdirectory of the data directory
 
 // Options holds the settings and dependencies of a Manager.
 type Options struct {
@@ -37,8 +31,8 @@ type Options struct {
 	DataDir          *datadir.Dir
 	// IsJournaled reports whether the agent adopts the task, and therefore calls RunEpilog for it.
 	IsJournaled func(taskID string) bool
-	// Report receives the node's failure, or nil, after each change. It must not call the Manager.
-	Report func(*pb.HookFailure)
+	// Report receives the node's failures after each change. It must not call the Manager.
+	Report func([]*pb.HookFailure)
 	Log    *slog.Logger
 }
 
@@ -54,16 +48,9 @@ type Manager struct {
 
 	mu       sync.Mutex
 	failures failures
-	epilogs  map[string]*pendingEpilog // by task ID
-	reported *pb.HookFailure
-}
-
-// failures is the content of failuresFile. An empty message means that the hook is not failing.
-type failures struct {
-	Health      string    `json:"health,omitempty"`
-	Prolog      string    `json:"prolog,omitempty"`
-	PrologUntil time.Time `json:"prolog_until,omitzero"`  // when the node may try the next task
-	PrologCount int       `json:"prolog_count,omitempty"` // number of drains since the last success
+	epilogs  map[string]*pendingEpilog // by name
+	expected map[string]string         // attempt of each announced task that no epilog follows yet
+	reported []*pb.HookFailure
 }
 
 // New returns a manager with the state that the previous agent process stored. It reports a stored
@@ -71,7 +58,7 @@ type failures struct {
 func New(o Options) *Manager {
 	o.Timeout, o.HealthTimeout = cmp.Or(o.Timeout, DefaultTimeout), cmp.Or(o.HealthTimeout, DefaultHealthTimeout)
 	o.HealthInterval = cmp.Or(o.HealthInterval, DefaultHealthInterval)
-	m := &Manager{Options: o, dir: o.DataDir.Path(dirName), epilogs: map[string]*pendingEpilog{},
+	m := &Manager{Options: o, dir: o.DataDir.Path(dirName), epilogs: map[string]*pendingEpilog{}, expected: map[string]string{},
 		checking: make(chan struct{}, 1), checkSoon: make(chan struct{}, 1), retrySoon: make(chan struct{}, 1)}
 	if o.Prolog+o.Epilog+o.HealthCheck+o.Reboot != "" {
 		if err := os.MkdirAll(m.dir, 0o700); err != nil {
@@ -88,20 +75,7 @@ func New(o Options) *Manager {
 			m.loadEpilog(id)
 		}
 	}
-	if _, err := datadir.ReadJSON(filepath.Join(m.dir, failuresFile), &m.failures); err != nil {
-		o.Log.Warn("failed to read the recorded hook failures", "error", err)
-	}
-	f := m.failures
-	if o.Prolog == "" {
-		f = failures{Health: f.Health}
-	}
-	if o.HealthCheck == "" {
-		f.Health = ""
-	}
-	if latest := time.Now().Add(maxRetryDelay); f.PrologUntil.After(latest) { // the clock was set back
-		f.PrologUntil = latest
-	}
-	m.setFailures(f)
+	m.loadFailures()
 	return m
 }
 
@@ -120,8 +94,8 @@ func (m *Manager) Run(ctx context.Context) {
 func (m *Manager) ClearFailures() (cleared []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.failures.Prolog != "" {
-		cleared = append(cleared, m.failures.Prolog)
+	for _, p := range m.failures.Prologs {
+		cleared = append(cleared, p.Message)
 	}
 	for _, id := range m.failedEpilogs() {
 		cleared = append(cleared, m.epilogs[id].Failure)
@@ -146,41 +120,7 @@ func (m *Manager) RunReboot(ctx context.Context) error {
 func (m *Manager) Failure() *pb.HookFailure {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.reported
-}
-
-// setFailures stores f and reports the node's failure. m.mu must be held.
-func (m *Manager) setFailures(f failures) {
-	if f != m.failures {
-		m.failures = f
-		if err := m.DataDir.WriteJSON(filepath.Join(dirName, failuresFile), f); err != nil {
-			m.Log.Warn("failed to record a hook failure; the failure is lost if the agent restarts", "error", err)
-		}
-	}
-	m.publish()
-}
-
-// publish reports the node's failure if it has changed. The health check has the lowest precedence,
-// because the servers may ignore its failure. m.mu must be held.
-func (m *Manager) publish() {
-	var f *pb.HookFailure
-	switch failed := m.failedEpilogs(); {
-	case m.failures.Prolog != "":
-		f = &pb.HookFailure{Hook: pb.Hook_HOOK_PROLOG, Message: m.failures.Prolog}
-	case len(failed) > 0:
-		f = &pb.HookFailure{Hook: pb.Hook_HOOK_EPILOG, Message: m.epilogs[failed[0]].Failure}
-	case m.failures.Health != "":
-		f = &pb.HookFailure{Hook: pb.Hook_HOOK_HEALTH_CHECK, Message: m.failures.Health}
-	}
-	if !proto.Equal(f, m.reported) {
-		m.reported = f
-		m.Report(f)
-	}
-}
-
-// failedEpilogs returns the sorted IDs of the tasks whose epilog has failed. m.mu must be held.
-func (m *Manager) failedEpilogs() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.epilogs)), func(id string) bool { return m.epilogs[id].Failure == "" })
+	return Summary(m.reported)
 }
 
 func wake(c chan<- struct{}) {

@@ -9,132 +9,222 @@ import (
 	"slices"
 	"time"
 
+	"llmos/agent/exec"
 	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/datadir"
 )
 
-// This file runs the prolog and the epilog. A task's epilog is recorded before its prolog starts, and
-// the record is removed after the epilog succeeds. The epilog therefore runs at least once.
+// This file runs the prolog and the epilog. An epilog is recorded before its prolog starts, and the
+// record is removed after the epilog succeeds. The epilog therefore runs at least once.
 
-const epilogSuffix = ".epilog" // follows the task ID in the name of a pendingEpilog's file
+const epilogSuffix = ".epilog" // follows the name of a pendingEpilog in the name of its file
 
-// pendingEpilog is an epilog that has not succeeded yet.
+// Task describes a task to the prolog and the epilog.
+type Task struct {
+	ID string
+	// Attempt is the same for the tasks of one attempt of a job. See AttemptKey.
+	Attempt string
+	Env     []string
+	Context *pb.HookContext // nil if the servers predate the message
+}
+
+// pendingEpilog is an epilog that has not succeeded yet, with the tasks that it follows. Its name is
+// the ID of one of those tasks.
 type pendingEpilog struct {
-	Env     []string `json:"env"`
-	Failure string   `json:"failure,omitempty"` // empty until the epilog has failed
+	Env    []string `json:"env"`
+	JobKey string   `json:"job_key,omitempty"`
+	// Tasks lists the tasks that have not ended. The last task stays in the list, so that the next
+	// agent process repeats an interrupted epilog.
+	Tasks []string `json:"tasks,omitempty"`
+	// Attempt is set if the other tasks of that attempt share the prolog and the epilog.
+	Attempt    string   `json:"attempt,omitempty"`
+	PrologDone bool     `json:"prolog_done,omitempty"` // set only with Attempt
+	FailedExit []string `json:"failed_exit,omitempty"` // the exit variables of the first task that failed
 
-	retries int
-	retryAt time.Time
+	Failure  string `json:"failure,omitempty"`   // empty until the epilog has failed
+	FailedMS int64  `json:"failed_ms,omitempty"` // time of the first failure
+
+	name        string
+	busy        chan struct{} // closed when the prolog or the first run of the epilog ends; nil otherwise
+	prologErr   error
+	ending      bool // the last task has ended
+	interrupted bool // the previous agent process did not finish the shared prolog
+	retries     int
+	retryAt     time.Time
 }
 
 // HasTaskHooks reports whether the node has a prolog or an epilog.
 func (m *Manager) HasTaskHooks() bool { return m != nil && (m.Prolog != "" || m.Epilog != "") }
 
-// RunProlog runs the prolog with the environment variables that describe a task. The task must not
-// start after an error. In either case, the caller must call RunEpilog when the task has ended.
-func (m *Manager) RunProlog(ctx context.Context, taskID string, env []string) error {
-	if err := m.admitTask(taskID, env); err != nil || m.Prolog == "" {
+// RunProlog runs the prolog for a task, or waits for the prolog that the task shares with its attempt.
+// The task must not start after an error. In either case, the caller must call RunEpilog when the task
+// has ended.
+func (m *Manager) RunProlog(ctx context.Context, t Task) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	e, err := m.admitTask(ctx, t)
+	if err != nil {
 		return err
 	}
-	err := m.run(ctx, pb.Hook_HOOK_PROLOG, m.Prolog, m.Timeout, append(slices.Clip(env), "SLURM_SCRIPT_CONTEXT=prolog_slurmd"))
+	if e.PrologDone || e.prologErr != nil || m.Prolog == "" {
+		return e.prologErr
+	}
+	started := time.Now()
+	defer e.markBusy()()
+	err = m.runUnlocked(ctx, pb.Hook_HOOK_PROLOG, m.Prolog, append(slices.Clip(e.Env), "SLURM_SCRIPT_CONTEXT=prolog_slurmd"))
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	switch f := m.failures; {
-	case f.Prolog != "": // the prolog of another task has failed in the meantime
-	case err == nil:
-		m.setFailures(failures{Health: f.Health})
-	default:
-		m.setFailures(failures{Health: f.Health, Prolog: err.Error(), PrologCount: f.PrologCount + 1,
-			PrologUntil: time.Now().Add(backoff.Delay(minRetryDelay, maxRetryDelay, f.PrologCount))})
-		wake(m.retrySoon)
+	m.recordPrologResult(t, started, err)
+	e.prologErr = err
+	if err == nil && e.Attempt != "" {
+		e.PrologDone = true
+		m.saveEpilogOrWarn(e)
 	}
 	return err
 }
 
-// admitTask records the task's epilog. It rejects a task that the servers placed before they learned
-// of a failed prolog or epilog.
-func (m *Manager) admitTask(taskID string, env []string) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if f := m.reported; f != nil && f.Hook != pb.Hook_HOOK_HEALTH_CHECK {
-		return fmt.Errorf("the node is drained, because %s", f.Message)
+// admitTask returns the recorded epilog that follows the task. m.mu must be held, and is released
+// while another task of the attempt runs a hook.
+func (m *Manager) admitTask(ctx context.Context, t Task) (*pendingEpilog, error) {
+	e, err := m.awaitShared(ctx, t.Attempt)
+	if err != nil {
+		return nil, err
 	}
-	if m.Epilog == "" {
-		return nil
+	if e != nil {
+		m.addExpectedTasks(e)
+		e.addTask(t.ID)
+	} else if err := m.checkAdmission(t); err != nil {
+		return nil, err
+	} else {
+		e = &pendingEpilog{name: t.ID, Env: t.Env, JobKey: t.Context.GetJobKey(), Tasks: []string{t.ID}}
+		if m.PerJob {
+			e.Attempt = t.Attempt
+			e.PrologDone = m.Prolog == ""
+		}
 	}
-	e := &pendingEpilog{Env: env}
-	if err := m.DataDir.WriteJSON(epilogFile(taskID), e); err != nil {
-		return fmt.Errorf("cannot record the task's epilog: %w", err)
+	if m.Epilog == "" && e.Attempt == "" {
+		return e, nil // nothing follows the prolog
 	}
-	m.epilogs[taskID] = e
+	if err := m.DataDir.WriteJSON(epilogFile(e.name), e); err != nil {
+		return nil, fmt.Errorf("cannot record the task's epilog: %w", err)
+	}
+	m.epilogs[e.name] = e
+	m.publish() // e can replace the failed epilog of a task that starts over
+	return e, nil
+}
+
+// checkAdmission rejects a task that the servers placed before they learned of a failed prolog or
+// epilog. m.mu must be held.
+func (m *Manager) checkAdmission(t Task) error {
+	for _, f := range m.reported {
+		if f.Hook != pb.Hook_HOOK_HEALTH_CHECK && !slices.Contains(t.Context.GetOverLimit(), f.JobKey) {
+			return fmt.Errorf("the node is drained, because %s", f.Message)
+		}
+	}
 	return nil
 }
 
-// HasPendingEpilog reports whether RunEpilog would run the epilog for a task.
-func (m *Manager) HasPendingEpilog(taskID string) bool {
-	if m == nil {
-		return false
+// RunEpilog ends a task, and runs the pending epilog unless the epilog also follows another task. It
+// calls onStart before the epilog runs. A failed epilog is retried in the background. If ctx is
+// canceled, the epilog stays pending.
+func (m *Manager) RunEpilog(ctx context.Context, taskID string, exit exec.Exit, onStart func()) {
+	if m == nil || ctx.Err() != nil {
+		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	e := m.epilogs[taskID]
-	return e != nil && e.Failure == ""
-}
-
-// RunEpilog runs the pending epilog of a task, if any. exitEnv describes how the task ended. A failed
-// epilog is retried in the background. If ctx is canceled, the epilog stays pending.
-func (m *Manager) RunEpilog(ctx context.Context, taskID string, exitEnv []string) {
-	if m.HasPendingEpilog(taskID) {
-		m.tryEpilog(ctx, taskID, exitEnv)
-	}
-}
-
-func (m *Manager) tryEpilog(ctx context.Context, taskID string, exitEnv []string) {
-	m.mu.Lock()
-	e := m.epilogs[taskID]
-	m.mu.Unlock()
+	e := m.endTask(taskID, exit)
 	if e == nil {
 		return
 	}
-	env := slices.Concat(e.Env, exitEnv)
-	err := m.run(ctx, pb.Hook_HOOK_EPILOG, m.Epilog, m.Timeout, append(slices.Clip(env), "SLURM_SCRIPT_CONTEXT=epilog_slurmd"))
+	if m.Epilog == "" {
+		m.removeEpilog(e.name)
+		return
+	}
+	e.ending = true
+	defer e.markBusy()()
+	m.mu.Unlock()
+	onStart()
 	m.mu.Lock()
-	defer m.mu.Unlock()
+	exitEnv := e.FailedExit
+	if exitEnv == nil {
+		exitEnv = describeExitEnv(exit)
+	}
+	m.tryEpilog(ctx, e, exitEnv)
+}
+
+// tryEpilog runs an epilog once. m.mu must be held, and is released while the epilog runs.
+func (m *Manager) tryEpilog(ctx context.Context, e *pendingEpilog, exitEnv []string) {
+	env := slices.Concat(e.Env, exitEnv)
+	err := m.runUnlocked(ctx, pb.Hook_HOOK_EPILOG, m.Epilog, append(slices.Clip(env), "SLURM_SCRIPT_CONTEXT=epilog_slurmd"))
 	switch {
-	case m.epilogs[taskID] != e: // an operator has cleared the failure
+	case m.epilogs[e.name] != e: // an operator has cleared the failure
 	case err == nil:
-		m.removeEpilog(taskID)
+		m.removeEpilog(e.name)
 	case ctx.Err() == nil:
-		next := &pendingEpilog{Env: env, Failure: err.Error(), retries: e.retries + 1, retryAt: time.Now().Add(backoff.Delay(minRetryDelay, maxRetryDelay, e.retries))}
-		m.epilogs[taskID] = next
-		if err := m.DataDir.WriteJSON(epilogFile(taskID), next); err != nil {
-			m.Log.Warn("failed to record the failure of an epilog", "task", taskID, "error", err)
+		e.Env = env
+		e.Attempt = ""
+		e.Failure = err.Error()
+		if e.FailedMS == 0 {
+			e.FailedMS = time.Now().UnixMilli()
 		}
+		e.retryAt = time.Now().Add(backoff.Delay(minRetryDelay, maxRetryDelay, e.retries))
+		e.retries++
+		m.saveEpilogOrWarn(e)
 		wake(m.retrySoon)
 	}
 	m.publish()
 }
 
+// runUnlocked runs a prolog or an epilog. m.mu must be held, and is released while the hook runs.
+func (m *Manager) runUnlocked(ctx context.Context, hook pb.Hook, program string, env []string) error {
+	m.mu.Unlock()
+	defer m.mu.Lock()
+	return m.run(ctx, hook, program, m.Timeout, env)
+}
+
 // TransferEpilog moves a pending epilog to the task that inherits the processes of an ended task.
-func (m *Manager) TransferEpilog(fromID, toID string) {
+func (m *Manager) TransferEpilog(fromID, toID, toAttempt string) {
 	if m == nil {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	e := m.epilogs[fromID]
+	e := m.epilogOfTask(fromID)
 	if e == nil {
 		return
 	}
-	delete(m.epilogs, fromID)
-	m.epilogs[toID] = e
-	if err := os.Rename(m.DataDir.Path(epilogFile(fromID)), m.DataDir.Path(epilogFile(toID))); err != nil {
-		m.Log.Warn("failed to record the epilog of a task that reuses processes", "task", toID, "error", err)
+	e.removeTask(fromID)
+	if shared := m.sharedEpilog(toAttempt); shared != nil && shared != e && !shared.ending {
+		shared.addTask(toID)
+		m.saveEpilogOrWarn(shared)
+	} else {
+		e.addTask(toID)
+		if e.Attempt != "" {
+			e.Attempt = toAttempt
+		}
 	}
+	if len(e.Tasks) == 0 {
+		m.removeEpilog(e.name)
+		return
+	}
+	if e.name == fromID && slices.Contains(e.Tasks, toID) {
+		m.renameEpilog(e, toID)
+	}
+	m.saveEpilogOrWarn(e)
+}
+
+// renameEpilog gives an epilog a new name. m.mu must be held.
+func (m *Manager) renameEpilog(e *pendingEpilog, name string) {
+	if err := os.Rename(m.DataDir.Path(epilogFile(e.name)), m.DataDir.Path(epilogFile(name))); err != nil {
+		m.Log.Warn("failed to rename the epilog of a task that reuses processes", "task", name, "error", err)
+		return
+	}
+	delete(m.epilogs, e.name)
+	e.name = name
+	m.epilogs[name] = e
 }
 
 // runRetries ends the drain after a failed prolog and repeats failed epilogs, each when it is due. A
@@ -142,8 +232,8 @@ func (m *Manager) TransferEpilog(fromID, toID string) {
 func (m *Manager) runRetries(ctx context.Context) {
 	for ctx.Err() == nil {
 		due, next := m.dueRetries(time.Now())
-		for _, id := range due {
-			m.tryEpilog(ctx, id, nil)
+		for _, name := range due {
+			m.retryEpilog(ctx, name)
 		}
 		if len(due) > 0 {
 			continue
@@ -156,49 +246,75 @@ func (m *Manager) runRetries(ctx context.Context) {
 	}
 }
 
-// dueRetries clears an expired prolog failure. It returns the tasks whose epilog is due, and the time
-// until the next retry.
+func (m *Manager) retryEpilog(ctx context.Context, name string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if e := m.epilogs[name]; e != nil && e.Failure != "" {
+		m.tryEpilog(ctx, e, nil)
+	}
+}
+
+// dueRetries clears the expired prolog failures. It returns the names of the epilogs that are due, and
+// the time until the next retry.
 func (m *Manager) dueRetries(now time.Time) (due []string, next time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	next = maxRetryDelay
-	if f := m.failures; f.Prolog != "" && f.PrologUntil.After(now) {
-		next = f.PrologUntil.Sub(now)
-	} else if f.Prolog != "" {
-		m.setFailures(failures{Health: f.Health, PrologCount: f.PrologCount})
+	f := m.failures
+	f.Prologs = slices.DeleteFunc(slices.Clone(f.Prologs), func(p prologFailure) bool { return !p.Until.After(now) })
+	m.setFailures(f)
+	for _, p := range f.Prologs {
+		next = min(next, p.Until.Sub(now))
 	}
-	for _, id := range m.failedEpilogs() {
-		if wait := m.epilogs[id].retryAt.Sub(now); wait > 0 {
+	for _, name := range m.failedEpilogs() {
+		if wait := m.epilogs[name].retryAt.Sub(now); wait > 0 {
 			next = min(next, wait)
 		} else {
-			due = append(due, id)
+			due = append(due, name)
 		}
 	}
 	return due, next
 }
 
-func epilogFile(taskID string) string { return filepath.Join(dirName, taskID+epilogSuffix) }
+func epilogFile(name string) string { return filepath.Join(dirName, name+epilogSuffix) }
 
 // loadEpilog loads an epilog that the previous agent process recorded. m.mu must be held.
-func (m *Manager) loadEpilog(taskID string) {
-	e := &pendingEpilog{}
-	if _, err := datadir.ReadJSON(m.DataDir.Path(epilogFile(taskID)), e); err != nil || m.Epilog == "" {
+func (m *Manager) loadEpilog(name string) {
+	e := &pendingEpilog{name: name}
+	_, err := datadir.ReadJSON(m.DataDir.Path(epilogFile(name)), e)
+	if len(e.Tasks) == 0 { // a record of an earlier release
+		e.Tasks = []string{name}
+	}
+	journaled := slices.DeleteFunc(slices.Clone(e.Tasks), func(id string) bool { return !m.IsJournaled(id) })
+	sharesProlog := e.Attempt != "" && len(journaled) > 0
+	if err != nil || m.Epilog == "" && !sharesProlog {
 		// An epilog without its task's variables could remove the files of other tasks.
-		m.Log.Warn("skipping an epilog that is unreadable or no longer configured", "task", taskID, "error", err)
-		m.removeEpilog(taskID)
+		m.Log.Warn("skipping an epilog that is unreadable or no longer configured", "task", name, "error", err)
+		m.removeEpilog(name)
 		return
 	}
-	if e.Failure == "" && !m.IsJournaled(taskID) {
-		// The delay lets the agent kill the task's remaining processes first.
-		e.Failure, e.retryAt = "the epilog of a lost task has not run yet", time.Now().Add(minRetryDelay)
+	if len(journaled) > 0 {
+		e.Tasks = journaled
+		e.interrupted = e.Attempt != "" && !e.PrologDone
+	} else if e.Failure == "" {
+		e.Failure = "the epilog of a lost task has not run yet"
+		e.Attempt = ""
+		e.retryAt = time.Now().Add(minRetryDelay) // lets the agent kill the task's remaining processes first
 	}
-	m.epilogs[taskID] = e
+	m.epilogs[name] = e
 }
 
-// removeEpilog forgets a task's epilog. m.mu must be held.
-func (m *Manager) removeEpilog(taskID string) {
-	delete(m.epilogs, taskID)
-	if err := os.Remove(m.DataDir.Path(epilogFile(taskID))); err != nil && !errors.Is(err, os.ErrNotExist) {
-		m.Log.Warn("failed to remove the record of an epilog; the epilog runs again if the agent restarts", "task", taskID, "error", err)
+// saveEpilogOrWarn updates the record of an epilog. m.mu must be held.
+func (m *Manager) saveEpilogOrWarn(e *pendingEpilog) {
+	if err := m.DataDir.WriteJSON(epilogFile(e.name), e); err != nil {
+		m.Log.Warn("failed to update the record of an epilog; a hook may run again if the agent restarts", "task", e.name, "error", err)
+	}
+}
+
+// removeEpilog forgets an epilog. m.mu must be held.
+func (m *Manager) removeEpilog(name string) {
+	delete(m.epilogs, name)
+	if err := os.Remove(m.DataDir.Path(epilogFile(name))); err != nil && !errors.Is(err, os.ErrNotExist) {
+		m.Log.Warn("failed to remove the record of an epilog; the epilog runs again if the agent restarts", "task", name, "error", err)
 	}
 }

@@ -13,9 +13,9 @@ func (s Site) HostAccount(a *pb.Assignment) (*user.User, error) {
 	return lookupUser(s.effectiveUserName(a))
 }
 
-// DeviceSelectionEnv returns the NAME=VALUE entries that select the task's devices.
-func (s Site) DeviceSelectionEnv(a *pb.Assignment) (env []string) {
-	for _, v := range s.visibleDeviceEnv(a.GetAllocation().GetDevices()).variables {
+// DeviceSelectionEnv returns the NAME=VALUE entries that select the granted devices.
+func (s Site) DeviceSelectionEnv(grants []*pb.DeviceGrant) (env []string) {
+	for _, v := range s.visibleDeviceEnv(grants).variables {
 		env = append(env, v.name+"="+v.value)
 	}
 	return env

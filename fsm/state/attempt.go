@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -123,4 +124,17 @@ func (t *Txn) pruneTasks(jobID string, epoch uint64) {
 			t.attempts.removeRecord(key)
 		}
 	}
+}
+
+// RestartCount returns Slurm's restart count for a job's latest attempt. An attempt that never started
+// counts only if it was requeued.
+func (s *State) RestartCount(job *pb.Job) int32 {
+	count := int32(compat.AttemptCount(job)) - 1
+	for attempt := range s.Attempts(job.Id) {
+		first := s.Task(TaskID(job.Id, attempt.Epoch, 0))
+		if attempt.Epoch != job.Epoch && first != nil && first.StartedMs == 0 && attempt.Eviction != pb.EvictionKind_EVICTION_KIND_REQUEUE {
+			count--
+		}
+	}
+	return count
 }

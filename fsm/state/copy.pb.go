@@ -343,6 +343,8 @@ func CopyJob(m *pb.Job) *pb.Job {
 		PersonalSecrets:   m.PersonalSecrets,
 		OtherAuthor:       m.OtherAuthor,
 		ElementNotices:    m.ElementNotices,
+		HookHold:          m.HookHold,
+		HookDrains:        m.HookDrains,
 	}
 }
 
@@ -444,6 +446,8 @@ func CopyNode(m *pb.Node) *pb.Node {
 		CanReboot:       m.CanReboot,
 		LastMaintenance: m.LastMaintenance,
 		LocalData:       m.LocalData,
+		HookFailures:    m.HookFailures,
+		HasTaskHooks:    m.HasTaskHooks,
 	}
 }
 

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 
 	pb "llmos/proto/llmos/v1"
@@ -37,9 +38,22 @@ func ExplainHold(of QueueGetter, j *pb.Job) *pb.Explanation {
 	switch {
 	case !IsJobHeld(of, j):
 		return nil
+	case j.HookHold != "":
+		return ExplainHookHold(j)
 	case j.Held:
 		return &pb.Explanation{Reason: "the job is held", Remedy: fmt.Sprintf("to release the job, run: llmos update %s --release", j.Id)}
 	}
 	return &pb.Explanation{Reason: "queue " + findHeldQueue(of, JobQueue(j.Spec)) + " is held, so running jobs continue but no new jobs start",
 		Remedy: "ask the queue's operator to remove held from the queue file and run: llmos queue apply FILE"}
+}
+
+// HookHoldReason returns the reason for the hold of a job with Job.hook_hold. Events store the text.
+func HookHoldReason(j *pb.Job) string {
+	return "the job is held, because its prolog or epilog failed on too many nodes; " + j.HookHold
+}
+
+// ExplainHookHold returns the reason and the remedy for a job with Job.hook_hold.
+func ExplainHookHold(j *pb.Job) *pb.Explanation {
+	return &pb.Explanation{Reason: HookHoldReason(j),
+		Remedy: fmt.Sprintf("fix the cause or contact an operator; then, to release the job, run: llmos update %s --release", cmp.Or(j.Parent, j.Id))}
 }

@@ -2,6 +2,8 @@ package state
 
 import (
 	"cmp"
+	"fmt"
+	"slices"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -19,6 +21,30 @@ func HealthDrainLimit(c *pb.SchedulerConfig, nodes int) int {
 		return 0
 	}
 	return max(nodes*percent/100, 1)
+}
+
+// JobDrainLimit returns how many nodes the prolog and epilog failures of one job may drain. The limit
+// is at least 1, because a broken node that stays in service would get every job held.
+func JobDrainLimit(c *pb.SchedulerConfig, nodes int) int { return max(HealthDrainLimit(c, nodes), 1) }
+
+// HookRelations lists the relations in which a job shares the JobDrainLimit of its owner.
+var HookRelations = []Relation{Child, Spare, Service, Evaluation}
+
+// HookRoot returns the job toward whose JobDrainLimit the hook failures of j count.
+func HookRoot(job func(id string) *pb.Job, j *pb.Job) *pb.Job {
+	for range maxOwnerDepth {
+		link := JobOwner(j)
+		if !slices.Contains(HookRelations, link.Relation) || job(link.JobID) == nil {
+			break
+		}
+		j = job(link.JobID)
+	}
+	return j
+}
+
+// HookJobKey returns HookFailure.job_key for a HookRoot. The key does not reveal the job's name.
+func HookJobKey(root *pb.Job) string {
+	return fmt.Sprintf("%d.%d", root.GetSubmitIndex(), root.GetSubmitOrdinal())
 }
 
 // HookStatus summarizes the nodes that report a hook failure. It returns nil if there are none.

@@ -120,6 +120,8 @@ const (
 	RemovalLoss = 9
 	// BillingEnd charges a task when the task is lost, and charges nothing afterward.
 	BillingEnd = 9
+	// JobHookLimit limits the nodes that the prolog and epilog of one job drain, and then holds the job.
+	JobHookLimit = 9
 	// WrittenFiles stores the files that tasks write, and does not retry a job whose output is missing.
 	WrittenFiles = 9
 	// LostResume fails a pending job that resumes from a lost checkpoint.

@@ -16,6 +16,9 @@ const (
 // of security.multi_team.
 const DefaultPriority = 50
 
+// HookFailures is the maximum number of hook failures that a node reports (fsm).
+const HookFailures = 16
+
 // Limits per job.
 const (
 	SpecBytes       = 768 << 10   // spec as submitted

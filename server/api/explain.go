@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"llmos/fsm/access"
@@ -63,6 +64,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	if req.GetLogs() {
 		s.explainFailures(ctx, st, job, x)
 	}
+	explainHookHold(job, x)
 	if job.LastRejection != "" {
 		x.Reason += "; " + job.LastRejection
 	}
@@ -79,6 +81,20 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		x.Details = append(x.Details, fmt.Sprintf("attempt %d ended: %s", compat.AttemptNumber(job, last.Epoch), last.Cause))
 	}
 	return x, nil
+}
+
+// explainHookHold adds the hold after hook failures to x. That hold also applies to running jobs,
+// services and cron jobs, whose explanations do not otherwise mention holds.
+func explainHookHold(job *pb.Job, x *pb.Explanation) {
+	if job.HookHold == "" || job.StopRequested {
+		return
+	}
+	hold := state.ExplainHookHold(job)
+	if !strings.Contains(x.Reason, hold.Reason) {
+		x.Reason += "; " + hold.Reason
+	}
+	x.Remedy = hold.Remedy
+	x.ExpectedStartMs = 0
 }
 
 // explainOwnedServices adds the state of a running job's services to x.

@@ -7,7 +7,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
-	"llmos/proto/compat"
 	"llmos/proto/fault"
 	"llmos/proto/indices"
 	"llmos/proto/limits"
@@ -70,13 +69,7 @@ func slurmTaskFiles(st *state.State, keys *keyring.Manager, job *pb.Job) ([]*pb.
 
 func describeSlurmAllocation(st *state.State, job *pb.Job) *pb.SlurmAllocation {
 	a := &pb.SlurmAllocation{Spec: job.Spec.Slurm, Number: job.Number, Queue: state.JobQueue(job.Spec), Cluster: st.Cluster().GetName(),
-		Restarts: int32(compat.AttemptCount(job)) - 1, TimeLimitMs: job.Spec.TimeLimitMs}
-	for attempt := range st.Attempts(job.Id) {
-		first := st.Task(state.TaskID(job.Id, attempt.Epoch, 0))
-		if attempt.Epoch != job.Epoch && first != nil && first.StartedMs == 0 && attempt.Eviction != pb.EvictionKind_EVICTION_KIND_REQUEUE {
-			a.Restarts--
-		}
-	}
+		Restarts: st.RestartCount(job), TimeLimitMs: job.Spec.TimeLimitMs}
 	if parent := st.Job(job.Parent); parent.GetSpec().GetArray() != nil {
 		a.ArrayNumber, a.ArrayIndex, a.ArrayIndices = parent.Number, job.ArrayIndex, indices.Of(parent.Spec.Array).String()
 	}

@@ -138,6 +138,7 @@ type Controller struct {
 
 	draining          drainTracker // replica tasks finishing their requests before a stop
 	transfers         transferState
+	nodeLists         nodeListCache
 	pastUsageCache    decayedUsageCache
 	sizing            elasticSizingState
 	history           *predict.RuntimeHistory // run times of finished jobs

@@ -331,6 +331,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		if k.sentWarningMS = c.dueWarningMS(t); k.sentWarningMS != 0 {
 			a.WarningSignal, a.WarningAtMs = j.Spec.Warning.GetSignal(), k.sentWarningMS
 		}
+		a.Hooks = c.hookContext(s, t, j)
 		a.Owner = access.CacheOwner(j)
 		a.User, a.JobNumber = cmp.Or(c.guard.UserName(c.st, j.User), j.User), j.Number
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))

@@ -11,7 +11,7 @@ import (
 
 // healthDrainSetting is a percentage. 0% is stored as -1, because 0 selects the default.
 var healthDrainSetting = &SchedulerSetting{Key: "health.max_drained", Default: "20%",
-	Description: "share of the nodes that failed health checks may drain; any value above 0% allows at least one node",
+	Description: "share of the nodes that failed health checks may drain, and that the prolog and epilog of one job may drain; any value above 0% allows at least one node",
 	get: func(c *pb.SchedulerConfig) string {
 		if c.GetHealthDrainPercent() == 0 {
 			return ""

@@ -24,6 +24,7 @@ func PoolNode(st *state.State, p *pb.Pool) *pb.Node {
 	if p.Sample != nil {
 		n = state.CopyNode(p.Sample)
 		n.Addr, n.Host, n.PoolHost, n.Drain, n.Departure, n.HookFailure, n.Strays, n.Unfit = "", "", "", nil, nil, nil, nil, ""
+		n.HookFailures = nil
 	} else {
 		n = NodeWithShape(p.Spec)
 		n.TaskPlatform = MostCommonPlatform(st.Nodes())

@@ -125,3 +125,70 @@ func TestHungHooksDrainOnlyShareOfCluster(t *testing.T) {
 		t.Errorf("an agent with a directory as its prolog returned %v, want exit code 2", s)
 	}
 }
+
+func TestOneJobDrainsOnlyShareOfCluster(t *testing.T) {
+	skipIfShort(t)
+	d := hookDir{t, t.TempDir()}
+	script := d.script("hook", `[ ! -e $LLMOS_HOOK-$LLMOS_JOB_NAME ] || { echo no project directory; exit 1; }`)
+	args := []string{"--prolog", script, "--epilog", script}
+	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 3, Devices: "1xH100-80GB", AgentArgs: func(int) []string { return args }}, testTimeout)
+	submit := func(name, fields string) {
+		mustRun(t, c, "run", writeJobFile(t, "name: "+name+"\n"+fields+"\nresources: {gpus: 1, cpu: 100m}\ncommand: [\"true\"]\n"))
+	}
+	repairAll := func() {
+		for _, agent := range c.Agents {
+			mustRun(t, c, "repair", agent.Name)
+		}
+		wait.For(t, "the failures to end", func() bool { return !strings.Contains(mustRun(t, c, "status"), "no project directory") })
+	}
+
+	d.create("prolog-sweep")
+	submit("sweep", "array: 5")
+	c.WaitForOutput("llmos update sweep-1 --release", "why", "sweep-1")
+	c.WaitForOutput("the prolog exited with code 1: no project directory", "why", "sweep-1_4")
+	if status := mustRun(t, c, "status"); strings.Count(status, "is drained") > 1 {
+		t.Errorf("the array drained more than one node:\n%s", status)
+	}
+	d.remove("prolog-sweep")
+	mustRun(t, c, "update", "sweep-1", "--release")
+	repairAll()
+	c.waitForSuccess("sweep-1")
+
+	// The agents keep retrying the failed epilogs, and two of the nodes still run other jobs.
+	d.create("epilog-gang")
+	submit("gang", "count: 3")
+	c.waitForSuccess("gang-1")
+	submit("other", "count: 2")
+	c.waitForSuccess("other-1")
+	status := mustRun(t, c, "status")
+	if strings.Count(status, "is drained") != 1 || strings.Count(status, "still accepts tasks") != 2 {
+		t.Errorf("llmos status printed:\n%swant 1 drained node and 2 nodes over the limit", status)
+	}
+	repairAll()
+}
+
+func TestJobScopeRunsHooksOncePerNode(t *testing.T) {
+	skipIfShort(t)
+	d := hookDir{t, t.TempDir()}
+	script := d.script("hook", `env > $LLMOS_HOOK.env; echo "$LLMOS_HOOK $SLURM_JOB_GPUS" >> log`)
+	args := []string{"--prolog", script, "--epilog", script, "--hook-scope", "job"}
+	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 1, Devices: "2xH100-80GB", AgentArgs: func(int) []string { return args }}, testTimeout)
+	agent := c.Agents[0]
+	job := c.submit(c.newJobSpec("train", 2, 1))
+	c.waitForRunning(job)
+	agent.Kill()
+	c.Must(agent.Start())
+	c.finishJob("train")
+	c.waitForSuccess(job)
+	if got, want := d.read("log"), "prolog 0,1\nepilog 0,1\n"; got != want {
+		t.Errorf("the hooks ran as %q, want %q", got, want)
+	}
+	for _, want := range []string{"LLMOS_RANK=0", "SLURM_NODELIST=" + agent.Name, "SLURM_JOB_NUM_NODES=1", "SLURM_JOB_RESTART_COUNT=0", "SLURM_JOB_ACCOUNT=default"} {
+		if env := d.read("epilog.env"); !strings.Contains(env, want+"\n") {
+			t.Errorf("the epilog did not get %s:\n%s", want, env)
+		}
+	}
+	if s := runProgram(t, nil, c.LLMOS(), "agent", "--data-dir", t.TempDir(), "--hook-scope", "node"); s.code != 2 || !strings.Contains(s.stderr, "must be task or job") {
+		t.Errorf("an agent with an invalid scope returned %v, want exit code 2", s)
+	}
+}

@@ -16,6 +16,7 @@ import (
 type hookFlags struct {
 	prolog, epilog, healthCheck, reboot    string
 	timeout, healthTimeout, healthInterval string
+	scope                                  string
 }
 
 func (h *hookFlags) addFlags(f *pflag.FlagSet) {
@@ -23,6 +24,7 @@ func (h *hookFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&h.epilog, "epilog", "", "run this executable `FILE` as the agent's user after each task; a failure drains the node")
 	f.StringVar(&h.healthCheck, "health-check", "", "run this executable `FILE` periodically as the agent's user; a failure drains the node until the check passes")
 	f.StringVar(&h.reboot, "reboot-program", "", "allow \"llmos maintain --reboot\" to reboot the host with this executable `FILE`, such as /sbin/reboot")
+	f.StringVar(&h.scope, "hook-scope", "task", "run the prolog and the epilog once for each `SCOPE`: task, or job for all tasks of a job's attempt on this node, as in Slurm")
 	f.StringVar(&h.timeout, "hook-timeout", "5m", "kill a prolog, epilog or reboot program that runs longer than `DURATION`")
 	f.StringVar(&h.healthTimeout, "health-timeout", "1m", "kill and fail a health check that runs longer than `DURATION`")
 	f.StringVar(&h.healthInterval, "health-interval", "5m", "wait for `DURATION` between health checks")
@@ -30,6 +32,10 @@ func (h *hookFlags) addFlags(f *pflag.FlagSet) {
 }
 
 func (a *app) hookConfig(h *hookFlags) (cfg hooks.Config, err error) {
+	if h.scope != "" && h.scope != "task" && h.scope != "job" {
+		return cfg, invalidInputf("invalid scope %q: must be task or job", h.scope).At("--hook-scope", 0)
+	}
+	cfg.PerJob = h.scope == "job"
 	for _, p := range []struct {
 		path string
 		into *string

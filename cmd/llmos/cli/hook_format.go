@@ -15,9 +15,21 @@ func formatHookStatus(h *pb.HookStatus) (lines []string) {
 	if more := int(h.GetFailing()) - len(lines); more > 0 {
 		lines = append(lines, fmt.Sprintf("hooks also fail on %s; to list all nodes, run: llmos nodes", humanize.Plural(more, "other node")))
 	}
-	if h.GetOverLimit() > 0 {
+	var overHealthLimit, overJobLimit bool
+	for _, n := range h.GetNodes() {
+		if n.Failure.GetOverLimit() {
+			overJobLimit = true
+		} else if !n.Drained {
+			overHealthLimit = true
+		}
+	}
+	if overHealthLimit {
 		lines = append(lines, fmt.Sprintf("health checks may drain at most %s, which leaves %s in service; to raise the limit, run: llmos config set health.max_drained=PERCENT",
 			humanize.Plural(int(h.DrainLimit), "node"), humanize.Plural(int(h.OverLimit), "failing node")))
+	}
+	if overJobLimit {
+		lines = append(lines, fmt.Sprintf("the prolog and epilog of one job may drain at most %s, and then the job is held; to see the pending jobs, run: llmos ps",
+			humanize.Plural(max(int(h.DrainLimit), 1), "node")))
 	}
 	return lines
 }
@@ -25,6 +37,9 @@ func formatHookStatus(h *pb.HookStatus) (lines []string) {
 func formatHookFailure(node string, drained bool, f *pb.HookFailure) string {
 	if drained {
 		return node + " is drained: " + sanitizeLine(f.GetMessage())
+	}
+	if f.GetOverLimit() {
+		return node + " still accepts tasks, because the same job also failed on other nodes: " + sanitizeLine(f.GetMessage())
 	}
 	return node + " is over the drain limit and still accepts tasks: " + sanitizeLine(f.GetMessage())
 }

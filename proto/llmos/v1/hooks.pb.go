@@ -82,9 +82,20 @@ func (Hook) EnumDescriptor() ([]byte, []int) {
 
 // HookFailure describes a failed run of a hook.
 type HookFailure struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Hook          Hook                   `protobuf:"varint,1900,opt,name=hook,proto3,enum=llmos.v1.Hook" json:"hook,omitempty"`
-	Message       string                 `protobuf:"bytes,1901,opt,name=message,proto3" json:"message,omitempty"` // How the hook failed, with the last line of its output.
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Hook    Hook                   `protobuf:"varint,1900,opt,name=hook,proto3,enum=llmos.v1.Hook" json:"hook,omitempty"`
+	Message string                 `protobuf:"bytes,1901,opt,name=message,proto3" json:"message,omitempty"` // How the hook failed, with the last line of its output.
+	// For a prolog or epilog: an opaque key for the job, which an array shares with its elements. If
+	// empty, no job's limit applies to the failure.
+	JobKey string `protobuf:"bytes,1902,opt,name=job_key,json=jobKey,proto3" json:"job_key,omitempty"`
+	// With job_key: the task whose hook failed. The servers do not store the ID, because all users can
+	// read a node's record.
+	TaskId string `protobuf:"bytes,1903,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`
+	// With job_key: when a hook of the job last failed on the node, by the agent's clock. The retries
+	// of an epilog do not change the time.
+	FailedMs int64 `protobuf:"varint,1904,opt,name=failed_ms,json=failedMs,proto3" json:"failed_ms,omitempty"`
+	// Set by the servers if the failure does not drain the node, because the job has reached its limit.
+	OverLimit     bool `protobuf:"varint,1905,opt,name=over_limit,json=overLimit,proto3" json:"over_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -133,13 +144,184 @@ func (x *HookFailure) GetMessage() string {
 	return ""
 }
 
+func (x *HookFailure) GetJobKey() string {
+	if x != nil {
+		return x.JobKey
+	}
+	return ""
+}
+
+func (x *HookFailure) GetTaskId() string {
+	if x != nil {
+		return x.TaskId
+	}
+	return ""
+}
+
+func (x *HookFailure) GetFailedMs() int64 {
+	if x != nil {
+		return x.FailedMs
+	}
+	return 0
+}
+
+func (x *HookFailure) GetOverLimit() bool {
+	if x != nil {
+		return x.OverLimit
+	}
+	return false
+}
+
+// HookDrain records that a job's prolog or epilog failure drained a node.
+type HookDrain struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        string                 `protobuf:"bytes,1900,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	TimeMs        int64                  `protobuf:"varint,1901,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HookDrain) Reset() {
+	*x = HookDrain{}
+	mi := &file_llmos_v1_hooks_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HookDrain) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HookDrain) ProtoMessage() {}
+
+func (x *HookDrain) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_hooks_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HookDrain.ProtoReflect.Descriptor instead.
+func (*HookDrain) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *HookDrain) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *HookDrain) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+// HookContext has the facts that a node needs to run the prolog and the epilog of a task.
+type HookContext struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	JobKey string                 `protobuf:"bytes,1900,opt,name=job_key,json=jobKey,proto3" json:"job_key,omitempty"` // See HookFailure.job_key. Empty before state version 9.
+	// The job keys of the node's failures that are over the limit. The node rejects the task if it has
+	// any other prolog or epilog failure.
+	OverLimit   []string `protobuf:"bytes,1901,rep,name=over_limit,json=overLimit,proto3" json:"over_limit,omitempty"`
+	ClusterName string   `protobuf:"bytes,1902,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	// The attempt's nodes as a Slurm host list. Empty if the list is longer than 4 KiB.
+	NodeList      string `protobuf:"bytes,1903,opt,name=node_list,json=nodeList,proto3" json:"node_list,omitempty"`
+	NodeCount     int32  `protobuf:"varint,1904,opt,name=node_count,json=nodeCount,proto3" json:"node_count,omitempty"`
+	RestartCount  int32  `protobuf:"varint,1905,opt,name=restart_count,json=restartCount,proto3" json:"restart_count,omitempty"` // Number of the job's earlier attempts.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HookContext) Reset() {
+	*x = HookContext{}
+	mi := &file_llmos_v1_hooks_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HookContext) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HookContext) ProtoMessage() {}
+
+func (x *HookContext) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_hooks_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HookContext.ProtoReflect.Descriptor instead.
+func (*HookContext) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HookContext) GetJobKey() string {
+	if x != nil {
+		return x.JobKey
+	}
+	return ""
+}
+
+func (x *HookContext) GetOverLimit() []string {
+	if x != nil {
+		return x.OverLimit
+	}
+	return nil
+}
+
+func (x *HookContext) GetClusterName() string {
+	if x != nil {
+		return x.ClusterName
+	}
+	return ""
+}
+
+func (x *HookContext) GetNodeList() string {
+	if x != nil {
+		return x.NodeList
+	}
+	return ""
+}
+
+func (x *HookContext) GetNodeCount() int32 {
+	if x != nil {
+		return x.NodeCount
+	}
+	return 0
+}
+
+func (x *HookContext) GetRestartCount() int32 {
+	if x != nil {
+		return x.RestartCount
+	}
+	return 0
+}
+
 // HookStatus summarizes the nodes that report a hook failure.
 type HookStatus struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Failing int32                  `protobuf:"varint,1900,opt,name=failing,proto3" json:"failing,omitempty"` // Number of nodes that report a hook failure.
-	// Number of nodes that fail their health check, but stay in service because of drain_limit.
-	OverLimit  int32 `protobuf:"varint,1901,opt,name=over_limit,json=overLimit,proto3" json:"over_limit,omitempty"`
-	DrainLimit int32 `protobuf:"varint,1902,opt,name=drain_limit,json=drainLimit,proto3" json:"drain_limit,omitempty"` // Maximum number of nodes that health checks may drain.
+	// Number of nodes that report a hook failure, but stay in service because of drain_limit.
+	OverLimit int32 `protobuf:"varint,1901,opt,name=over_limit,json=overLimit,proto3" json:"over_limit,omitempty"`
+	// Maximum number of nodes that health checks may drain. The same limit, but at least 1, applies to
+	// the prolog and epilog failures of each job.
+	DrainLimit int32 `protobuf:"varint,1902,opt,name=drain_limit,json=drainLimit,proto3" json:"drain_limit,omitempty"`
 	// Up to 10 drained nodes, followed by up to 10 nodes that are over the limit.
 	Nodes         []*FailingNode `protobuf:"bytes,1903,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -148,7 +330,7 @@ type HookStatus struct {
 
 func (x *HookStatus) Reset() {
 	*x = HookStatus{}
-	mi := &file_llmos_v1_hooks_proto_msgTypes[1]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -160,7 +342,7 @@ func (x *HookStatus) String() string {
 func (*HookStatus) ProtoMessage() {}
 
 func (x *HookStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_hooks_proto_msgTypes[1]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -173,7 +355,7 @@ func (x *HookStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HookStatus.ProtoReflect.Descriptor instead.
 func (*HookStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *HookStatus) GetFailing() int32 {
@@ -216,7 +398,7 @@ type FailingNode struct {
 
 func (x *FailingNode) Reset() {
 	*x = FailingNode{}
-	mi := &file_llmos_v1_hooks_proto_msgTypes[2]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -228,7 +410,7 @@ func (x *FailingNode) String() string {
 func (*FailingNode) ProtoMessage() {}
 
 func (x *FailingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_hooks_proto_msgTypes[2]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -241,7 +423,7 @@ func (x *FailingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailingNode.ProtoReflect.Descriptor instead.
 func (*FailingNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *FailingNode) GetName() string {
@@ -280,7 +462,7 @@ type RunNodeHookRequest struct {
 
 func (x *RunNodeHookRequest) Reset() {
 	*x = RunNodeHookRequest{}
-	mi := &file_llmos_v1_hooks_proto_msgTypes[3]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -292,7 +474,7 @@ func (x *RunNodeHookRequest) String() string {
 func (*RunNodeHookRequest) ProtoMessage() {}
 
 func (x *RunNodeHookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_hooks_proto_msgTypes[3]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -305,7 +487,7 @@ func (x *RunNodeHookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunNodeHookRequest.ProtoReflect.Descriptor instead.
 func (*RunNodeHookRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RunNodeHookRequest) GetNodeId() string {
@@ -340,7 +522,7 @@ type RunNodeHookResponse struct {
 
 func (x *RunNodeHookResponse) Reset() {
 	*x = RunNodeHookResponse{}
-	mi := &file_llmos_v1_hooks_proto_msgTypes[4]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -352,7 +534,7 @@ func (x *RunNodeHookResponse) String() string {
 func (*RunNodeHookResponse) ProtoMessage() {}
 
 func (x *RunNodeHookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_hooks_proto_msgTypes[4]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -365,7 +547,7 @@ func (x *RunNodeHookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunNodeHookResponse.ProtoReflect.Descriptor instead.
 func (*RunNodeHookResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RunNodeHookResponse) GetFailure() *HookFailure {
@@ -379,10 +561,27 @@ var File_llmos_v1_hooks_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_hooks_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/hooks.proto\x12\bllmos.v1\"M\n" +
+	"\x14llmos/v1/hooks.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\"\xd7\x01\n" +
 	"\vHookFailure\x12#\n" +
 	"\x04hook\x18\xec\x0e \x01(\x0e2\x0e.llmos.v1.HookR\x04hook\x12\x19\n" +
-	"\amessage\x18\xed\x0e \x01(\tR\amessage\"\x97\x01\n" +
+	"\amessage\x18\xed\x0e \x01(\tR\amessage\x12\x1e\n" +
+	"\ajob_key\x18\xee\x0e \x01(\tB\x04\xc0\xf3\x18\tR\x06jobKey\x12\x1e\n" +
+	"\atask_id\x18\xef\x0e \x01(\tB\x04\xc0\xf3\x18\tR\x06taskId\x12\"\n" +
+	"\tfailed_ms\x18\xf0\x0e \x01(\x03B\x04\xc0\xf3\x18\tR\bfailedMs\x12$\n" +
+	"\n" +
+	"over_limit\x18\xf1\x0e \x01(\bB\x04\xc0\xf3\x18\tR\toverLimit\"?\n" +
+	"\tHookDrain\x12\x18\n" +
+	"\anode_id\x18\xec\x0e \x01(\tR\x06nodeId\x12\x18\n" +
+	"\atime_ms\x18\xed\x0e \x01(\x03R\x06timeMs\"\xcf\x01\n" +
+	"\vHookContext\x12\x18\n" +
+	"\ajob_key\x18\xec\x0e \x01(\tR\x06jobKey\x12\x1e\n" +
+	"\n" +
+	"over_limit\x18\xed\x0e \x03(\tR\toverLimit\x12\"\n" +
+	"\fcluster_name\x18\xee\x0e \x01(\tR\vclusterName\x12\x1c\n" +
+	"\tnode_list\x18\xef\x0e \x01(\tR\bnodeList\x12\x1e\n" +
+	"\n" +
+	"node_count\x18\xf0\x0e \x01(\x05R\tnodeCount\x12$\n" +
+	"\rrestart_count\x18\xf1\x0e \x01(\x05R\frestartCount\"\x97\x01\n" +
 	"\n" +
 	"HookStatus\x12\x19\n" +
 	"\afailing\x18\xec\x0e \x01(\x05R\afailing\x12\x1e\n" +
@@ -421,18 +620,20 @@ func file_llmos_v1_hooks_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_hooks_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_hooks_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_llmos_v1_hooks_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_llmos_v1_hooks_proto_goTypes = []any{
 	(Hook)(0),                   // 0: llmos.v1.Hook
 	(*HookFailure)(nil),         // 1: llmos.v1.HookFailure
-	(*HookStatus)(nil),          // 2: llmos.v1.HookStatus
-	(*FailingNode)(nil),         // 3: llmos.v1.FailingNode
-	(*RunNodeHookRequest)(nil),  // 4: llmos.v1.RunNodeHookRequest
-	(*RunNodeHookResponse)(nil), // 5: llmos.v1.RunNodeHookResponse
+	(*HookDrain)(nil),           // 2: llmos.v1.HookDrain
+	(*HookContext)(nil),         // 3: llmos.v1.HookContext
+	(*HookStatus)(nil),          // 4: llmos.v1.HookStatus
+	(*FailingNode)(nil),         // 5: llmos.v1.FailingNode
+	(*RunNodeHookRequest)(nil),  // 6: llmos.v1.RunNodeHookRequest
+	(*RunNodeHookResponse)(nil), // 7: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_hooks_proto_depIdxs = []int32{
 	0, // 0: llmos.v1.HookFailure.hook:type_name -> llmos.v1.Hook
-	3, // 1: llmos.v1.HookStatus.nodes:type_name -> llmos.v1.FailingNode
+	5, // 1: llmos.v1.HookStatus.nodes:type_name -> llmos.v1.FailingNode
 	1, // 2: llmos.v1.FailingNode.failure:type_name -> llmos.v1.HookFailure
 	0, // 3: llmos.v1.RunNodeHookRequest.hook:type_name -> llmos.v1.Hook
 	1, // 4: llmos.v1.RunNodeHookResponse.failure:type_name -> llmos.v1.HookFailure
@@ -448,13 +649,14 @@ func file_llmos_v1_hooks_proto_init() {
 	if File_llmos_v1_hooks_proto != nil {
 		return
 	}
+	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_hooks_proto_rawDesc), len(file_llmos_v1_hooks_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1580,7 +1580,8 @@ type Assignment struct {
 	// value is part of their artifact's name.
 	JobSubmittedMs int64 `protobuf:"varint,2360,opt,name=job_submitted_ms,json=jobSubmittedMs,proto3" json:"job_submitted_ms,omitempty"`
 	// The written files only stay on the node.
-	TooManyArtifacts bool `protobuf:"varint,2361,opt,name=too_many_artifacts,json=tooManyArtifacts,proto3" json:"too_many_artifacts,omitempty"`
+	TooManyArtifacts bool         `protobuf:"varint,2361,opt,name=too_many_artifacts,json=tooManyArtifacts,proto3" json:"too_many_artifacts,omitempty"`
+	Hooks            *HookContext `protobuf:"bytes,1902,opt,name=hooks,proto3" json:"hooks,omitempty"` // Set if the node has a prolog or an epilog.
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1935,6 +1936,13 @@ func (x *Assignment) GetTooManyArtifacts() bool {
 		return x.TooManyArtifacts
 	}
 	return false
+}
+
+func (x *Assignment) GetHooks() *HookContext {
+	if x != nil {
+		return x.Hooks
+	}
+	return nil
 }
 
 // ServiceAccess tells a task how to reach the services that its job owns.
@@ -4123,7 +4131,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xa2\x0f\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xd0\x0f\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4183,7 +4191,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"job_number\x18\xed\x0e \x01(\x04R\tjobNumber\x12)\n" +
 	"\x10job_submitted_ms\x18\xb8\x12 \x01(\x03R\x0ejobSubmittedMs\x12-\n" +
-	"\x12too_many_artifacts\x18\xb9\x12 \x01(\bR\x10tooManyArtifacts\x1a=\n" +
+	"\x12too_many_artifacts\x18\xb9\x12 \x01(\bR\x10tooManyArtifacts\x12,\n" +
+	"\x05hooks\x18\xee\x0e \x01(\v2\x15.llmos.v1.HookContextR\x05hooks\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb3\x01\n" +
@@ -4476,42 +4485,43 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*FoundImage)(nil),                // 75: llmos.v1.FoundImage
 	(NetworkReach)(0),                 // 76: llmos.v1.NetworkReach
 	(LeaseMode)(0),                    // 77: llmos.v1.LeaseMode
-	(*WeightVersion)(nil),             // 78: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 79: llmos.v1.InputUse
-	(*Device)(nil),                    // 80: llmos.v1.Device
-	(MemberRole)(0),                   // 81: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 82: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 83: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 84: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 85: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 86: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 87: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 88: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 89: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 90: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 91: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 92: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 93: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 94: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 95: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 96: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 97: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 98: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 99: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 100: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 101: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 102: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 103: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 104: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 105: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 106: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 107: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 108: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 109: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 110: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 111: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 112: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 113: llmos.v1.RunNodeHookResponse
+	(*HookContext)(nil),               // 78: llmos.v1.HookContext
+	(*WeightVersion)(nil),             // 79: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 80: llmos.v1.InputUse
+	(*Device)(nil),                    // 81: llmos.v1.Device
+	(MemberRole)(0),                   // 82: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 83: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 84: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 85: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 86: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 87: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 88: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 89: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 90: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 91: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 92: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 93: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 94: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 95: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 96: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 97: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 98: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 99: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 100: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 101: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 102: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 103: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 104: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 105: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 106: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 107: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 108: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 109: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 110: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 111: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 112: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 113: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 114: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -4571,80 +4581,81 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	51,  // 54: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
 	19,  // 55: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
 	22,  // 56: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
-	20,  // 57: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	21,  // 58: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	23,  // 59: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	23,  // 60: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	78,  // 61: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	16,  // 62: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	16,  // 63: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	79,  // 64: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	55,  // 65: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	33,  // 66: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	80,  // 67: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	81,  // 68: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	82,  // 69: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,   // 70: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,   // 71: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	41,  // 72: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	83,  // 73: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	84,  // 74: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	85,  // 75: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	86,  // 76: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	87,  // 77: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	88,  // 78: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	89,  // 79: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	90,  // 80: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	91,  // 81: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	92,  // 82: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	93,  // 83: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	94,  // 84: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	95,  // 85: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	96,  // 86: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	35,  // 87: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	37,  // 88: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	39,  // 89: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	97,  // 90: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	98,  // 91: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	32,  // 92: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	30,  // 93: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	45,  // 94: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	47,  // 95: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	48,  // 96: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	43,  // 97: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	9,   // 98: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,   // 99: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	42,  // 100: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	99,  // 101: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	100, // 102: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	101, // 103: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	102, // 104: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	103, // 105: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	104, // 106: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	105, // 107: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	106, // 108: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	107, // 109: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	108, // 110: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	109, // 111: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	110, // 112: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	66,  // 113: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	111, // 114: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	36,  // 115: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	38,  // 116: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	40,  // 117: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	112, // 118: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	113, // 119: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	34,  // 120: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	31,  // 121: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	46,  // 122: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	49,  // 123: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	49,  // 124: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	44,  // 125: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	98,  // [98:126] is the sub-list for method output_type
-	70,  // [70:98] is the sub-list for method input_type
-	70,  // [70:70] is the sub-list for extension type_name
-	70,  // [70:70] is the sub-list for extension extendee
-	0,   // [0:70] is the sub-list for field type_name
+	78,  // 57: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	20,  // 58: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	21,  // 59: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	23,  // 60: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	23,  // 61: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	79,  // 62: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	16,  // 63: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	16,  // 64: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	80,  // 65: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	55,  // 66: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	33,  // 67: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	81,  // 68: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	82,  // 69: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	83,  // 70: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,   // 71: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,   // 72: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	41,  // 73: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	84,  // 74: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	85,  // 75: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	86,  // 76: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	87,  // 77: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	88,  // 78: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	89,  // 79: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	90,  // 80: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	91,  // 81: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	92,  // 82: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	93,  // 83: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	94,  // 84: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	95,  // 85: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	96,  // 86: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	97,  // 87: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	35,  // 88: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	37,  // 89: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	39,  // 90: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	98,  // 91: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	99,  // 92: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	32,  // 93: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	30,  // 94: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	45,  // 95: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	47,  // 96: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	48,  // 97: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	43,  // 98: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	9,   // 99: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,   // 100: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	42,  // 101: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	100, // 102: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	101, // 103: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	102, // 104: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	103, // 105: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	104, // 106: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	105, // 107: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	106, // 108: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	107, // 109: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	108, // 110: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	109, // 111: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	110, // 112: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	111, // 113: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	66,  // 114: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	112, // 115: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	36,  // 116: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	38,  // 117: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	40,  // 118: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	113, // 119: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	114, // 120: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	34,  // 121: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	31,  // 122: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	46,  // 123: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	49,  // 124: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	49,  // 125: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	44,  // 126: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	99,  // [99:127] is the sub-list for method output_type
+	71,  // [71:99] is the sub-list for method input_type
+	71,  // [71:71] is the sub-list for extension type_name
+	71,  // [71:71] is the sub-list for extension extendee
+	0,   // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }

@@ -3417,8 +3417,12 @@ type Job struct {
 	OtherAuthor bool `protobuf:"varint,2342,opt,name=other_author,json=otherAuthor,proto3" json:"other_author,omitempty"`
 	// For an array job, limits the rate of notifications about the elements. One entry per event.
 	ElementNotices []*ElementNotice `protobuf:"bytes,2470,rep,name=element_notices,json=elementNotices,proto3" json:"element_notices,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// With held: the prolog or epilog failure for which llmos has held the job.
+	HookHold string `protobuf:"bytes,2372,opt,name=hook_hold,json=hookHold,proto3" json:"hook_hold,omitempty"`
+	// The nodes that the prolog and epilog failures of the job and its child jobs drained recently.
+	HookDrains    []*HookDrain `protobuf:"bytes,2373,rep,name=hook_drains,json=hookDrains,proto3" json:"hook_drains,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Job) Reset() {
@@ -3874,6 +3878,20 @@ func (x *Job) GetOtherAuthor() bool {
 func (x *Job) GetElementNotices() []*ElementNotice {
 	if x != nil {
 		return x.ElementNotices
+	}
+	return nil
+}
+
+func (x *Job) GetHookHold() string {
+	if x != nil {
+		return x.HookHold
+	}
+	return ""
+}
+
+func (x *Job) GetHookDrains() []*HookDrain {
+	if x != nil {
+		return x.HookDrains
 	}
 	return nil
 }
@@ -5915,7 +5933,11 @@ type Node struct {
 	// Name of the last rolling maintenance that finished on the node. Set by the servers.
 	LastMaintenance string `protobuf:"bytes,1902,opt,name=last_maintenance,json=lastMaintenance,proto3" json:"last_maintenance,omitempty"`
 	// Data that exists only on the node. Unset if the agent is too old to report such data.
-	LocalData     *LocalData `protobuf:"bytes,2100,opt,name=local_data,json=localData,proto3" json:"local_data,omitempty"`
+	LocalData *LocalData `protobuf:"bytes,2100,opt,name=local_data,json=localData,proto3" json:"local_data,omitempty"`
+	// All current hook failures, with at most one for each job. hook_failure is the one that decides
+	// whether the node is drained. Empty if the agent predates state version 9.
+	HookFailures  []*HookFailure `protobuf:"bytes,1913,rep,name=hook_failures,json=hookFailures,proto3" json:"hook_failures,omitempty"`
+	HasTaskHooks  bool           `protobuf:"varint,1914,opt,name=has_task_hooks,json=hasTaskHooks,proto3" json:"has_task_hooks,omitempty"` // Whether the agent has a prolog or an epilog.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6326,6 +6348,20 @@ func (x *Node) GetLocalData() *LocalData {
 		return x.LocalData
 	}
 	return nil
+}
+
+func (x *Node) GetHookFailures() []*HookFailure {
+	if x != nil {
+		return x.HookFailures
+	}
+	return nil
+}
+
+func (x *Node) GetHasTaskHooks() bool {
+	if x != nil {
+		return x.HasTaskHooks
+	}
+	return false
 }
 
 // NodeSandbox describes what a node enforces between attempts that run as the same Unix user. It does
@@ -9874,7 +9910,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xc2\x12\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xa3\x13\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -9948,7 +9984,10 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\bbest_run\x18\xa4\x12 \x01(\v2\x11.llmos.v1.BestRunB\x04\xc0\xf3\x18\tR\abestRun\x120\n" +
 	"\x10personal_secrets\x18\xa5\x12 \x03(\tB\x04\xc0\xf3\x18\tR\x0fpersonalSecrets\x12(\n" +
 	"\fother_author\x18\xa6\x12 \x01(\bB\x04\xc0\xf3\x18\tR\votherAuthor\x12G\n" +
-	"\x0felement_notices\x18\xa6\x13 \x03(\v2\x17.llmos.v1.ElementNoticeB\x04\xc0\xf3\x18\tR\x0eelementNotices\"q\n" +
+	"\x0felement_notices\x18\xa6\x13 \x03(\v2\x17.llmos.v1.ElementNoticeB\x04\xc0\xf3\x18\tR\x0eelementNotices\x12\"\n" +
+	"\thook_hold\x18\xc4\x12 \x01(\tB\x04\xc0\xf3\x18\tR\bhookHold\x12;\n" +
+	"\vhook_drains\x18\xc5\x12 \x03(\v2\x13.llmos.v1.HookDrainB\x04\xc0\xf3\x18\tR\n" +
+	"hookDrains\"q\n" +
 	"\aBestRun\x12\x17\n" +
 	"\x06metric\x18\xa4\x12 \x01(\tR\x06metric\x12\x16\n" +
 	"\x06job_id\x18\xa5\x12 \x01(\tR\x05jobId\x12 \n" +
@@ -10159,7 +10198,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12)\n" +
-	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\x9e\x11\n" +
+	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\x8e\x12\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -10227,7 +10266,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"can_reboot\x18\xed\x0e \x01(\bB\x04\xc0\xf3\x18\bR\tcanReboot\x120\n" +
 	"\x10last_maintenance\x18\xee\x0e \x01(\tB\x04\xc0\xf3\x18\bR\x0flastMaintenance\x129\n" +
 	"\n" +
-	"local_data\x18\xb4\x10 \x01(\v2\x13.llmos.v1.LocalDataB\x04\xc0\xf3\x18\tR\tlocalData\x1a9\n" +
+	"local_data\x18\xb4\x10 \x01(\v2\x13.llmos.v1.LocalDataB\x04\xc0\xf3\x18\tR\tlocalData\x12A\n" +
+	"\rhook_failures\x18\xf9\x0e \x03(\v2\x15.llmos.v1.HookFailureB\x04\xc0\xf3\x18\tR\fhookFailures\x12+\n" +
+	"\x0ehas_task_hooks\x18\xfa\x0e \x01(\bB\x04\xc0\xf3\x18\tR\fhasTaskHooks\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfe\x01\n" +
@@ -10854,24 +10895,25 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*MetricSummary)(nil),      // 107: llmos.v1.MetricSummary
 	(*SlurmStep)(nil),          // 108: llmos.v1.SlurmStep
 	(*ElementNotice)(nil),      // 109: llmos.v1.ElementNotice
-	(*SlurmChange)(nil),        // 110: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 111: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 112: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 113: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 114: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 115: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 116: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 117: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 118: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 119: llmos.v1.HookFailure
-	(*LocalData)(nil),          // 120: llmos.v1.LocalData
-	(*ChargedGpuMeter)(nil),    // 121: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 122: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 123: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 124: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 125: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 126: llmos.v1.GpuMeter
-	(Doing)(0),                 // 127: llmos.v1.Doing
+	(*HookDrain)(nil),          // 110: llmos.v1.HookDrain
+	(*SlurmChange)(nil),        // 111: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 112: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 113: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 114: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 115: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 116: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 117: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 118: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 119: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 120: llmos.v1.HookFailure
+	(*LocalData)(nil),          // 121: llmos.v1.LocalData
+	(*ChargedGpuMeter)(nil),    // 122: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 123: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 124: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 125: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 126: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 127: llmos.v1.GpuMeter
+	(Doing)(0),                 // 128: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -10928,78 +10970,80 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	43,  // 51: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
 	42,  // 52: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
 	109, // 53: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
-	44,  // 54: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
-	46,  // 55: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	110, // 56: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	29,  // 57: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	24,  // 58: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	111, // 59: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	112, // 60: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	113, // 61: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	114, // 62: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	115, // 63: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	48,  // 64: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
-	116, // 65: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	117, // 66: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	12,  // 67: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	53,  // 68: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	70,  // 69: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	13,  // 70: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	15,  // 71: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	50,  // 72: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	55,  // 73: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	118, // 74: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	14,  // 75: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	17,  // 76: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	16,  // 77: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	18,  // 78: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	19,  // 79: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	58,  // 80: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	95,  // 81: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	67,  // 82: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	65,  // 83: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	66,  // 84: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	64,  // 85: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	63,  // 86: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	62,  // 87: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	61,  // 88: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	11,  // 89: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	60,  // 90: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	119, // 91: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	120, // 92: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	68,  // 93: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	70,  // 94: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	121, // 95: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	74,  // 96: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	73,  // 97: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	122, // 98: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	20,  // 99: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	123, // 100: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	124, // 101: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	21,  // 102: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	34,  // 103: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	22,  // 104: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	79,  // 105: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	96,  // 106: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	79,  // 107: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	125, // 108: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	97,  // 109: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	85,  // 110: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	107, // 111: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	126, // 112: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	86,  // 113: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	86,  // 114: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	127, // 115: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	66,  // 116: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	89,  // 117: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	90,  // 118: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	88,  // 119: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	92,  // 120: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	121, // [121:121] is the sub-list for method output_type
-	121, // [121:121] is the sub-list for method input_type
-	121, // [121:121] is the sub-list for extension type_name
-	121, // [121:121] is the sub-list for extension extendee
-	0,   // [0:121] is the sub-list for field type_name
+	110, // 54: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
+	44,  // 55: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
+	46,  // 56: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	111, // 57: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	29,  // 58: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	24,  // 59: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	112, // 60: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	113, // 61: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	114, // 62: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	115, // 63: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	116, // 64: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	48,  // 65: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
+	117, // 66: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	118, // 67: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	12,  // 68: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	53,  // 69: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	70,  // 70: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	13,  // 71: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	15,  // 72: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	50,  // 73: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	55,  // 74: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	119, // 75: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	14,  // 76: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	17,  // 77: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	16,  // 78: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	18,  // 79: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	19,  // 80: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	58,  // 81: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	95,  // 82: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	67,  // 83: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	65,  // 84: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	66,  // 85: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	64,  // 86: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	63,  // 87: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	62,  // 88: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	61,  // 89: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	11,  // 90: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	60,  // 91: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	120, // 92: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	121, // 93: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	120, // 94: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
+	68,  // 95: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	70,  // 96: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	122, // 97: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	74,  // 98: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	73,  // 99: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	123, // 100: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	20,  // 101: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	124, // 102: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	125, // 103: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	21,  // 104: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	34,  // 105: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	22,  // 106: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	79,  // 107: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	96,  // 108: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	79,  // 109: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	126, // 110: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	97,  // 111: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	85,  // 112: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	107, // 113: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	127, // 114: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	86,  // 115: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	86,  // 116: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	128, // 117: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	66,  // 118: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	89,  // 119: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	90,  // 120: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	88,  // 121: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	92,  // 122: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	123, // [123:123] is the sub-list for method output_type
+	123, // [123:123] is the sub-list for method input_type
+	123, // [123:123] is the sub-list for extension type_name
+	123, // [123:123] is the sub-list for extension extendee
+	0,   // [0:123] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }

@@ -1,0 +1,177 @@
+package fsm
+
+import (
+	"slices"
+
+	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
+	"llmos/proto/limits"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file limits the nodes that the prolog and epilog failures of one job drain. A failure beyond
+// the limit leaves its node in service and holds the job, because the job is the likely cause.
+//
+// A failure is judged once, when the node first reports it. An epilog that the agent keeps retrying
+// therefore drains no further node and does not undo a release.
+
+// hookDrainMemoryMS is how long a drain counts toward a job's limit, even if the drain has ended. A
+// prolog's drain is short, and the job would otherwise drain one node after another.
+const hookDrainMemoryMS = 3_600_000
+
+// recordHookFailures sets the hook failures of next from an agent's report, and holds the jobs that
+// exceed their limit. old is nil for a new node. next must be a mutable copy.
+func (a *applier) recordHookFailures(old, report, next *pb.Node) *pb.Fault {
+	next.HookFailure = a.hookFailureAtStateVersion(report.HookFailure)
+	next.HookFailures = nil
+	if !a.txn.Supports(stateversion.JobHookLimit) || len(report.HookFailures) == 0 {
+		return nil
+	}
+	for _, reported := range report.HookFailures[:min(len(report.HookFailures), limits.HookFailures)] {
+		failure := &pb.HookFailure{Hook: reported.GetHook(), Message: truncateText(reported.GetMessage())}
+		next.HookFailures = append(next.HookFailures, failure)
+		if reported.GetJobKey() == "" || failure.Hook == pb.Hook_HOOK_HEALTH_CHECK {
+			continue
+		}
+		failure.JobKey = truncateText(reported.JobKey)
+		failure.FailedMs = reported.FailedMs
+		if known := findHookFailure(old, failure.JobKey); known != nil && failure.FailedMs <= known.FailedMs {
+			failure.OverLimit = known.OverLimit
+		} else if f := a.judgeHookFailure(next.Id, reported.TaskId, failure); f != nil {
+			return f
+		}
+	}
+	next.HookFailure = slices.MinFunc(next.HookFailures, func(x, y *pb.HookFailure) int { return hookPrecedence(x) - hookPrecedence(y) })
+	return nil
+}
+
+// hookPrecedence orders the failures of a node, with the lowest value for those that always drain it.
+func hookPrecedence(f *pb.HookFailure) int {
+	switch {
+	case f.OverLimit:
+		return 2
+	case f.Hook == pb.Hook_HOOK_HEALTH_CHECK:
+		return 1
+	}
+	return 0
+}
+
+// findHookFailure returns the failure of a job on n, or nil. n may be nil.
+func findHookFailure(n *pb.Node, jobKey string) *pb.HookFailure {
+	for _, f := range n.GetHookFailures() {
+		if f.JobKey == jobKey {
+			return f
+		}
+	}
+	return nil
+}
+
+// judgeHookFailure either counts a new failure toward its job's limit, or marks the failure as over
+// the limit and holds the job.
+func (a *applier) judgeHookFailure(nodeID, taskID string, failure *pb.HookFailure) *pb.Fault {
+	job, root := a.findHookJobs(nodeID, taskID, failure.JobKey)
+	recent := slices.DeleteFunc(slices.Clone(root.GetHookDrains()), func(d *pb.HookDrain) bool {
+		return a.txn.TimeMS()-d.TimeMs >= hookDrainMemoryMS
+	})
+	drained := map[string]bool{}
+	for _, d := range recent {
+		drained[d.NodeId] = true
+	}
+	for n := range a.txn.NodesAfter("") {
+		if f := findHookFailure(n, failure.JobKey); f != nil && !f.OverLimit {
+			drained[n.Id] = true
+		}
+	}
+	limit := state.JobDrainLimit(a.txn.SchedulerConfig(), a.txn.NodeCount())
+	failure.OverLimit = !drained[nodeID] && len(drained) >= limit
+	switch {
+	case root == nil:
+		return nil
+	case failure.OverLimit:
+		why := truncateText(a.txn.Textf("on %s, %s", a.txn.Node(nodeID).GetName(), failure.Message))
+		if root.HookHold == "" {
+			if f := a.holdForHook(root.Id, why); f != nil {
+				return f
+			}
+		}
+		// The job may have started or been released after its owner was held.
+		return a.holdForHook(job.Id, why)
+	case state.IsJobFinished(root.State):
+		return nil
+	}
+	next := state.CopyJob(root)
+	next.HookDrains = slices.DeleteFunc(recent, func(d *pb.HookDrain) bool { return d.NodeId == nodeID })
+	next.HookDrains = append(next.HookDrains, &pb.HookDrain{NodeId: nodeID, TimeMs: a.txn.TimeMS()})
+	return a.txn.PutJob(next)
+}
+
+// findHookJobs returns the job of a task whose hook failed, and that job's state.HookRoot. Both are
+// nil unless the task was placed on the node, so a node cannot hold a job that it never ran.
+func (a *applier) findHookJobs(nodeID, taskID, jobKey string) (job, root *pb.Job) {
+	task := a.txn.Task(taskID)
+	if task.GetNodeId() != nodeID {
+		return nil, nil
+	}
+	job = a.txn.Job(task.JobId)
+	root = state.HookRoot(a.txn.Job, job)
+	if state.HookJobKey(root) != jobKey {
+		return nil, nil
+	}
+	return job, root
+}
+
+// hookGroup returns a job and the unfinished jobs that share its limit and that it owns.
+func (a *applier) hookGroup(id string) []*pb.Job {
+	jobs := []*pb.Job{a.txn.Job(id)}
+	for i := 0; i < len(jobs); i++ {
+		for _, relation := range state.HookRelations {
+			jobs = append(jobs, a.txn.UnfinishedOwnedJobs(state.OwnerLink{JobID: jobs[i].Id, Relation: relation})...)
+		}
+	}
+	return jobs
+}
+
+// holdForHook holds the jobs of a hookGroup. A running job continues, but starts no further attempt.
+func (a *applier) holdForHook(id, why string) *pb.Fault {
+	for _, job := range a.hookGroup(id) {
+		if job.Held || job.StopRequested || state.IsJobFinished(job.State) {
+			continue
+		}
+		next := state.CopyJob(job)
+		next.Held = true
+		next.HookHold = why
+		next.Claim = nil // a job that cannot start must not reserve capacity
+		if f := a.txn.PutJob(next); f != nil {
+			return f
+		}
+		if job.Id == id {
+			a.addEvent("job.held", id, "", "", "%s", state.HookHoldReason(next))
+		}
+	}
+	return nil
+}
+
+// releaseHookHold undoes holdForHook. Only the nodes that are still drained keep counting toward the
+// job's limit.
+func (a *applier) releaseHookHold(id string) *pb.Fault {
+	for _, job := range a.hookGroup(id) {
+		if job.HookHold == "" {
+			continue
+		}
+		next := state.CopyJob(job)
+		clearHookHold(next)
+		if f := a.txn.PutJob(next); f != nil {
+			return f
+		}
+	}
+	return nil
+}
+
+// clearHookHold removes the traces of hook failures from a job. job must be a mutable copy.
+func clearHookHold(job *pb.Job) {
+	if job.HookHold != "" {
+		job.Held = false
+	}
+	job.HookHold = ""
+	job.HookDrains = nil
+}
