@@ -4,6 +4,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // maintenanceName returns the rolling maintenance that sent c, or "" for an operator's command. It
@@ -32,5 +33,5 @@ func (a *applier) expectedGPUs(n *pb.Node, maintenance string) int32 {
 	case n.Drain.GetMaintenance() == maintenance:
 		return n.Drain.WorkingGpus
 	}
-	return int32(state.CountWorkingGPUs(n))
+	return int32(removal.CountWorkingGPUs(n))
 }

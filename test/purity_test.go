@@ -38,6 +38,7 @@ var purePackages = []string{
 	"proto/ganglease",
 	"proto/limits",
 	"proto/rankaddr",
+	"proto/removal",
 	"proto/runmetrics",
 	"proto/slurm",
 	"proto/subjobs",
@@ -69,6 +70,7 @@ var purePackages = []string{
 
 // pureFiles follow the same rules, although the rest of their package does I/O.
 var pureFiles = []string{
+	"server/pools/blocked.go",
 	"server/pools/demand.go",
 	"server/pools/explain.go",
 	"server/pools/release.go",

@@ -1,7 +1,6 @@
 package logstore
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,7 +12,6 @@ import (
 
 	"llmos/agent/exec"
 	"llmos/agent/exec/tasklog"
-	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/transport"
@@ -182,8 +180,10 @@ func (h *handover) giveUp(nodeID string) {
 	h.conns[nodeID] = nil
 }
 
+// peerAllowsQueue reports whether a node may have the logs of a queue. See Node.queues.
 func peerAllowsQueue(peer *pb.LogPeer, queue string) bool {
-	return state.NodeAllowsQueue(&pb.Node{Queues: peer.Queues}, cmp.Or(queue, state.DefaultQueue))
+	path := decodeQueueName(encodeQueueName(queue)) + "/" // as the queue is stored
+	return len(peer.Queues) == 0 || slices.ContainsFunc(peer.Queues, func(allowed string) bool { return strings.HasPrefix(path, allowed+"/") })
 }
 
 var (

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -28,15 +27,19 @@ func (r *Replicator) checkHandover(senderID string, req *pb.KeepLogsRequest) err
 	if i < 0 {
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the leader has not assigned the logs of node %s to node %s", senderID, r.Site.NodeName)
 	}
-	if !state.IsValidID(req.OriginNodeId) || strings.Contains(req.OriginNodeId, "/") {
+	if !isPathElement(req.OriginNodeId) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid node ID %s", fault.Quoted(req.OriginNodeId))
 	}
 	for _, piece := range req.Pieces {
-		if strings.Contains(piece.TaskId, "/") || !peerAllowsQueue(r.senders[i], decodeQueueName(piece.Queue)) {
+		if !isPathElement(piece.TaskId) || !isPathElement(encodeQueueName(piece.Queue)) || !peerAllowsQueue(r.senders[i], piece.Queue) {
 			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s may not hand over the log of task %s", senderID, fault.Quoted(piece.TaskId))
 		}
 	}
 	return nil
+}
+
+func isPathElement(name string) bool {
+	return name != "." && filepath.IsLocal(name) && name == filepath.Base(name)
 }
 
 // HasInheritedLogs reports whether a drained node has ever handed over a log to this node.

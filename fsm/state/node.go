@@ -110,13 +110,3 @@ func (t *Txn) DeleteNode(id string) {
 	t.accounts.removeRecord([]byte(id))
 	t.deleteEvents(nodeScope(id))
 }
-
-// CountWorkingGPUs counts whole devices, because MIG slices do not survive a reboot.
-func CountWorkingGPUs(n *pb.Node) (count int) {
-	for _, d := range n.Devices {
-		if d.Parent == "" && d.Health != pb.DeviceHealth_DEVICE_HEALTH_GONE && d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED {
-			count++
-		}
-	}
-	return count
-}

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // This file determines what the removal of a node would lose. Pools, drains, departures and rolling
@@ -125,82 +125,6 @@ func hostMatchScore(n *pb.Node, server *pb.ServerStatus) (score int) {
 
 func hostOfAddr(addr string) string { return addr[:max(strings.LastIndexByte(addr, ':'), 0)] }
 
-// DescribeWork describes the running work in a loss, or returns nil.
-func DescribeWork(loss *pb.RemovalLoss) (parts []string) {
-	if loss.GetTasks() > 0 {
-		text := humanize.Plural(loss.Tasks, "running task")
-		if len(loss.Services) > 0 {
-			text += ", including replicas of " + describeServices(loss.Services)
-		}
-		parts = append(parts, text)
-	}
-	if n := loss.GetOrphanedTasks(); n > 0 {
-		parts = append(parts, humanize.Plural(n, "orphaned task")+" from before a restore")
-	}
-	return parts
-}
-
-func describeServices(services []*pb.ServiceOnNode) string {
-	if services[0].JobId == "" {
-		return humanize.Plural(len(services), "service")
-	}
-	ids := make([]string, len(services))
-	for i, service := range services {
-		ids[i] = service.JobId
-	}
-	return humanize.TruncatedList(ids, maxSummaryNames)
-}
-
-// DescribeMovingData describes the data in a loss that a drain copies to other nodes, or returns nil.
-func DescribeMovingData(loss *pb.RemovalLoss) (parts []string) {
-	if loss.GetContent() != nil {
-		parts = append(parts, humanize.Content(loss.Content))
-	}
-	if n := loss.GetLogs(); n > 0 {
-		parts = append(parts, humanize.Plural(n, "task log"))
-	} else if loss.GetLogsUnchecked() && len(DescribeWork(loss)) == 0 {
-		parts = append(parts, "any task logs that the agent has not counted yet")
-	}
-	return parts
-}
-
-// DescribeStayingData describes the data in a loss that no drain copies, or returns nil.
-func DescribeStayingData(loss *pb.RemovalLoss) (parts []string) {
-	if loss.GetQuarantined() != nil {
-		parts = append(parts, humanize.Content(loss.Quarantined)+" in quarantine")
-	}
-	if n := loss.GetUnstoredTasks(); n > 0 {
-		text := "the unstored files of " + humanize.Plural(n, "task")
-		if len(loss.UnstoredTaskIds) > 0 {
-			text += " (" + strings.Join(loss.UnstoredTaskIds, ", ") + ")"
-		}
-		parts = append(parts, text)
-	}
-	return parts
-}
-
-// DescribeLoss describes the work and the data in a loss, or returns "" if there is none.
-func DescribeLoss(loss *pb.RemovalLoss) string {
-	return strings.Join(slices.Concat(DescribeWork(loss), DescribeMovingData(loss), DescribeStayingData(loss)), "; ")
-}
-
-// RemoveLossNames removes the names of jobs and content from a loss, which may be nil. The names can
-// belong to any team.
-func RemoveLossNames(loss *pb.RemovalLoss) {
-	if loss == nil {
-		return
-	}
-	loss.UnstoredTaskIds = nil
-	for _, service := range loss.Services {
-		service.JobId = ""
-	}
-	for _, content := range []*pb.ContentSummary{loss.Content, loss.StoredContent} {
-		if content != nil {
-			content.Names = nil
-		}
-	}
-}
-
 // LocalDataFault returns the error that rejects the removal of a node because of its orphaned tasks
 // or its LocalData. It returns nil if neither prevents the removal.
 func LocalDataFault(n *pb.Node) *pb.Fault {
@@ -208,7 +132,7 @@ func LocalDataFault(n *pb.Node) *pb.Fault {
 	if isNodeReady(n) {
 		loss.OrphanedTasks = int32(len(n.Strays))
 	}
-	text := DescribeLoss(loss)
+	text := removal.Describe(loss)
 	if text == "" {
 		return nil
 	}

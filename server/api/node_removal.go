@@ -8,6 +8,7 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 	"llmos/server/auth"
 )
 
@@ -16,7 +17,7 @@ func removalLoss(ctx context.Context, st *state.State, n *pb.Node, servers []*pb
 	loss := st.RemovalLoss(n)
 	loss.Servers = state.ServersOnHost(n, servers)
 	if !auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, "") {
-		state.RemoveLossNames(loss)
+		removal.RemoveNames(loss)
 	}
 	return loss
 }

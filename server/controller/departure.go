@@ -10,6 +10,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // This file handles nodes whose hosts are about to shut down. Such a node is drained, so the timers
@@ -62,12 +63,12 @@ func departureProgress(st *state.State, id string) *pb.DepartureProgress {
 			break
 		}
 	}
-	toCopy := state.DescribeMovingData(loss)
+	toCopy := removal.DescribeMovingData(loss)
 	if loss.StoredContent != nil && !p.NoTarget {
 		toCopy = append(toCopy, humanize.Content(loss.StoredContent))
 	}
 	p.ToCopy = strings.Join(toCopy, "; ")
-	p.Stays = strings.Join(state.DescribeStayingData(loss), "; ")
+	p.Stays = strings.Join(removal.DescribeStayingData(loss), "; ")
 	p.NoTarget = p.NoTarget && !loss.LogsUnchecked // the agent must count its logs first
 	return p
 }

@@ -2,7 +2,7 @@ package pools
 
 import (
 	"fmt"
-	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -10,6 +10,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // This file determines what keeps a host from being released.
@@ -46,8 +47,8 @@ func findObstacles(st *state.State, n *pb.Node, servers []*pb.ServerStatus, nowM
 // loopback address, or on the machine of a permanent node, is only a process on that machine.
 func serversDeletedWith(st *state.State, n *pb.Node, servers []*pb.ServerStatus) []string {
 	ids := state.ServersOnHost(n, servers)
-	host, _, _ := net.SplitHostPort(n.Addr)
-	if len(ids) == 0 || net.ParseIP(host).IsLoopback() {
+	addr, _ := netip.ParseAddrPort(n.Addr) // a host name is not a loopback address
+	if len(ids) == 0 || addr.Addr().IsLoopback() {
 		return nil
 	}
 	for other := range st.Nodes() {
@@ -66,14 +67,14 @@ func (o obstacles) hasDataToMove() bool {
 
 // needOperator reports whether the release would lose something that no drain moves.
 func (o obstacles) needOperator() bool {
-	return len(state.DescribeStayingData(o.loss)) > 0 || len(o.loss.Servers) > 0
+	return len(removal.DescribeStayingData(o.loss)) > 0 || len(o.loss.Servers) > 0
 }
 
 // describe lists what the release would lose, or returns "". The text has no names, because all
 // users can read it.
 func (o obstacles) describe() string {
-	state.RemoveLossNames(o.loss)
-	parts := slices.Concat(state.DescribeMovingData(o.loss), state.DescribeStayingData(o.loss))
+	removal.RemoveNames(o.loss)
+	parts := slices.Concat(removal.DescribeMovingData(o.loss), removal.DescribeStayingData(o.loss))
 	if len(o.loss.Servers) > 0 {
 		parts = append(parts, "the server "+strings.Join(o.loss.Servers, ", "))
 	}
@@ -106,7 +107,7 @@ func DescribeBlockedReleases(st *state.State, p *pb.Pool, servers []*pb.ServerSt
 			continue
 		}
 		hosts++
-		gpus += state.CountWorkingGPUs(n)
+		gpus += removal.CountWorkingGPUs(n)
 		if first == nil || n.Drain.SinceMs < first.Drain.SinceMs {
 			first = n
 			loss = o.describe()

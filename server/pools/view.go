@@ -12,6 +12,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // This file describes pools and their hosts to users.
@@ -55,7 +56,7 @@ func hostStatus(st *state.State, p *pb.Pool, h *pb.PoolHost, servers []*pb.Serve
 	if loss := o.describe(); loss != "" {
 		detail = "no other node in service has " + loss
 	}
-	work := strings.Join(state.DescribeWork(o.loss), "; ")
+	work := strings.Join(removal.DescribeWork(o.loss), "; ")
 	switch {
 	case work != "" && n.Drain == nil:
 		return "busy", work

@@ -11,10 +11,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/health"
-	"llmos/fsm/state"
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 func (a *app) nodesCommand() *cobra.Command {
@@ -209,10 +209,10 @@ func (a *app) formatNodeDrain(n *pb.NodeView) string {
 	case n.Tasks > 0:
 		text += fmt.Sprintf("; %s still running", humanize.Plural(int(n.Tasks), "task"))
 	case n.ToCopy != nil:
-	case len(state.DescribeWork(n.RemovalLoss)) > 0:
-		text += "; " + strings.Join(state.DescribeWork(n.RemovalLoss), "; ")
-	case len(state.DescribeMovingData(n.RemovalLoss)) > 0:
-		text += "; no node in service has a copy of " + sanitizeLine(strings.Join(state.DescribeMovingData(n.RemovalLoss), "; "))
+	case len(removal.DescribeWork(n.RemovalLoss)) > 0:
+		text += "; " + strings.Join(removal.DescribeWork(n.RemovalLoss), "; ")
+	case len(removal.DescribeMovingData(n.RemovalLoss)) > 0:
+		text += "; no node in service has a copy of " + sanitizeLine(strings.Join(removal.DescribeMovingData(n.RemovalLoss), "; "))
 	default:
 		text += "; the drain is complete"
 	}
@@ -319,7 +319,7 @@ needs --force.`,
 			if resp.LastCopies != nil {
 				a.eprintf("no ready node has a copy of %s\n", sanitizeLine(humanize.Content(resp.LastCopies)))
 			}
-			if lost := state.DescribeStayingData(resp.RemovalLoss); len(lost) > 0 {
+			if lost := removal.DescribeStayingData(resp.RemovalLoss); len(lost) > 0 {
 				a.eprintf("only that node has %s\n", sanitizeLine(strings.Join(lost, "; ")))
 			}
 			if revoke {

@@ -3,9 +3,9 @@ package cli
 import (
 	"strings"
 
-	"llmos/fsm/state"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // This file shows what the removal of a node would lose.
@@ -15,19 +15,19 @@ func formatRemovalLoss(n *pb.Node, loss *pb.RemovalLoss) string {
 	var lines []string
 	add := func(what, advice string) { lines = append(lines, "  "+sanitizeLine(what)+": "+advice) }
 	if loss.Tasks > 0 {
-		add(state.DescribeWork(loss)[0], "to move them, run: llmos drain "+n.Name+" --now")
+		add(removal.DescribeWork(loss)[0], "to move them, run: llmos drain "+n.Name+" --now")
 	}
 	if loss.OrphanedTasks > 0 {
 		add(humanize.Plural(loss.OrphanedTasks, "orphaned task"), "to list them, run: llmos resume --look")
 	}
-	for _, data := range state.DescribeMovingData(loss) {
+	for _, data := range removal.DescribeMovingData(loss) {
 		add(data, "a drain copies this data to a node in service that has enough disk space")
 	}
 	if loss.Quarantined != nil {
 		add(humanize.Content(loss.Quarantined)+" in quarantine", "to list and adopt the data, run: llmos data quarantine")
 	}
 	if loss.UnstoredTasks > 0 {
-		files := state.DescribeStayingData(loss)
+		files := removal.DescribeStayingData(loss)
 		add(files[len(files)-1], "to download the files, run: llmos pull JOB")
 	}
 	if len(loss.Servers) > 0 {
@@ -47,7 +47,7 @@ func formatRemovalLoss(n *pb.Node, loss *pb.RemovalLoss) string {
 
 // formatStayingData returns a line about the data and the servers that no drain moves, or "".
 func formatStayingData(node string, loss *pb.RemovalLoss) string {
-	parts := state.DescribeStayingData(loss)
+	parts := removal.DescribeStayingData(loss)
 	if servers := loss.GetServers(); len(servers) > 0 {
 		parts = append(parts, "the server "+strings.Join(servers, ", "))
 	}

@@ -7,12 +7,12 @@ import (
 	"slices"
 	"time"
 
-	"llmos/fsm/state"
 	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // Delays between two looks at a node.
@@ -162,7 +162,7 @@ func (r *run) remainingWork(v *pb.NodeView) string {
 	loss := v.GetRemovalLoss()
 	switch {
 	case len(loss.GetServices()) > 0 && r.StopAfterMS == 0:
-		return state.DescribeWork(loss)[0] + "; a replica moves only if another node has capacity, unless you add --stop-after"
+		return removal.DescribeWork(loss)[0] + "; a replica moves only if another node has capacity, unless you add --stop-after"
 	case v.Tasks > 0:
 		return humanize.Plural(int(v.Tasks), "task") + " still running"
 	case loss.GetOrphanedTasks() > 0:
@@ -201,7 +201,7 @@ func (r *run) reboot(ctx context.Context, n *pb.Node) error {
 
 // healthProblem returns why n cannot return to service yet, or "". before is the node before the action.
 func (r *run) healthProblem(ctx context.Context, before, n *pb.Node) string {
-	expectedGPUs := max(state.CountWorkingGPUs(before), int(n.Drain.GetWorkingGpus()))
+	expectedGPUs := max(removal.CountWorkingGPUs(before), int(n.Drain.GetWorkingGpus()))
 	switch {
 	case n.State != pb.NodeState_NODE_STATE_READY:
 		return "the node is unreachable"
@@ -209,8 +209,8 @@ func (r *run) healthProblem(ctx context.Context, before, n *pb.Node) string {
 		return "the host is shutting down"
 	case n.Unfit != "":
 		return n.Unfit
-	case state.CountWorkingGPUs(n) < expectedGPUs:
-		return fmt.Sprintf("the node has %s, but had %d", humanize.Plural(state.CountWorkingGPUs(n), "working GPU"), expectedGPUs)
+	case removal.CountWorkingGPUs(n) < expectedGPUs:
+		return fmt.Sprintf("the node has %s, but had %d", humanize.Plural(removal.CountWorkingGPUs(n), "working GPU"), expectedGPUs)
 	}
 	resp, err := r.api.RunNodeHook(ctx, &pb.RunNodeHookRequest{NodeId: n.Id, Hook: pb.Hook_HOOK_HEALTH_CHECK})
 	switch {
@@ -286,7 +286,9 @@ func (r *run) fetchNode(ctx context.Context, n *pb.Node) (*pb.NodeView, error) {
 // answer is unknown.
 func (r *run) hasCopyTarget(ctx context.Context) bool {
 	nodes, err := r.fetchNodes(ctx)
-	return err != nil || slices.ContainsFunc(nodes, func(v *pb.NodeView) bool { return state.IsNodeInService(v.Node) })
+	return err != nil || slices.ContainsFunc(nodes, func(v *pb.NodeView) bool {
+		return v.Node.State == pb.NodeState_NODE_STATE_READY && v.Node.Drain == nil
+	})
 }
 
 func (r *run) fetchNodes(ctx context.Context) ([]*pb.NodeView, error) {
