@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -85,12 +86,30 @@ func (s *State) readyReplicaCount(serviceID string) (count int32) {
 	return count
 }
 
-// ServersOnHost returns the IDs of the servers that run on the host of n.
+// ServersOnHost returns the IDs of the servers that run on the host of n. A pool's host with a loopback
+// address, or on the machine of a permanent node, is only a process on that machine and has no server.
+func (s *State) ServersOnHost(n *pb.Node, servers []*pb.ServerStatus) []string {
+	ids := serversOnMachine(n, servers)
+	if len(ids) == 0 || n.PoolHost == "" {
+		return ids
+	}
+	if addr, err := netip.ParseAddrPort(n.Addr); err == nil && addr.Addr().IsLoopback() {
+		return nil
+	}
+	for other := range s.Nodes() {
+		if other.PoolHost == "" && other.BootId == n.BootId {
+			return nil
+		}
+	}
+	return ids
+}
+
+// serversOnMachine returns the IDs of the servers that share the machine of n.
 //
 // The boot ID identifies a host. Containers and network namespaces share that ID with their host, so
 // servers that also have the node's hostname or IP address take precedence. A server that has not
 // reported a boot ID is identified by its IP address.
-func ServersOnHost(n *pb.Node, servers []*pb.ServerStatus) (ids []string) {
+func serversOnMachine(n *pb.Node, servers []*pb.ServerStatus) (ids []string) {
 	best := 1
 	for _, server := range servers {
 		switch score := hostMatchScore(n, server); {

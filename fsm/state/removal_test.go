@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestServersOnHost(t *testing.T) {
+func TestServersOnMachine(t *testing.T) {
 	server := func(id, boot, host, addr string) *pb.ServerStatus {
 		return &pb.ServerStatus{Id: id, BootId: boot, Host: host, Addr: addr + ":7300", Reachable: true}
 	}
@@ -26,8 +26,8 @@ func TestServersOnHost(t *testing.T) {
 		{"earlier release", []*pb.ServerStatus{server("s-1", "", "", "10.0.0.1"), server("s-2", "", "", "10.0.0.2")}, "s-1"},
 		{"not started since the reboot", []*pb.ServerStatus{down}, "down"},
 	} {
-		if got := strings.Join(ServersOnHost(node, c.servers), " "); got != c.want {
-			t.Errorf("%s: ServersOnHost() = %q, want %q", c.name, got, c.want)
+		if got := strings.Join(serversOnMachine(node, c.servers), " "); got != c.want {
+			t.Errorf("%s: serversOnMachine() = %q, want %q", c.name, got, c.want)
 		}
 	}
 }

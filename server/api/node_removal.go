@@ -15,7 +15,7 @@ import (
 // removalLoss returns what the removal of n would lose. Only a caller who may manage nodes gets names.
 func removalLoss(ctx context.Context, st *state.State, n *pb.Node, servers []*pb.ServerStatus) *pb.RemovalLoss {
 	loss := st.RemovalLoss(n)
-	loss.Servers = state.ServersOnHost(n, servers)
+	loss.Servers = st.ServersOnHost(n, servers)
 	if !auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, "") {
 		removal.RemoveNames(loss)
 	}

@@ -2,7 +2,6 @@ package pools
 
 import (
 	"fmt"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -30,7 +29,7 @@ type obstacles struct {
 
 func findObstacles(st *state.State, n *pb.Node, servers []*pb.ServerStatus, nowMS int64) obstacles {
 	o := obstacles{loss: st.RemovalLoss(n)}
-	o.loss.Servers = serversDeletedWith(st, n, servers)
+	o.loss.Servers = st.ServersOnHost(n, servers)
 	if isGone(n, nowMS) {
 		o.loss.OrphanedTasks = 0
 	} else {
@@ -41,22 +40,6 @@ func findObstacles(st *state.State, n *pb.Node, servers []*pb.ServerStatus, nowM
 		o.overdue = nowMS >= n.Drain.SinceMs+copyStartTime.Milliseconds()+bytes/minCopyRate*1000
 	}
 	return o
-}
-
-// serversDeletedWith returns the servers that the deletion of a node's host would end. A host with a
-// loopback address, or on the machine of a permanent node, is only a process on that machine.
-func serversDeletedWith(st *state.State, n *pb.Node, servers []*pb.ServerStatus) []string {
-	ids := state.ServersOnHost(n, servers)
-	addr, _ := netip.ParseAddrPort(n.Addr) // a host name is not a loopback address
-	if len(ids) == 0 || addr.Addr().IsLoopback() {
-		return nil
-	}
-	for other := range st.Nodes() {
-		if other.PoolHost == "" && other.BootId == n.BootId {
-			return nil
-		}
-	}
-	return ids
 }
 
 func (o obstacles) hasWork() bool { return o.loss.Tasks+o.loss.OrphanedTasks > 0 }

@@ -105,6 +105,9 @@ func (t trial) findProblem() string {
 		return "was unusable: " + cmp.Or(n.HookFailure.GetMessage(), n.Unfit, n.Departure.GetReason(), "the host is shutting down")
 	}
 	isIdle := t.st.LiveTaskCount(n.Id) == 0
+	if isIdle && n.HookFailure != nil && n.HookFailure.Hook != pb.Hook_HOOK_HEALTH_CHECK {
+		return "was unusable: " + n.HookFailure.Message
+	}
 	if t.pending == nil {
 		if isIdle && t.st.Job(t.work.JobId).GetState() != pb.JobState_JOB_STATE_PENDING {
 			return describeGPUProblem(t.spec, n)
@@ -113,9 +116,6 @@ func (t trial) findProblem() string {
 	}
 	if reason := t.checkFit(); reason != "" {
 		return cmp.Or(describeGPUProblem(t.spec, n), "cannot run the job that it was created for: "+reason)
-	}
-	if isIdle && n.HookFailure != nil && n.HookFailure.Hook != pb.Hook_HOOK_HEALTH_CHECK {
-		return "was unusable: " + n.HookFailure.Message
 	}
 	if isIdle && !t.demand.neededNodes[n.Id] && !isReserved(t.st, n) && t.demand.needsNewHosts(t.pending.ID) {
 		return cmp.Or(describeGPUProblem(t.spec, n), "does not satisfy the placement rules of the job that it was created for")

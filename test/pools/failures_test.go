@@ -50,6 +50,8 @@ func TestHostsThatDoNotStartTheirJobAreReportedOnce(t *testing.T) {
 	wait.For(t, "the deletion of two hosts", func() bool { return len(c.calls("delete")) == 2 })
 	c.WaitForOutput("no scratch disk", "pool", "ls")
 	c.write("prolog", "#!/bin/sh\n")
+	c.WaitForOutput("the job is held", "why", "train") // its prolog has failed on two nodes
+	c.MustRun("update", "train", "--release")
 	c.MustRun("wait", "train")
 	if got := messages(); len(got) != 1 || !strings.Contains(got[0], "no scratch disk") || len(c.calls("create")) != 3 {
 		t.Errorf("created %q and sent %q, want 3 hosts and one notification about the prolog", c.calls("create"), got)

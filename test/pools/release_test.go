@@ -17,7 +17,8 @@ func TestLogWithoutKeeperSurvivesItsHost(t *testing.T) {
 	permanent := c.Agents[0]
 	permanent.Kill()
 	c.WaitForOutput("silent", "nodes", permanent.Name)
-	c.MustRun("run", "--wait", "--name", "train", "--gpus", "1", "--", "echo", "the only output")
+	c.write("train.yaml", "name: train\nresources: {gpus: 1}\ncommand: echo the only output\n")
+	c.MustRun("run", "--wait", filepath.Join(c.commands, "train.yaml"))
 	c.MustRun("pool", "set", "gpu", "--min", "0")
 	c.WaitForOutput("no other node in service has 1 task log", "pool", "ls", "gpu")
 	c.Must(permanent.Start())
@@ -51,8 +52,9 @@ func TestStoredCheckpointLetsTheLastHostGo(t *testing.T) {
 	c.setPool("--min", "1", "--max", "1")
 	store := filepath.Join(t.TempDir(), "store")
 	c.Must(os.Mkdir(store, 0o755))
-	c.MustRun("run", "--wait", "--name", "train", "--gpus", "1", "--checkpoint-path", "out", "--store", store,
-		"--", "sh", "-c", "mkdir -p out; echo weights > out/.new; mv out/.new out/step-1")
+	c.write("train.yaml", "name: train\nresources: {gpus: 1}\ncheckpoint: {path: out}\n"+
+		"command: mkdir -p out; echo weights > out/.new; mv out/.new out/step-1\n")
+	c.MustRun("run", "--wait", "--store", store, filepath.Join(c.commands, "train.yaml"))
 	c.WaitForOutput("has step 1", "checkpoints", "train")
 	resp, err := pb.NewClusterServiceClient(c.API).ListNodes(c.Ctx, &pb.ListNodesRequest{Node: c.calls("create")[0]})
 	c.Must(err)
