@@ -27,6 +27,7 @@ var harmlessFields = map[string]string{
 	"llmos.v1.SavedModel.sha256":                   "likewise",
 	"llmos.v1.StoredPart.manifest_sha256":          "likewise",
 	"llmos.v1.WeightsOffer.source":                 "a hash of a manifest's digest",
+	"llmos.v1.HookFailure.job_key":                 "identifies a job, and grants nothing",
 	"llmos.v1.VerifyHash.hash":                     "of the state",
 	"llmos.v1.Node.key_sha256":                     "of a public key",
 	"llmos.v1.ShutNode.key_sha256":                 "likewise",

@@ -76,7 +76,7 @@ func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
 	a.showJobs(exampleJobs(), names, true, false)
 	checkGolden(t, "ps.golden", out.String())
 	out.Reset()
-	a.showNodes(exampleNodes())
+	a.showNodes(exampleNodes(), false)
 	checkGolden(t, "nodes.golden", out.String())
 	out.Reset()
 	a.showStatus(exampleClusterStatus())
@@ -111,7 +111,7 @@ func TestDeviceTablesShowDevicesAndErrors(t *testing.T) {
 	nodes.Nodes[0].Allocations = []*pb.Allocation{{TaskId: "train-1.e1.r0", Devices: []*pb.DeviceGrant{{DeviceId: "GPU-1"}}}, {TaskId: "small-1.e1.r0", Devices: []*pb.DeviceGrant{{DeviceId: "GPU-1"}, {DeviceId: "GPU-2"}}}}
 	a.showDevices(nodes)
 	a.printf("\n")
-	a.showNodes(nodes)
+	a.showNodes(nodes, false)
 	a.printf("\n")
 	a.showXIDActions(&pb.XIDActions{Unknown: "drain device", Xids: []*pb.XIDAction{{Code: 31, Action: "ignore", Meaning: "a page fault"}, {Code: 79, Action: "needs reset", Meaning: "fallen off", Changed: true}}}, true)
 	checkGolden(t, "devices.golden", out.String())
@@ -156,7 +156,7 @@ func TestEmptyListsSuggestNextCommand(t *testing.T) {
 	a, out, errOut := newTestApp()
 	a.showJobs(&pb.ListJobsResponse{}, nil, false, false)
 	a.showJobs(&pb.ListJobsResponse{}, nil, true, false)
-	a.showNodes(&pb.ListNodesResponse{})
+	a.showNodes(&pb.ListNodesResponse{}, false)
 	if out.Len() > 0 || strings.Count(errOut.String(), "llmos ") < 3 {
 		t.Errorf("the empty lists printed stdout %q and stderr %q, want no stdout and 3 suggested commands", out, errOut)
 	}
