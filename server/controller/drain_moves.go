@@ -76,9 +76,15 @@ func (t *timerScan) expectsReplacement(service *pb.Job, n *pb.Node, stopAtMS int
 	}
 	ready, readyElsewhere := int32(0), int32(0)
 	lacksCapacity := false
+	losesReplacement := false // a replica was still starting when its node was drained
 	var occupied []string // the leaving nodes that have a ready replica
 	for r := range c.st.Replicas(service.Id) {
-		if !state.IsActiveReplica(r) || t.evicted[r.Id] {
+		if !state.IsActiveReplica(r) {
+			continue
+		}
+		leaving := c.leavingNodeOf(r)
+		losesReplacement = losesReplacement || leaving != nil && r.Replica.ReadyMs == 0
+		if t.evicted[r.Id] {
 			continue
 		}
 		if r.State == pb.JobState_JOB_STATE_PENDING {
@@ -92,7 +98,6 @@ func (t *timerScan) expectsReplacement(service *pb.Job, n *pb.Node, stopAtMS int
 		if c.st.Attempt(r.Id, r.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
 			continue
 		}
-		leaving := c.leavingNodeOf(r)
 		switch {
 		case !r.Replica.Ready && leaving == nil:
 			return true
@@ -108,9 +113,10 @@ func (t *timerScan) expectsReplacement(service *pb.Job, n *pb.Node, stopAtMS int
 	}
 	// A new leader needs time to evaluate the service and the pools.
 	isEarly := c.now < c.liveness.graceStart+replacementDelay || !lacksCapacity && t.nowMS < stopAtMS+replacementDelay.Milliseconds()
+	isAboutToReplace := losesReplacement && !lacksCapacity
 	isAboutToRetire := ready > service.Serving.Replicas
 	isLast := readyElsewhere == 0 && service.Serving.Replicas > 1
-	return isEarly || isAboutToRetire || isLast && t.awaitsOtherMaintenance(n, occupied)
+	return isEarly || isAboutToReplace || isAboutToRetire || isLast && t.awaitsOtherMaintenance(n, occupied)
 }
 
 // awaitsOtherMaintenance reports whether n is under maintenance together with a node that is not in

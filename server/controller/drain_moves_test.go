@@ -51,6 +51,19 @@ func TestDrainWaitsForReplacementAndRequests(t *testing.T) {
 	}
 }
 
+func TestDrainWaitsForSecondReplacementIfTheFirstIsDrained(t *testing.T) {
+	m := newServingCluster(t, 1, 1, 1)
+	m.deployShape(1, 1, "")
+	m.loading = map[string]bool{"chat-1_1": true}
+	m.drainNow(m.nodeOfReplica("chat-1_0"), "")
+	m.simulateWithMinimum(20*time.Second, 1)
+	m.drainNow(m.nodeOfReplica("chat-1_1"), "")
+	m.simulateWithMinimum(20*time.Second, 1)
+	if got := m.readyReplicas(); got != "chat-1_2" {
+		t.Errorf("the ready replicas are %q, want chat-1_2:\n%s", got, formatState(m.log.State()))
+	}
+}
+
 func TestDrainDeadlineAppliesIfNoReplacementBecomesReady(t *testing.T) {
 	for name, c := range map[string]struct {
 		gpus  []int
