@@ -48,7 +48,7 @@ type Cluster struct {
 	CommandDir   string
 	Log          *slog.Logger
 	// RunCommand replaces the commands in a simulation. token is empty for a deletion. It is nil on a server.
-	RunCommand func(host, token string) error
+	RunCommand func(command []string, host, token string) error
 }
 
 // Manager sizes the pools during one leader term.
@@ -203,7 +203,7 @@ func (m *Manager) deleteHost(ctx context.Context, host string) {
 // run runs a command for a host. token is empty for the delete command.
 func (m *Manager) run(ctx context.Context, spec *pb.PoolSpec, command []string, host, token string) error {
 	if m.cluster.RunCommand != nil {
-		return m.cluster.RunCommand(host, token)
+		return m.cluster.RunCommand(command, host, token)
 	}
 	env := []string{"LLMOS_POOL=" + spec.Name, "LLMOS_POOL_HOST=" + host}
 	if token != "" {

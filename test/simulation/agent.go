@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -36,6 +37,8 @@ type Host interface {
 type Agent struct {
 	Outbox   *serverconn.Outbox
 	Assigned map[string]*pb.Assignment // by task ID
+	// LogHandover is the leader's latest instruction, or nil.
+	LogHandover *pb.LogHandover
 
 	servers *Servers
 	nodeID  string
@@ -80,6 +83,7 @@ func (a *Agent) Receive(canConnect bool) {
 		a.desired.LastServerContact = time.Now()
 		a.handleAcknowledgment(m.GetAcknowledge())
 		a.handleDesired(m.GetDesired())
+		a.LogHandover = cmp.Or(m.GetLogHandover(), a.LogHandover)
 	}
 	if a.session() != nil { // the servers answer heartbeats
 		a.desired.LastServerContact = time.Now()
@@ -210,12 +214,21 @@ func (a *Agent) reportOrphans() {
 		}
 		orphans = append(orphans, orphan)
 	}
-	s := a.session()
-	if s != nil && !slices.EqualFunc(orphans, a.orphans, func(x, y *pb.Stray) bool { return x.TaskId == y.TaskId }) {
+	if a.session() != nil && !slices.EqualFunc(orphans, a.orphans, func(x, y *pb.Stray) bool { return x.TaskId == y.TaskId }) {
 		a.orphans = orphans
+		a.ReportInventory()
+	}
+}
+
+// ReportInventory sends the host's inventory. Without a session, the next hello has the inventory.
+func (a *Agent) ReportInventory() {
+	if s := a.session(); s != nil {
 		s.toLeader = append(s.toLeader, controller.InventoryChanged{NodeID: a.nodeID, Node: a.inventory()})
 	}
 }
+
+// SetDeparture limits how long the tasks may run.
+func (a *Agent) SetDeparture(d reconcile.Departure) { a.desired.Departure = d }
 
 // NewInventory describes a node with two GPUs.
 func NewInventory(id, machine string) *pb.Node {

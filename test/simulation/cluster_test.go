@@ -3,6 +3,7 @@
 package simulation
 
 import (
+	"runtime/debug"
 	"slices"
 	"testing"
 	"time"
@@ -36,12 +37,14 @@ var unsimulatedCommands = map[string]string{
 }
 
 func TestControlPlaneKeepsItsPromises(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(400)) // the heap is small, so collections would be frequent
 	applied := map[string]bool{}
 	totals := Suite{Name: "system", FixedSeeds: 16, Run: func(w *World) { runCluster(w, applied) }}.RunSeeds(t)
 	if totals == nil {
 		return
 	}
-	kinds := []string{"restored", "continued", "resumed-run", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised"}
+	kinds := []string{"restored", "continued", "resumed-run", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
+		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task"}
 	for _, fault := range faultKinds {
 		kinds = append(kinds, fault.name)
 	}
@@ -68,18 +71,27 @@ type cluster struct {
 	users    *users
 	promises *promises
 	faults   faultState
+	cloud    *cloud
+	operator operator
+	bill     bill
 
-	usesTrees bool
-	gpus      int                // of the permanent nodes
-	labels    map[string]content // by digest
-	archive   map[string]*pb.Job
+	usesTrees  bool
+	countsLogs bool               // false for agents that predate Node.local_data
+	gpus       int                // of the permanent nodes
+	labels     map[string]content // by digest
+	archive    map[string]*pb.Job
 }
 
 func runCluster(w *World, applied map[string]bool) {
 	c := &cluster{World: w, usesTrees: !w.OneIn(4), labels: map[string]content{}, archive: map[string]*pb.Job{}}
+	c.countsLogs = !w.OneIn(5)
+	c.cloud = &cloud{c: c, hosts: map[string]*cloudHost{}}
+	c.operator.drains = map[string]*plannedDrain{}
+	c.bill = newBill()
 	c.promises = newPromises(c, applied)
 	attemptKey := func(job string, _ uint64) []byte { return slices.Repeat(content{producer: job}.digest(), 2) }
 	config := controller.Config{LeaderID: "s-1", JobRetention: Pick(w, 30*time.Second, time.Hour), AttemptKey: attemptKey, ProofKey: []byte("key")}
+	config.AwaitsPoolHosts = func(jobID string) bool { return c.loops != nil && c.loops.pools.AwaitsHosts(jobID) }
 	c.Servers = NewServers(w, ServerOptions{Controller: config, FaultsUntil: faultsUntil, AfterEntry: c.promises.checkEntry})
 	c.Machine.SetArchiver(func(_ uint64, jobs []state.ArchivedJob) error {
 		for _, archived := range jobs {
@@ -93,6 +105,7 @@ func runCluster(w *World, applied map[string]bool) {
 		c.gpus += len(c.addNode("").Inventory().Devices)
 	}
 	c.users = newUsers(c)
+	c.cloud.start()
 	c.chooseFaults()
 	for c.Now() < faultsUntil {
 		c.users.work()
@@ -107,6 +120,7 @@ func runCluster(w *World, applied map[string]bool) {
 	c.users.stopSchedules()
 	c.runUntilRest()
 	c.promises.checkRest()
+	c.cloud.checkRest()
 	c.checkNewLeaderHasNothingToDo()
 }
 
@@ -114,11 +128,13 @@ func (c *cluster) tick() {
 	c.AdvanceClock()
 	c.Tick()
 	c.loops.serveCalls()
+	c.cloud.tick()
 	for _, n := range c.nodes {
 		n.tick()
 	}
 	if c.Now()%time.Second == 0 {
 		c.administer()
+		c.operate()
 	}
 	if c.Now()%(10*time.Second) == 0 {
 		c.promises.checkPeriodically()

@@ -11,6 +11,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
+// reconnectTime is how long the administrator waits for the reports of the nodes after a restore.
+const reconnectTime = 15 * time.Second
+
 // faultKind is one kind of fault. inject returns a function that heals the fault, or nil.
 type faultKind struct {
 	name   string
@@ -20,15 +23,23 @@ type faultKind struct {
 var faultKinds = []faultKind{
 	{"fail-task", failTask}, {"restart-agent", restartAgent}, {"destroy-host", destroyHost}, {"partition-node", partitionNode},
 	{"drain-node", drainNode}, {"lose-leader", loseLeader}, {"restore-backup", restoreBackup},
+	{"reclaim-host", reclaimHost}, {"announce-reclaim", announceReclaim},
+}
+
+// backup is a backup of the state, with the model's bill at that time.
+type backup struct {
+	*state.State
+	bill bill
 }
 
 type faultState struct {
 	kinds    []faultKind
 	interval time.Duration
 	active   ActiveFaults
-	backups  []*state.State
+	backups  []backup
 	// disconnectedAt is the last time at which a permanent node had no session.
 	disconnectedAt time.Duration
+	restoredAt     time.Duration
 }
 
 // chooseFaults enables a random subset of the faults, so that no kind always hides another.
@@ -41,13 +52,14 @@ func (c *cluster) injectFaults() {
 	f := &c.faults
 	f.active.HealDue(c.World)
 	if c.HappensAboutEvery(20*time.Second) && !c.State().Cluster().Paused {
-		f.backups = append(f.backups, c.State())
+		f.backups = append(f.backups, backup{c.State(), c.bill.clone()})
 	}
 	for burst := c.HappensAboutEvery(f.interval); burst; burst = c.OneIn(3) {
 		kind := Pick(c.World, f.kinds...)
 		n := Pick(c.World, c.nodes...)
 		if !n.destroyed {
 			c.Logf("%s %s", kind.name, n.id)
+			c.promises.moves.excuse()
 			f.active.Add(c.World, kind.name+" "+n.id, kind.inject(c, n))
 		}
 	}
@@ -68,6 +80,7 @@ func restartAgent(_ *cluster, n *node) func() {
 
 // destroyHost erases a node's disk. An empty node later replaces a permanent node.
 func destroyHost(c *cluster, n *node) func() {
+	c.promises.recordDestruction(n)
 	n.destroy()
 	c.promises.excuseLostContent()
 	if n.poolHost != "" {
@@ -107,13 +120,13 @@ func restoreBackup(c *cluster, _ *node) func() {
 	backup := Pick(c.World, backups[max(len(backups)-2, 0):]...)
 	c.Logf("restored from %.2f", time.UnixMilli(backup.TimeMS()).Sub(c.Start).Seconds())
 	c.loseLeader()
-	c.RestoreBackup(backup)
+	c.RestoreBackup(backup.State)
+	c.bill = backup.bill.clone()
 	c.faults.disconnectedAt = c.Now()
+	c.faults.restoredAt = c.Now()
 	c.electLeader()
+	c.cloud.deleteUnknownHosts()
 	for _, n := range c.nodes {
-		if n.poolHost != "" && backup.Enrollment(n.id) == nil { // the administrator deletes unknown hosts
-			n.destroy()
-		}
 		if n.agent != nil { // an agent restarts when it sees a new generation
 			n.stopAgent()
 			n.startAgent()
@@ -130,18 +143,29 @@ func (c *cluster) administer() {
 	for _, n := range c.nodes {
 		record := st.Node(n.id)
 		switch {
-		case n.destroyed && record != nil && c.OneIn(30):
+		case n.destroyed && record != nil && c.needsRemoval(record) && c.OneIn(30):
 			c.commitText(`remove_node {node_id: %q}`, n.id)
 		case n.destroyed || n.poolHost != "":
 		case !c.IsConnected(n.id):
 			c.faults.disconnectedAt = c.Now()
+		case c.operator.drains[n.id] != nil:
 		case n.drains > 0 && record != nil && record.Drain == nil:
 			c.commitText(`drain_node {node_id: %q, drain {stop_at_ms: %d}}`, n.id, time.Now().UnixMilli())
-		case n.drains == 0 && record.GetDrain() != nil:
+		case n.drains == 0 && record.GetDrain() != nil && !record.Drain.ForHook:
 			c.commitText(`drain_node {node_id: %q}`, n.id)
 		}
 	}
-	if st.Cluster().Paused && c.Now() > c.faults.disconnectedAt+15*time.Second {
-		c.commitText(`change_cluster {resume: true, stop_strays: true, user: "admin"}`)
+	if st.Cluster().Paused && c.Now() > c.faults.disconnectedAt+reconnectTime {
+		c.commitText(`change_cluster {resume: true, stop_strays: %t, user: "admin"}`, c.OneIn(2))
 	}
+	if meta := c.State().Cluster(); meta.Generation > 1 && !meta.Paused && !meta.StopStrays && c.OneIn(60) {
+		c.commitText(`change_cluster {stop_strays: true, user: "admin"}`)
+	}
+}
+
+// needsRemoval reports whether only the administrator can remove a dead node. A pool releases its
+// own nodes, unless the release would lose data.
+func (c *cluster) needsRemoval(n *pb.Node) bool {
+	loss := c.State().RemovalLoss(n)
+	return n.PoolHost == "" || loss.Content != nil || loss.Logs > 0
 }

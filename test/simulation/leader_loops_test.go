@@ -37,6 +37,7 @@ type leaderLoops struct {
 	c      *cluster
 	ctx    context.Context
 	cancel context.CancelFunc
+	pools  *pools.Manager
 
 	mu    sync.Mutex
 	calls []*loopCall
@@ -60,8 +61,9 @@ func startLeaderLoops(c *cluster) *leaderLoops {
 	go uploader.Run(l.ctx, uploader.Cluster{State: c.State, Agent: agent, Propose: l.propose, Log: log})
 	go notifier.Run(l.ctx, notifier.Cluster{State: c.State, Now: time.Now, Propose: l.propose, Log: log, Send: l.sendNotification, Authorizer: auth.NewAuthorizer(l),
 		JobHider: func(*auth.Principal) *auth.JobHider { return nil }, RankArray: func(string) *pb.ListRunsResponse { return nil }})
-	go pools.NewManager(pools.Cluster{State: c.State, Now: time.Now, Propose: l.propose, Log: log, Snapshot: l.poolSnapshot, NewJoinToken: l.newJoinToken,
-		Servers: func() []*pb.ServerStatus { return nil }, ServerAddrs: func() []string { return nil }, RunCommand: l.runPoolCommand}).Run(l.ctx)
+	l.pools = pools.NewManager(pools.Cluster{State: c.State, Now: time.Now, Propose: l.propose, Log: log, Snapshot: l.poolSnapshot, NewJoinToken: l.newJoinToken,
+		Servers: func() []*pb.ServerStatus { return nil }, ServerAddrs: func() []string { return nil }, RunCommand: l.runPoolCommand})
+	go l.pools.Run(l.ctx)
 	synctest.Wait()
 	return l
 }
@@ -114,7 +116,9 @@ func (l *leaderLoops) failsNow() bool { return l.c.Now() < faultsUntil && l.c.On
 func (l *leaderLoops) propose(_ context.Context, commands ...*pb.Command) (results []*pb.Result, err error) {
 	key, _ := proto.MarshalOptions{Deterministic: true}.Marshal(commands[0])
 	err = l.call(string(key), 2*TickInterval, func() error {
+		before := l.c.State()
 		results = l.c.CommitAll(commands...)
+		l.c.shutDownReleasedHosts(before, commands, results)
 		if l.c.Now() < faultsUntil && l.c.OneIn(40) {
 			return errors.New("the outcome is unknown")
 		}
@@ -146,20 +150,14 @@ func (l *leaderLoops) newJoinToken(role pb.MemberRole, ttl time.Duration) (strin
 	return id, &pb.JoinToken{Id: id, Role: role, SecretSha256: anyDigest, ExpiresMs: time.Now().Add(ttl).UnixMilli()}, nil
 }
 
-// runPoolCommand is the cloud.
-func (l *leaderLoops) runPoolCommand(host, token string) error {
-	return l.call("cloud "+host, 10*time.Second, func() error {
+func (l *leaderLoops) runPoolCommand(command []string, host, token string) error {
+	return l.call("cloud "+host, 5*time.Second, func() error {
 		if l.failsNow() {
 			return errUnreachable
 		}
-		if token == "" {
-			l.c.deletePoolHost(host)
-			return nil
-		}
-		id := fmt.Sprint("n-", len(l.c.nodes))
-		join := &pb.ConsumeToken{Id: token, SecretSha256: anyDigest, Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberId: id, KeySha256: anyDigest}
-		if l.c.Commit(&pb.Command{Op: &pb.Command_ConsumeToken{ConsumeToken: join}}).Fault == nil {
-			l.c.addNode(host)
+		l.c.cloud.run(command, host, token)
+		if l.failsNow() {
+			return errors.New("the response was lost")
 		}
 		return nil
 	})

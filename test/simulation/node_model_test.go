@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/agent/hooks"
 	"llmos/agent/reconcile"
 	pb "llmos/proto/llmos/v1"
 )
@@ -20,7 +21,12 @@ type node struct {
 	agent    *Agent  // nil while the agent is down
 	tasks    []*task // sorted by ID
 	store    *storeModel
+	logs     logModel
+	prolog   prologModel
 
+	hasBadGPU  bool
+	departure  *pb.Departure
+	taskLimits reconcile.Departure
 	destroyed  bool
 	partitions int
 	drains     int
@@ -29,6 +35,7 @@ type node struct {
 func (c *cluster) addNode(poolHost string) *node {
 	n := &node{c: c, id: fmt.Sprint("n-", len(c.nodes)), poolHost: poolHost}
 	n.store = &storeModel{n: n, refs: map[string]*storedRef{}, unreported: map[string]time.Duration{}}
+	n.logs.copies = map[string]*logCopy{}
 	c.nodes = append(c.nodes, n)
 	n.startAgent()
 	return n
@@ -38,19 +45,11 @@ func (c *cluster) nodeByID(id string) *node {
 	return c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n.id == id })]
 }
 
-// deletePoolHost is no fault, so the content that it loses breaks a promise.
-func (c *cluster) deletePoolHost(name string) {
-	for _, n := range c.nodes {
-		if n.poolHost == name && !n.destroyed {
-			c.Logf("delete-host %s", n.id)
-			n.destroy()
-		}
-	}
-}
-
 func (n *node) startAgent() {
 	if n.agent == nil && !n.destroyed {
 		n.agent = NewAgent(n.c.Servers, n.id, n)
+		n.agent.SetDeparture(n.taskLimits)
+		n.logs.restart()
 		n.store.reportAll()
 	}
 }
@@ -81,6 +80,8 @@ func (n *node) tick() {
 	}
 	n.agent.Receive(n.partitions == 0)
 	n.store.tick()
+	n.handOverLogs()
+	n.expirePrologFailures()
 	n.agent.Send()
 }
 
@@ -90,6 +91,14 @@ func (n *node) Inventory() *pb.Node {
 	inventory.CheckpointTrees = n.c.usesTrees
 	inventory.Sandbox = &pb.NodeSandbox{}
 	inventory.KeySha256 = anyDigest
+	inventory.Departure = n.departure
+	inventory.LocalData = n.localData()
+	inventory.HasTaskHooks = true
+	inventory.HookFailures = n.prolog.reports()
+	inventory.HookFailure = hooks.Summary(inventory.HookFailures)
+	if n.hasBadGPU {
+		inventory.Devices[0].Health = pb.DeviceHealth_DEVICE_HEALTH_FAILED
+	}
 	return inventory
 }
 

@@ -30,11 +30,18 @@ type promises struct {
 	disturbedAt  time.Duration // when a node's state last changed or a job expired
 	progressedAt time.Duration // when a job last saved or succeeded
 
+	// exposed has the digests and the task IDs of the content and the logs of which a fault may have
+	// destroyed a copy.
+	exposed map[string]bool
+	moves   replicaMoves
+	hooks   hookLimits
+
 	belowQuotaSince time.Duration // 0 unless ownerQueue can reclaim GPUs
 }
 
 func newPromises(c *cluster, applied map[string]bool) *promises {
-	return &promises{c: c, applied: applied, runInputs: map[string]content{}, lost: map[string]bool{}, undelivered: map[string]bool{}}
+	return &promises{c: c, applied: applied, runInputs: map[string]content{}, lost: map[string]bool{}, undelivered: map[string]bool{},
+		exposed: map[string]bool{}, moves: replicaMoves{c: c, watched: map[string]*pb.Job{}}, hooks: newHookLimits(c)}
 }
 
 func (p *promises) checkEntry(before *state.State, commands []*pb.Command, results []*pb.Result) {
@@ -65,6 +72,9 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 	for change := range c.State().DiffUnfinishedJobs(before) {
 		p.checkJobChange(change.Old, c.State().Job(cmp.Or(change.Old, change.New).Id))
 	}
+	c.checkBill(before)
+	p.moves.checkEntry(before, commands)
+	p.hooks.checkEntry(before)
 }
 
 // checkEviction rejects a preemption within a run. An evaluation may return capacity that it has borrowed,
@@ -96,7 +106,7 @@ func (p *promises) checkJobChange(old, job *pb.Job) {
 	if state.IsJobFinished(job.State) && job.Parent == "" && !isOwnerJob(job) {
 		p.undelivered[job.Id] = true
 	}
-	if job.SubmittedMs < c.Start.Add(faultsUntil).UnixMilli() || len(p.lost) > 0 {
+	if job.SubmittedMs < c.Start.Add(faultsUntil).UnixMilli() || len(p.lost) > 0 || failsProlog(job) {
 		return
 	}
 	if job.State == pb.JobState_JOB_STATE_FAILED && job.EndReason.GetKind() != pb.EndKind_END_KIND_DEPENDENCY_UNMET {
@@ -169,6 +179,10 @@ func (p *promises) recordDelivery(user, jobID string, eventTime time.Time) {
 
 func (p *promises) recordRestore() {
 	clear(p.undelivered)
+	clear(p.hooks.jobs)
+	for digest := range p.c.labels { // the restored state can list copies that were deleted since
+		p.exposed[digest] = true
+	}
 	p.excuseLostContent()
 }
 
@@ -239,17 +253,25 @@ func (p *promises) checkPeriodically() {
 				continue
 			}
 			wasSilent := t.waitsSilently
-			t.waitsSilently = c.Leader.Explain(t.Assignment.Task.JobId).GetReason() == ""
+			t.waitsSilently = c.Leader.Explain(t.Assignment.Task.JobId).GetReason() == "" && !c.isListedAsOrphan(t)
 			if wasSilent && t.waitsSilently {
 				c.Failf("%s holds a GPU and waits without a reason", t.id())
 			}
 		}
 	}
-	for job := range c.State().UnfinishedJobs() { // the owner of a job with a lost input gives up
+	for job := range c.State().UnfinishedJobs() { // the owner of a held job or a job with a lost input gives up
+		if job.HookHold != "" && job.Parent == "" && !job.StopRequested && c.OneIn(4) {
+			c.commitText(`stop_job {job_id: %q, reason: "the prolog fails"}`, job.Id)
+		}
 		if c.lacksInput(job) && !job.StopRequested && state.RunOwnerID(job) == "" {
 			c.commitText(`stop_job {job_id: %q, reason: "an input is lost"}`, job.Id)
 		}
 	}
+}
+
+// isListedAsOrphan reports whether the servers show t as a task that waits for the administrator.
+func (c *cluster) isListedAsOrphan(t *task) bool {
+	return slices.ContainsFunc(c.State().Node(t.n.id).GetStrays(), func(s *pb.Stray) bool { return s.TaskId == t.id() })
 }
 
 // newestWeights returns what a standalone service must serve at rest. ok is false if no copy exists.
@@ -298,9 +320,15 @@ func (p *promises) findUnfinishedWork() string {
 		}
 	}
 	for _, n := range c.nodes {
-		if n.destroyed && c.State().Node(n.id) != nil || !n.destroyed && n.poolHost != "" && len(n.tasks) == 0 {
+		if n.destroyed && c.State().Node(n.id) != nil {
 			return "node " + n.id + " was not removed"
 		}
+		if c.operator.drains[n.id] != nil || !n.destroyed && len(n.prolog.failures) > 0 {
+			return "node " + n.id + " is still drained"
+		}
+	}
+	if work := c.cloud.findUnfinishedWork(); work != "" {
+		return work
 	}
 	if c.State().OutboxLen() > 0 {
 		return "notifications are pending"

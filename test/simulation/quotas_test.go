@@ -68,7 +68,7 @@ func (c *cluster) ownerCanReclaim() bool {
 	}
 	var used, available, mostOnNode int
 	for _, n := range c.nodes {
-		gpus := len(n.Inventory().Devices)
+		gpus := state.CountWorkingGPUs(n.Inventory())
 		for task := range st.NodeTasks(n.id) {
 			job := st.Job(task.JobId)
 			held := len(st.Allocation(task.Id).GetDevices())

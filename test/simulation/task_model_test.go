@@ -30,6 +30,7 @@ type task struct {
 	since time.Duration // when the phase began
 	exit  *pb.TaskReport
 
+	prologDone    bool
 	waitsSilently bool // llmos why had no reason at the last check
 
 	model content // what a trainer has loaded or saved last, or what an engine serves
@@ -59,6 +60,7 @@ func (t *task) markChanged() {
 func (t *task) end(exit *pb.TaskReport) {
 	t.exit = exit
 	t.answers = false
+	t.n.shipLog(t.id())
 	t.setPhase(reconcile.Ended)
 }
 
@@ -82,7 +84,9 @@ func (t *task) tick() {
 	c := t.n.c
 	switch a := t.Assignment; {
 	case t.Phase == reconcile.Starting && c.HappensAboutEvery(time.Second):
-		t.stage()
+		if t.passesProlog() {
+			t.stage()
+		}
 	case t.Phase != reconcile.Running:
 	case a.Service != nil:
 		t.serve()
@@ -126,6 +130,7 @@ func (t *task) startProgram() {
 	}
 	t.answersAt = c.Now() + Pick(c.World, 0, 2*time.Second, 5*time.Second, 25*time.Second)
 	c.promises.checkStart(t)
+	t.n.writeLog(t.id())
 	t.setPhase(reconcile.Running)
 }
 

@@ -53,7 +53,8 @@ func (c *cluster) commitText(format string, args ...any) *pb.Result {
 func newUsers(c *cluster) *users {
 	must := func(format string, args ...any) { c.FailOnError(fault.Of(c.commitText(format, args...).Fault)) }
 	must(`set_queues {queues {name: "team", weight: 1, store: %q}}`, Pick(c.World, "", "/store"))
-	must(`set_scheduler_config {config {checkpoint_retention_ms: %d}}`, Pick(c.World, time.Minute, time.Hour).Milliseconds())
+	must(`set_scheduler_config {config {checkpoint_retention_ms: %d, health_drain_percent: %d}}`,
+		Pick(c.World, time.Minute, time.Hour).Milliseconds(), c.promises.hooks.drainPercent)
 	must(`change_secrets {set {queue: "team", name: "token", version: 1, sealed: "x"}}`)
 	for _, name := range []string{"ada", "bob", "guest"} {
 		login := 24 * time.Hour
@@ -69,10 +70,6 @@ func newUsers(c *cluster) *users {
 	must(`change_access {role {person: "ada", role: ACCESS_ROLE_MEMBER, queue: %q}}`, ownerQueue)
 	must(`change_secrets {user: "bob", set {queue: "~bob", name: "token", version: 1, sealed: "x"}}`)
 	must(`create_access_key {key {id: "key", user: "bob", secret_sha256: "%032d"}}`, 0)
-	if c.OneIn(3) {
-		must(`change_pool {set {name: "cloud", max_hosts: 2, gpus: 2, gpu_model: "H100-80GB", cpu_milli: 8000, memory_bytes: %d, create_command: "create",
-			delete_command: "delete", idle_timeout_ms: 30000, start_timeout_ms: 60000}}`, int64(64<<30))
-	}
 	return &users{c: c, serviceGPUs: c.Rand.IntN(2), competes: c.OneIn(3)}
 }
 
@@ -89,7 +86,8 @@ var userActions = []struct {
 	{40 * time.Second, (*users).stopTrainer},
 	{10 * time.Second, (*users).continueTrainer},
 	{30 * time.Second, (*users).changeSomething},
-	{8 * time.Minute, (*users).revokeBob},
+	{4 * time.Minute, (*users).submitJobWithFailingProlog},
+	{6 * time.Minute, (*users).revokeBob},
 }
 
 func (u *users) work() {

@@ -3,8 +3,8 @@
 // and every fault, and faults overlap.
 //
 // Two tests use the package. The test in this directory runs the whole control plane against models
-// of agents, engines, a store and a cloud. The test in agent/content runs the real content stores.
-// `make simulate` runs both with random seeds.
+// of agents, engines, prologs, a store and a cloud. The test in agent/content runs the real content
+// stores. `make simulate` runs both with random seeds.
 package simulation
 
 import (
