@@ -157,7 +157,6 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	sessionManager.onDeparture = p.departure.progress.Store
 	p.localData = &localDataMonitor{node: devices.Record, content: contentManager, endedTasks: endedTasks, logs: logs, isIdle: sup.isIdle,
 		log: cfg.Log, orders: make(chan *pb.LogHandover, 1)}
-	logs.OnInherited = p.localData.refresh
 	sessionManager.onLogHandover = p.localData.setOrder
 	p.localData.refresh()
 	return p, nil

@@ -60,6 +60,8 @@ func (m *localDataMonitor) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-m.logs.Changed():
+			m.refresh()
 		case order := <-m.orders:
 			stop()
 			stop = m.startHandover(ctx, order)
@@ -71,7 +73,7 @@ func (m *localDataMonitor) run(ctx context.Context) {
 func (m *localDataMonitor) startHandover(ctx context.Context, order *pb.LogHandover) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var work sync.WaitGroup
-	if order.GetDrainSinceMs() != 0 {
+	if order.GetDrainSinceMs() != 0 || len(order.GetHeirs()) > 0 {
 		work.Go(func() { m.handOver(ctx, order) })
 	}
 	return func() {
@@ -82,7 +84,8 @@ func (m *localDataMonitor) startHandover(ctx context.Context, order *pb.LogHando
 
 // handOver tries to hand over the logs until none remains or ctx is canceled.
 func (m *localDataMonitor) handOver(ctx context.Context, order *pb.LogHandover) {
-	for polls := 0; !m.isIdle(); polls++ {
+	isDrained := order.DrainSinceMs != 0
+	for polls := 0; isDrained && !m.isIdle(); polls++ {
 		if ctxtime.Sleep(ctx, backoff.Delay(minHandoverDelay, time.Second, polls/10)) != nil {
 			return
 		}
@@ -94,13 +97,16 @@ func (m *localDataMonitor) handOver(ctx context.Context, order *pb.LogHandover) 
 			return
 		case err != nil:
 			m.log.Warn("failed to list the task logs of the drained node", "error", err)
+		case !isDrained:
+			m.refresh()
 		case remaining == 0 || len(order.Heirs) == 0 || failures >= silentHandoverFailures:
 			m.update(func(data *pb.LocalData) {
 				data.DrainSinceMs = order.DrainSinceMs
 				data.Logs = remaining
 			})
 		}
-		if err == nil && remaining == 0 || ctxtime.Sleep(ctx, backoff.Delay(minHandoverDelay, maxHandoverDelay, failures)) != nil {
+		isDone := err == nil && remaining == 0 && !m.logs.HasUnreplicatedLogs()
+		if isDone || ctxtime.Sleep(ctx, backoff.Delay(minHandoverDelay, maxHandoverDelay, failures)) != nil {
 			return
 		}
 	}
@@ -115,12 +121,13 @@ func (m *localDataMonitor) update(change func(*pb.LocalData)) {
 	old := m.node.Current().GetLocalData()
 	unstored := m.endedTasks.TasksWithUnstoredFiles()
 	data := &pb.LocalData{
-		Quarantined:     m.content.QuarantineSummary(),
-		UnstoredTasks:   int32(len(unstored)),
-		UnstoredTaskIds: unstored[:min(len(unstored), maxReportedTaskIDs)],
-		DrainSinceMs:    old.GetDrainSinceMs(),
-		Logs:            old.GetLogs(),
-		InheritedLogs:   m.logs.HasInheritedLogs(),
+		Quarantined:      m.content.QuarantineSummary(),
+		UnstoredTasks:    int32(len(unstored)),
+		UnstoredTaskIds:  unstored[:min(len(unstored), maxReportedTaskIDs)],
+		DrainSinceMs:     old.GetDrainSinceMs(),
+		Logs:             old.GetLogs(),
+		UnreplicatedLogs: m.logs.HasUnreplicatedLogs(),
+		InheritedLogs:    m.logs.HasInheritedLogs(),
 	}
 	change(data)
 	if old == nil || !proto.Equal(old, data) {

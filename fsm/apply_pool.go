@@ -112,7 +112,7 @@ func (a *applier) addPoolHost(p *pb.Pool, c *pb.AddPoolHost) *pb.Fault {
 	switch {
 	case !state.IsValidID(c.Name) || !strings.HasPrefix(c.Name, state.PoolHostName(p.Spec.Name, "")) || a.txn.PoolHost(c.Name) != nil:
 		return invalidFieldError("add_host.name", "invalid or duplicate host name %q", truncateText(c.Name))
-	case len(slices.Collect(a.txn.PoolHosts(p.Spec.Name))) >= maxHosts:
+	case a.countPoolHosts(p) >= maxHosts:
 		return limitError("", "pool %s has reached its maximum of %d hosts", p.Spec.Name, maxHosts)
 	}
 	if f := access.CreateToken(a.txn, c.Token); f != nil {
@@ -131,6 +131,16 @@ func (a *applier) addPoolHost(p *pb.Pool, c *pb.AddPoolHost) *pb.Fault {
 	a.txn.PutPoolHost(h)
 	a.addEvent("pool.host_requested", "", "", "", "pool %s requested the host %s", p.Spec.Name, c.Name)
 	return nil
+}
+
+// countPoolHosts returns the number of hosts that count toward a pool's maximum.
+func (a *applier) countPoolHosts(p *pb.Pool) (count int) {
+	for h := range a.txn.PoolHosts(p.Spec.Name) {
+		if !a.txn.Supports(stateversion.RemovalLoss) || !state.IsKeptAfterDeparture(a.txn, a.txn.Node(h.NodeId)) {
+			count++
+		}
+	}
+	return count
 }
 
 func (a *applier) changePoolHost(h *pb.PoolHost, c *pb.ChangePool) *pb.Fault {

@@ -146,6 +146,9 @@ func (a *applier) holdForHook(id, why string) *pb.Fault {
 		}
 		if job.Id == id {
 			a.addEvent("job.held", id, "", "", "%s", state.HookHoldReason(next))
+			if f := a.notifyJobWarning(next, pb.NotifyEvent_NOTIFY_EVENT_STALLED, pb.EndKind_END_KIND_UNSPECIFIED, state.HookHoldReason(next)); f != nil {
+				return f
+			}
 		}
 	}
 	return nil

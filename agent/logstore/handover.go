@@ -18,7 +18,8 @@ import (
 )
 
 // This file sends the logs of a drained node to an heir, unless a node in service has them. The logs
-// are those of the node's own tasks, and the replicas that the node stores for other nodes.
+// are those of the node's own tasks, and the replicas that the node stores for other nodes. A node that
+// is not drained sends only its own logs that never had a copy.
 
 // inheritedSuffix follows the ID of the task's node in the key of a log that was handed over. Such a
 // log therefore never changes a replica that the task's node has sent.
@@ -44,7 +45,7 @@ type heirConn interface {
 }
 
 // HandOver sends the logs that no node in service has, and returns the number of logs that no heir
-// has accepted. The node's tasks must have ended.
+// has accepted. The tasks of a drained node must have ended.
 func (r *Replicator) HandOver(ctx context.Context, order *pb.LogHandover) (remaining int32, err error) {
 	return r.handOver(ctx, order, func(heir *pb.LogPeer) (heirConn, error) {
 		conn, err := transport.NewGRPCMemberClient(heir.Addr, r.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, heir.NodeId)
@@ -62,14 +63,23 @@ func (r *Replicator) handOver(ctx context.Context, order *pb.LogHandover, dial f
 			h.giveUp(id)
 		}
 	}()
+	unreplicated := r.unreplicatedCount()
 	if err := h.sendOwnLogs(ctx); err != nil {
 		return 0, err
+	}
+	if h.remaining == 0 && ctx.Err() == nil {
+		r.clearUnreplicated(unreplicated)
+	}
+	if !h.isDrained() {
+		return h.remaining, ctx.Err()
 	}
 	if err := h.sendReplicas(ctx); err != nil {
 		return 0, err
 	}
 	return h.remaining, ctx.Err()
 }
+
+func (h *handover) isDrained() bool { return h.order.DrainSinceMs != 0 }
 
 func (h *handover) isInService(nodeID string) bool {
 	_, found := slices.BinarySearch(h.order.InService, nodeID)
@@ -83,34 +93,55 @@ func (h *handover) sendOwnLogs(ctx context.Context) error {
 	}
 	for _, e := range entries {
 		id := e.Name()
-		dir := h.Site.RecordDir(id)
-		if !e.IsDir() || strings.HasSuffix(id, exec.ReusedDirSuffix) || !exec.HasExited(dir) || h.isReplicated(id) {
+		if !e.IsDir() || strings.HasSuffix(id, exec.ReusedDirSuffix) || h.isReplicated(id) {
 			continue
 		}
-		if h.external != nil { // the shipper continues until the store has the log
+		if !h.sendOwnLog(ctx, id) {
 			h.remaining++
-			continue
-		}
-		name, _ := os.ReadFile(filepath.Join(dir, queueFile))
-		log := taskLog{TaskID: id, Queue: string(name), Dir: dir, KeepBytes: maxRetainedBytes}
-		if !h.send(ctx, h.Site.NodeID, log.Queue, ownPieces(log)) && tasklog.DiskUsage(dir) > 0 {
-			h.remaining++
-		}
-		if usage := tasklog.UsageDir(dir); pathExists(usage) {
-			log = taskLog{TaskID: id + taskconventions.UsageLogSuffix, Queue: log.Queue, Dir: usage, Task: dir, KeepBytes: maxRetainedBytes}
-			h.send(ctx, h.Site.NodeID, log.Queue, ownPieces(log))
 		}
 	}
 	return nil
 }
 
+// sendOwnLog sends the logs of a task on this node, and reports whether nothing remains to be sent.
+func (h *handover) sendOwnLog(ctx context.Context, id string) bool {
+	dir := h.Site.RecordDir(id)
+	queue, err := os.ReadFile(filepath.Join(dir, queueFile))
+	hasExited := exec.HasExited(dir)
+	switch {
+	case h.external != nil: // the shipper continues until the store has the log
+		return false
+	case !h.isDrained() && (err != nil || !hasExited): // the task has not been retired yet
+		return false
+	case !hasExited:
+		return true
+	}
+	log := taskLog{TaskID: id, Queue: string(queue), Dir: dir, KeepBytes: maxRetainedBytes}
+	heir := h.send(ctx, h.Site.NodeID, log.Queue, ownPieces(log))
+	if heir == nil {
+		return tasklog.DiskUsage(dir) == 0
+	}
+	if usage := tasklog.UsageDir(dir); pathExists(usage) {
+		h.send(ctx, h.Site.NodeID, log.Queue, ownPieces(taskLog{TaskID: id + taskconventions.UsageLogSuffix, Queue: log.Queue, Dir: usage, Task: dir, KeepBytes: maxRetainedBytes}))
+	}
+	// Without the record, the next pass only offers the log again.
+	record, _ := json.Marshal(shippingRecord{Log: log, Replicas: map[string]string{heir.NodeId: heir.Addr}})
+	_ = os.WriteFile(filepath.Join(dir, exec.ShippedFile), record, 0o600)
+	return true
+}
+
 // isReplicated reports whether the external store or a node in service has the whole log of a task.
+// On a node that is not drained, any replica counts.
 func (h *handover) isReplicated(taskID string) bool {
+	isShipping := pathExists(filepath.Join(h.shippingDir, taskID))
 	if h.external != nil {
-		return !pathExists(filepath.Join(h.shippingDir, taskID))
+		return !isShipping
 	}
 	var record shippingRecord
 	data, err := os.ReadFile(filepath.Join(h.Site.RecordDir(taskID), exec.ShippedFile))
+	if !h.isDrained() {
+		return isShipping || err == nil
+	}
 	if err != nil || json.Unmarshal(data, &record) != nil {
 		return false
 	}
@@ -139,15 +170,15 @@ func (h *handover) sendReplicas(ctx context.Context) error {
 			continue
 		}
 		previous = log
-		if !h.send(ctx, origin, log.Queue, h.local.pieces(log)) && !strings.HasSuffix(log.Task, taskconventions.UsageLogSuffix) {
+		if h.send(ctx, origin, log.Queue, h.local.pieces(log)) == nil && !strings.HasSuffix(log.Task, taskconventions.UsageLogSuffix) {
 			h.remaining++
 		}
 	}
 	return nil
 }
 
-// send sends one log to the first heir that accepts it, and reports whether an heir did.
-func (h *handover) send(ctx context.Context, origin, queue string, source pieceSource) bool {
+// send sends one log to the first heir that accepts it, and returns that heir or nil.
+func (h *handover) send(ctx context.Context, origin, queue string, source pieceSource) *pb.LogPeer {
 	for _, heir := range h.order.Heirs {
 		conn, known := h.conns[heir.NodeId]
 		if known && conn == nil || !peerAllowsQueue(heir, queue) || ctx.Err() != nil {
@@ -162,14 +193,14 @@ func (h *handover) send(ctx context.Context, origin, queue string, source pieceS
 			err = copyLog(ctx, conn, origin, source)
 		}
 		if err == nil {
-			return true
+			return heir
 		}
 		h.Log.Info("failed to hand over a task log", "heir", heir.NodeId, "error", err)
 		if !errors.Is(err, errUnreadableLog) {
 			h.giveUp(heir.NodeId)
 		}
 	}
-	return false
+	return nil
 }
 
 // giveUp stops using an heir for the rest of the pass.

@@ -39,7 +39,7 @@ func (directHeir) Close() error { return nil }
 
 // handOverTo hands over the logs of sender. The first heir is unreachable.
 func handOverTo(t *testing.T, sender, heir *Replicator, inService ...string) (remaining int32) {
-	order := &pb.LogHandover{InService: inService, Heirs: []*pb.LogPeer{{NodeId: "n-down"}, {NodeId: heir.Site.NodeID}}}
+	order := &pb.LogHandover{DrainSinceMs: 1, InService: inService, Heirs: []*pb.LogPeer{{NodeId: "n-down"}, {NodeId: heir.Site.NodeID}}}
 	remaining, err := sender.handOver(t.Context(), order, func(peer *pb.LogPeer) (heirConn, error) {
 		if peer.NodeId == "n-down" {
 			return nil, errors.New("unreachable")

@@ -56,7 +56,7 @@ func (r *Replicator) loadInheritedFlag() error {
 }
 
 func (r *Replicator) noteInherited() {
-	if !r.inherited.Swap(true) && r.OnInherited != nil {
-		r.OnInherited()
+	if !r.inherited.Swap(true) {
+		r.signalChange()
 	}
 }

@@ -49,8 +49,6 @@ type ReplicatorOptions struct {
 	PruneTaskDirs func(rules *pb.LogRules, bytesToFree int64)
 	// Returns how many bytes of old logs to delete to relieve disk pressure.
 	BytesToFree func() int64
-	// Called when the node stores its first log from a drained node; may be nil.
-	OnInherited func()
 	Log         *slog.Logger
 }
 
@@ -65,10 +63,12 @@ type Replicator struct {
 	shipper     *logShipper
 	rules       atomic.Pointer[pb.LogRules] // nil until the servers send the rules
 	inherited   atomic.Bool
+	changed     chan struct{} // see Changed
 
-	mu      sync.Mutex
-	addrs   map[string]string // replica addresses, by node ID
-	senders []*pb.LogPeer     // the drained nodes that may hand over logs
+	mu           sync.Mutex
+	addrs        map[string]string // replica addresses, by node ID
+	senders      []*pb.LogPeer     // the drained nodes that may hand over logs
+	unreplicated int               // how often a task had no replicas since the last complete handover
 }
 
 // shippingRecord is the persistent state that lets a restarted agent continue replicating a log.
@@ -80,7 +80,8 @@ type shippingRecord struct {
 // NewReplicator returns a Replicator. Run resumes any replication that the previous agent process
 // left unfinished.
 func NewReplicator(o ReplicatorOptions) (*Replicator, error) {
-	l := &Replicator{ReplicatorOptions: o, shippingDir: filepath.Join(o.Dir, shippingDirName), addrs: map[string]string{}}
+	l := &Replicator{ReplicatorOptions: o, shippingDir: filepath.Join(o.Dir, shippingDirName), addrs: map[string]string{}, changed: make(chan struct{}, 1)}
+	l.loadUnreplicated()
 	var err error
 	if l.local, err = newDiskReplicaStore(filepath.Join(o.Dir, replicasDirName)); err != nil {
 		return nil, err
@@ -149,6 +150,7 @@ func (r *Replicator) ReplicateTaskLogs(a *pb.Assignment) {
 		replicas = map[string]string{externalStoreName: ""}
 	}
 	if len(replicas) == 0 {
+		r.noteUnreplicated()
 		return
 	}
 	dir := r.Site.RecordDir(id)
@@ -199,6 +201,16 @@ func (r *Replicator) retireShippingRecord(taskID string) {
 	path := filepath.Join(r.shippingDir, taskID)
 	if os.Rename(path, filepath.Join(r.Site.RecordDir(taskID), exec.ShippedFile)) != nil {
 		_ = os.Remove(path) // a usage log has no directory of that name
+	}
+}
+
+// Changed returns a channel that is signaled when HasInheritedLogs or HasUnreplicatedLogs becomes true.
+func (r *Replicator) Changed() <-chan struct{} { return r.changed }
+
+func (r *Replicator) signalChange() {
+	select {
+	case r.changed <- struct{}{}:
+	default:
 	}
 }
 

@@ -136,3 +136,15 @@ func checkPoolHosts(c *invariantChecker) {
 		}
 	}
 }
+
+// lastCopiesReader is implemented by State and Txn.
+type lastCopiesReader interface {
+	LastCopies(nodeID string) *pb.ContentSummary
+}
+
+// IsKeptAfterDeparture reports whether a node's host has departed with data that no other node has. A
+// pool keeps the record of such a host, which may only be rebooting, but the host does not count toward
+// the pool's maximum. n may be nil.
+func IsKeptAfterDeparture(r lastCopiesReader, n *pb.Node) bool {
+	return n.GetDeparture() != nil && !isNodeReady(n) && (r.LastCopies(n.Id) != nil || LocalDataFault(n) != nil)
+}

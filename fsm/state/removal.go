@@ -38,7 +38,8 @@ func (s *State) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
 func LocalDataLoss(n *pb.Node) *pb.RemovalLoss {
 	data := n.LocalData
 	loss := &pb.RemovalLoss{Quarantined: data.GetQuarantined(), UnstoredTasks: data.GetUnstoredTasks(), UnstoredTaskIds: data.GetUnstoredTaskIds()}
-	if n.Drain != nil && n.Drain.SinceMs == data.GetDrainSinceMs() {
+	loss.UnreplicatedLogs = data.GetUnreplicatedLogs()
+	if n.Drain != nil { // the count of an earlier drain applies until the agent counts again
 		loss.Logs = data.GetLogs()
 	}
 	return loss

@@ -45,6 +45,8 @@ func DescribeMovingData(loss *pb.RemovalLoss) (parts []string) {
 	}
 	if n := loss.GetLogs(); n > 0 {
 		parts = append(parts, humanize.Plural(n, "task log"))
+	} else if loss.GetUnreplicatedLogs() {
+		parts = append(parts, "the logs of tasks that ran while no other node was ready")
 	} else if loss.GetLogsUnchecked() && len(DescribeWork(loss)) == 0 {
 		parts = append(parts, "any task logs that the agent has not counted yet")
 	}

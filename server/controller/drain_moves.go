@@ -13,8 +13,11 @@ import (
 // retires the replicas. The drain postpones its evictions while that move makes progress.
 
 const (
-	// replacementDelay is the time in which a replacement is created and placed, if it fits.
+	// replacementDelay is how long no replacement must be in sight before a replica is evicted. In
+	// that time, the service, the scheduler and the pools have reacted to the latest change.
 	replacementDelay = 3 * time.Second
+	// retirementDelay is the time after a replacement is ready in which the service retires a replica.
+	retirementDelay = 5 * time.Second
 	// moveCheckInterval is the time between two checks of a postponed eviction.
 	moveCheckInterval = 500 * time.Millisecond
 	// departureMoveDivisor limits a move to a fifth of a departure's time. The agent stops the
@@ -49,11 +52,10 @@ func (t *timerScan) postponesEviction(e *jobEntry, n *pb.Node) bool {
 	if service.GetState() != pb.JobState_JOB_STATE_RUNNING || t.c.st.Cluster().GetPaused() {
 		return false
 	}
-	stopAtMS := n.Drain.GetStopAtMs()
-	limitMS := stopAtMS + serving.ProgressDeadline(service.Spec.Service).Milliseconds()
+	limitMS := n.Drain.GetStopAtMs() + serving.ProgressDeadline(service.Spec.Service).Milliseconds()
 	if d := n.Departure; d != nil {
-		stopAtMS = n.Drain.GetSinceMs()
-		limitMS = stopAtMS + (d.DeadlineMs-stopAtMS)/departureMoveDivisor
+		sinceMS := n.Drain.GetSinceMs()
+		limitMS = sinceMS + (d.DeadlineMs-sinceMS)/departureMoveDivisor
 	}
 	isFinishingRequests := e.job.Replica.RetireMs > 0
 	switch {
@@ -61,69 +63,81 @@ func (t *timerScan) postponesEviction(e *jobEntry, n *pb.Node) bool {
 	case t.nowMS >= limitMS:
 		return false
 	case isFinishingRequests:
-	case !e.job.Replica.Ready || !t.expectsReplacement(service, n, stopAtMS):
+	case !e.job.Replica.Ready || service.Serving.Replicas == 0:
 		return false
+	case t.expectsReplacement(service) || t.awaitsOtherMaintenance(service, n):
+	default:
+		since, known := t.c.timers.unreplacedSince[e.job.Id]
+		if !known {
+			since = t.c.now
+		}
+		t.unreplacedSince[e.job.Id] = since
+		if t.c.now >= since+replacementDelay {
+			return false
+		}
 	}
 	t.isDue(t.nowMS + moveCheckInterval.Milliseconds())
 	return true
 }
 
-// expectsReplacement reports whether waiting can replace the replicas of a service on n.
-func (t *timerScan) expectsReplacement(service *pb.Job, n *pb.Node, stopAtMS int64) bool {
+// expectsReplacement reports whether a replica of a service is starting on a node that stays, or is
+// about to get capacity.
+func (t *timerScan) expectsReplacement(service *pb.Job) bool {
 	c := t.c
-	if service.Serving.Replicas == 0 {
-		return false
-	}
-	ready, readyElsewhere := int32(0), int32(0)
-	lacksCapacity := false
-	losesReplacement := false // a replica was still starting when its node was drained
-	var occupied []string // the leaving nodes that have a ready replica
 	for r := range c.st.Replicas(service.Id) {
-		if !state.IsActiveReplica(r) {
-			continue
-		}
-		leaving := c.leavingNodeOf(r)
-		losesReplacement = losesReplacement || leaving != nil && r.Replica.ReadyMs == 0
-		if t.evicted[r.Id] {
-			continue
-		}
-		if r.State == pb.JobState_JOB_STATE_PENDING {
-			isNew := t.nowMS < r.SubmittedMs+replacementDelay.Milliseconds()
-			if r.Claim.GetKind() == pb.ClaimKind_CLAIM_KIND_PREEMPT || c.cfg.AwaitsPoolHosts(r.Id) || isNew && r.Epoch == 0 {
+		switch {
+		case !state.IsActiveReplica(r):
+		case r.State == pb.JobState_JOB_STATE_PENDING:
+			if r.Claim.GetKind() == pb.ClaimKind_CLAIM_KIND_PREEMPT || c.cfg.AwaitsPoolHosts(r.Id) {
 				return true
 			}
-			lacksCapacity = true
-			continue
-		}
-		if c.st.Attempt(r.Id, r.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
-			continue
-		}
-		switch {
-		case !r.Replica.Ready && leaving == nil:
-			return true
-		case !r.Replica.Ready:
-			continue
-		case leaving != nil:
-			occupied = append(occupied, leaving.Id)
-		}
-		ready++
-		if leaving.GetId() != n.Id {
-			readyElsewhere++
+		case c.st.Attempt(r.Id, r.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE:
+		case !r.Replica.Ready || t.nowMS < r.Replica.ReadyMs+retirementDelay.Milliseconds():
+			if c.leavingNodeOf(r) == nil {
+				return true
+			}
 		}
 	}
-	// A new leader needs time to evaluate the service and the pools.
-	isEarly := c.now < c.liveness.graceStart+replacementDelay || !lacksCapacity && t.nowMS < stopAtMS+replacementDelay.Milliseconds()
-	isAboutToReplace := losesReplacement && !lacksCapacity
-	isAboutToRetire := ready > service.Serving.Replicas
-	isLast := readyElsewhere == 0 && service.Serving.Replicas > 1
-	return isEarly || isAboutToReplace || isAboutToRetire || isLast && t.awaitsOtherMaintenance(n, occupied)
+	return false
 }
 
-// awaitsOtherMaintenance reports whether n is under maintenance together with a node that is not in
-// occupied. That node returns to service first, and can then run a replacement.
-func (t *timerScan) awaitsOtherMaintenance(n *pb.Node, occupied []string) bool {
+// awaitsOtherMaintenance reports whether n has the last ready replicas of a service, and another node
+// of the same maintenance will return to service first. That node can then run a replacement. A node
+// with the last replicas of any service does not count, so two nodes never wait for each other.
+func (t *timerScan) awaitsOtherMaintenance(service *pb.Job, n *pb.Node) bool {
 	name := n.Drain.GetMaintenance()
-	return name != "" && slices.ContainsFunc(t.c.view.sortedNodes, func(other *nodeEntry) bool {
-		return other.id != n.Id && other.node.Drain.GetMaintenance() == name && !slices.Contains(occupied, other.id)
+	if name == "" || !t.hasLastReplicas(n.Id, service.Id) {
+		return false
+	}
+	return slices.ContainsFunc(t.c.view.sortedNodes, func(other *nodeEntry) bool {
+		if other.id == n.Id || other.node.Drain.GetMaintenance() != name {
+			return false
+		}
+		for task := range t.c.st.NodeTasks(other.id) {
+			if r := t.c.st.Job(task.JobId); state.IsReplica(r) && t.isServing(r) && t.hasLastReplicas(other.id, r.Parent) {
+				return false
+			}
+		}
+		return true
 	})
+}
+
+// hasLastReplicas reports whether every serving replica of a service has a task on the node.
+func (t *timerScan) hasLastReplicas(nodeID, serviceID string) bool {
+	for r := range t.c.st.Replicas(serviceID) {
+		if !t.isServing(r) {
+			continue
+		}
+		tasks := slices.Collect(t.c.st.JobTasks(r.Id, r.Epoch))
+		if !slices.ContainsFunc(tasks, func(task *pb.Task) bool { return task.NodeId == nodeID }) {
+			return false
+		}
+	}
+	return true
+}
+
+// isServing reports whether a replica is ready, and is neither retired nor evicted.
+func (t *timerScan) isServing(r *pb.Job) bool {
+	isLive := t.c.st.Attempt(r.Id, r.Epoch).GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE
+	return isLive && r.Replica.Ready && state.IsActiveReplica(r) && !t.evicted[r.Id]
 }

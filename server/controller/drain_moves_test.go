@@ -125,3 +125,41 @@ func TestUndoneDrainStopsThePendingReplacement(t *testing.T) {
 		t.Errorf("the replacement is %s, want it canceled", got)
 	}
 }
+
+func TestDrainMovesReplicasDuringRollout(t *testing.T) {
+	for name, c := range map[string]struct{ rollout, loading, drained string }{
+		"old replica beside a canary":          {"rollout{canary:1 canary_ms:3600000}", "", "chat-1_0"},
+		"canary":                               {"rollout{canary:1 canary_ms:3600000}", "", "chat-1_1"},
+		"old replica beside a loading replica": {"", "chat-1_1", "chat-1_0"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newServingCluster(t, 1, 1, 1)
+			service := "replicas_min:1 replicas_max:1 " + c.rollout
+			m.deployService("chat", 1, service, "")
+			m.loading = map[string]bool{c.loading: true}
+			m.deployService("chat", 1, service, "min_run_ms:1000")
+			ready := len(strings.Fields(m.readyReplicas()))
+			node := m.nodeOfReplica(c.drained)
+			m.drainNow(node, "")
+			m.simulateWithMinimum(20*time.Second, ready)
+			st := m.log.State()
+			if st.LiveTaskCount(node) != 0 || st.Job("chat-1_2").GetReplica().GetRevision() != st.Job(c.drained).Replica.Revision {
+				t.Errorf("want %s replaced by a replica of its revision:\n%s", c.drained, formatState(st))
+			}
+		})
+	}
+}
+
+func TestParallelMaintenanceMovesSingleReplicaToReturningNode(t *testing.T) {
+	m := newServingCluster(t, 1, 1)
+	m.deployShape(1, 1, "")
+	spare := map[string]string{"n-0": "n-1", "n-1": "n-0"}[m.nodeOfReplica("chat-1_0")]
+	m.drainNow("n-0", "kernel")
+	m.drainNow("n-1", "kernel")
+	m.simulateWithMinimum(time.Minute, 1)
+	m.runCommand(fmt.Sprintf(`log drain_node{node_id:%q maintenance:"kernel"}`, spare))
+	m.simulateWithMinimum(20*time.Second, 1)
+	if got := m.readyReplicas(); got != "chat-1_1" {
+		t.Errorf("the ready replicas are %q, want chat-1_1", got)
+	}
+}

@@ -17,22 +17,26 @@ const (
 	maxLimitedLogHeirs  = 64 // each of these heirs accepts only some queues
 )
 
-// logHandoverLoop tells drained nodes where to send the logs that no node in service has. The
-// receivers are called heirs. The same few heirs are chosen again, because a server asks every heir
-// for a log that it cannot find.
+// logHandoverLoop tells drained nodes where to send the logs that no node in service has. It does the
+// same for other nodes with logs that never had a copy. The receivers are called heirs. The same few
+// heirs are chosen again, because a server asks every heir for a log that it cannot find.
 type logHandoverLoop struct {
-	isNeeded  bool // a handover may be unfinished
-	notBefore time.Duration
+	isNeeded   bool // a handover may be in progress
+	hasSenders bool // some node has logs to hand over, with or without an heir
+	notBefore  time.Duration
 }
 
 // noteNode schedules a check after the record of n has changed. n may be nil.
 func (l *logHandoverLoop) noteNode(n *pb.Node) {
-	l.isNeeded = l.isNeeded || hasLogsToHandOver(n)
+	l.isNeeded = l.isNeeded || l.hasSenders || hasLogsToHandOver(n)
 }
 
 func hasLogsToHandOver(n *pb.Node) bool {
-	if n.GetDrain() == nil || n.State != pb.NodeState_NODE_STATE_READY {
+	if n.GetState() != pb.NodeState_NODE_STATE_READY {
 		return false
+	}
+	if n.Drain == nil {
+		return n.LocalData.GetUnreplicatedLogs()
 	}
 	return state.HasUncheckedLogs(n) || n.LocalData.GetLogs() > 0
 }
@@ -50,8 +54,10 @@ func (l *logHandoverLoop) run(c *Controller) {
 	}
 	l.notBefore = c.now + logHandoverInterval
 	nodes := slices.Collect(c.st.Nodes())
-	l.isNeeded = slices.ContainsFunc(nodes, hasLogsToHandOver)
+	l.hasSenders = slices.ContainsFunc(nodes, hasLogsToHandOver)
 	handovers := planLogHandovers(c.st, nodes)
+	// Sessions open and tasks end without a change of a node's record.
+	l.isNeeded = len(handovers) > 0 || slices.ContainsFunc(nodes, func(n *pb.Node) bool { return n.Drain != nil && hasLogsToHandOver(n) })
 	for _, n := range nodes {
 		s := c.sessions[n.Id]
 		if s == nil || s.phase != phaseLive || isSameHandover(s.logHandover, handovers[n.Id]) {
@@ -70,7 +76,8 @@ func planLogHandovers(st *state.State, nodes []*pb.Node) map[string]*pb.LogHando
 	for _, n := range nodes {
 		if state.IsNodeInService(n) {
 			inService = append(inService, n.Id)
-		} else if hasLogsToHandOver(n) && st.LiveTaskCount(n.Id) == 0 {
+		}
+		if hasLogsToHandOver(n) && (n.Drain == nil || st.LiveTaskCount(n.Id) == 0) {
 			senders = append(senders, n)
 		}
 	}
@@ -80,10 +87,21 @@ func planLogHandovers(st *state.State, nodes []*pb.Node) map[string]*pb.LogHando
 	handovers := map[string]*pb.LogHandover{}
 	heirs := toLogPeers(chooseLogHeirs(nodes))
 	for _, n := range senders {
-		handovers[n.Id] = &pb.LogHandover{DrainSinceMs: n.Drain.SinceMs, InService: inService, Heirs: heirs}
+		others := slices.DeleteFunc(slices.Clone(heirs), func(heir *pb.LogPeer) bool { return heir.NodeId == n.Id })
+		if n.Drain != nil {
+			handovers[n.Id] = &pb.LogHandover{DrainSinceMs: n.Drain.SinceMs, InService: inService, Heirs: others}
+		} else if len(others) > 0 {
+			handovers[n.Id] = &pb.LogHandover{Heirs: others}
+		}
+	}
+	if len(handovers) == 0 {
+		return nil
 	}
 	for _, heir := range heirs {
-		handovers[heir.NodeId] = &pb.LogHandover{Senders: toLogPeers(senders)}
+		if handovers[heir.NodeId] == nil {
+			handovers[heir.NodeId] = &pb.LogHandover{}
+		}
+		handovers[heir.NodeId].Senders = toLogPeers(senders)
 	}
 	return handovers
 }

@@ -14,6 +14,8 @@ type timerLoop struct {
 	proposalSlot
 	nextDueAt    time.Duration // time at which the next item is due; 0 if there is none
 	scannedIndex uint64        // log index of the state from which nextDueAt was computed
+	// unreplacedSince records since when a replica on a drained node has had no replacement in sight.
+	unreplacedSince map[string]time.Duration
 }
 
 // proposalDone forces a rescan after a proposal. If a command was rejected, proposalDone delays
@@ -46,10 +48,11 @@ func (l *timerLoop) run(c *Controller) {
 		return
 	}
 	l.scannedIndex, l.nextDueAt = c.st.Index(), 0
-	d := timerScan{c: c, nowMS: c.wallClockMS(), evicted: map[string]bool{}}
+	d := timerScan{c: c, nowMS: c.wallClockMS(), evicted: map[string]bool{}, unreplacedSince: map[string]time.Duration{}}
 	d.expireClaims()
 	d.checkTimedJobs()
 	d.collectEvictions()
+	l.unreplacedSince = d.unreplacedSince
 	if d.nextDueMS > 0 {
 		l.nextDueAt = c.stateReceivedAt + time.Duration(d.nextDueMS-c.st.TimeMS())*time.Millisecond
 	}
@@ -69,6 +72,8 @@ type timerScan struct {
 	nextDueMS int64 // Unix milliseconds; 0 if nothing is scheduled
 	commands  []*pb.Command
 	evicted   map[string]bool // IDs of the jobs already evicted in this scan
+
+	unreplacedSince map[string]time.Duration // the next value of timerLoop.unreplacedSince
 }
 
 // isDue reports whether the time atMS has been reached and the proposal has space for another

@@ -45,7 +45,7 @@ func findObstacles(st *state.State, n *pb.Node, servers []*pb.ServerStatus, nowM
 func (o obstacles) hasWork() bool { return o.loss.Tasks+o.loss.OrphanedTasks > 0 }
 
 func (o obstacles) hasDataToMove() bool {
-	return o.loss.Content != nil || o.loss.Logs > 0 || o.loss.LogsUnchecked
+	return len(removal.DescribeMovingData(o.loss)) > 0
 }
 
 // needOperator reports whether the release would lose something that no drain moves.

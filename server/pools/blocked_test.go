@@ -90,3 +90,19 @@ func TestServerKeepsItsPoolHost(t *testing.T) {
 		}
 	}
 }
+
+func TestDepartedHostWithDataFreesItsPlaceAndIsKept(t *testing.T) {
+	c := newCluster(t, poolSpec("p", 8, 0, 1))
+	c.join(8, "p-a")
+	c.reportNode("p-a", func(n *pb.Node) {
+		n.Departure = &pb.Departure{DeadlineMs: c.nowMS + 1000}
+		n.LocalData = &pb.LocalData{UnreplicatedLogs: true}
+	})
+	c.mustApply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "p-a", State: pb.NodeState_NODE_STATE_SILENT}}})
+	c.checkDemand(map[string]int{"p": 1}, gang("a", 1, 8))
+	c.scan(0, "drain p-a")
+	c.scan(hourMS, "")
+	c.checkBlocked("keeps 1 unused host with 8 GPUs for 1h0m0s, because the release of p-a would lose the logs of tasks that ran while no other node was ready; " +
+		"to see how to release the host, run: llmos nodes p-a")
+	c.join(8, "p-b")
+}

@@ -2,6 +2,7 @@ package pools
 
 import (
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -21,12 +22,15 @@ type hostCounts struct {
 
 func countHosts(st *state.State, p *pb.Pool, nowMS int64) (c hostCounts) {
 	for h := range st.PoolHosts(p.Spec.Name) {
+		n := st.Node(h.NodeId)
+		if hasGivenUpPlace(st, n) {
+			continue
+		}
 		c.all++
 		if h.State == pb.PoolHostState_POOL_HOST_STATE_DELETING {
 			continue
 		}
 		c.live++
-		n := st.Node(h.NodeId)
 		if n == nil {
 			c.starting++
 		}
@@ -35,6 +39,11 @@ func countHosts(st *state.State, p *pb.Pool, nowMS int64) (c hostCounts) {
 		}
 	}
 	return c
+}
+
+// hasGivenUpPlace reports whether a node does not count toward its pool's maximum. n may be nil.
+func hasGivenUpPlace(st *state.State, n *pb.Node) bool {
+	return st.Supports(stateversion.RemovalLoss) && state.IsKeptAfterDeparture(st, n)
 }
 
 // headroom returns the number of hosts that a pool may request now.
@@ -61,7 +70,9 @@ func replaceableNodes(st *state.State, p *pb.Pool, nowMS int64) (nodes []*pb.Nod
 		if !isUseless || isHeld(n) || isReserved(st, n) {
 			continue
 		}
-		if o := findObstacles(st, n, nil, nowMS); !o.hasWork() && o.loss.Content == nil && o.loss.Logs == 0 && !o.needOperator() {
+		o := findObstacles(st, n, nil, nowMS)
+		o.loss.LogsUnchecked = false // the count follows the release's own drain
+		if !o.hasWork() && o.describe() == "" {
 			nodes = append(nodes, n)
 		}
 	}

@@ -138,6 +138,10 @@ func selectSurplus(st *state.State, p *pb.Pool, nodes []*pb.Node, idle idleTimes
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(idle[a.Id].sinceMS, idle[b.Id].sinceMS))
 	})
 	for _, n := range nodes {
+		if hasGivenUpPlace(st, n) && !isHeld(n) { // the drain makes the pool report the host
+			surplus = append(surplus, n)
+			continue
+		}
 		t, isIdle := idle[n.Id]
 		expired := isIdle && (t.replaced || n.Drain.GetForPool() || state.PoolShapeMismatch(p.Spec, n) != "" || nowMS-t.sinceMS >= state.PoolIdleTimeoutMS(p.Spec))
 		counts := countsTowardMinimum(st, n, nowMS)

@@ -77,7 +77,7 @@ type trial struct {
 func (t trial) judge(nowMS int64) verdict {
 	n := t.node
 	switch {
-	case isHeld(n):
+	case isHeld(n), n.Departure != nil && hasStartedOn(t.st, t.st.Job(t.work.JobId), n):
 		return verdict{passed: true}
 	case isGone(n, nowMS):
 		return verdict{problem: "joined and then became unreachable"}
@@ -88,7 +88,7 @@ func (t trial) judge(nowMS int64) verdict {
 	isJobPending := job.GetState() == pb.JobState_JOB_STATE_PENDING
 	isOldEnough := nowMS-n.RegisteredMs >= minTrialMS
 	if !isJobPending && hasStartedOn(t.st, job, n) {
-		return verdict{passed: isOldEnough || state.IsJobFinished(job.State) || n.Departure != nil}
+		return verdict{passed: isOldEnough || state.IsJobFinished(job.State)}
 	}
 	if problem := t.findProblem(); problem != "" {
 		return verdict{problem: problem}

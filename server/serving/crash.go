@@ -91,7 +91,7 @@ func (p *reconcilePass) allowedStarts(missing int, replicas []*Replica, c crashH
 	}
 	missing = max(missing-c.inBackoff, 0)
 	if c.consecutive >= crashLoopThreshold && countAvailable(replicas) == 0 {
-		missing = min(missing, max(1-countReachable(replicas), 0))
+		missing = min(missing, max(1-countStaying(replicas), 0))
 	}
 	return min(missing, maxChangesPerDecision)
 }

@@ -48,6 +48,10 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 	rollingOut := p.isRollingOut()
 	short := ready < p.desired || rollingOut
 	all := append(append([]*Replica(nil), p.current...), p.old...)
+	if moving := filterReplicas(all, isMoving); len(moving) > 0 {
+		summary += ", " + moveReason(moving)
+		short = true
+	}
 	if c := p.crashHistoryFor(p.status.GetRevision()); c.consecutive > 0 && short && countAvailable(p.current) < p.targetCount() {
 		x.Reason, x.Remedy = summary+": "+c.describe(), "to see the replica's output, run: llmos logs "+c.newest.GetId()
 		if c.backoffUntilMS > 0 {

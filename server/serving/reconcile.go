@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -17,15 +18,17 @@ const minReadyDuration = 5 * time.Second
 
 // reconcileReplicas starts and retires replicas until the desired number is available. During a
 // rollout, the service runs extra replicas, and an old replica is retired only after a new replica
-// has taken its place.
+// has taken its place. A replica that must move does not count, so it gets a replacement.
 func (p *reconcilePass) reconcileReplicas() {
 	surge := int(max(p.spec.GetRollout().GetSurge(), defaultSurge))
+	defer p.limitStartsForMoves()
 	switch {
-	case len(p.old) == 0 && p.desired > 0 && slices.ContainsFunc(p.current, isMoving):
-		p.moveReplicas()
 	case len(p.old) == 0 || p.desired == 0:
+		if p.retireMoved(p.current, countAvailable(p.current)-p.targetCount()) {
+			return
+		}
 		p.retireReplicas(p.old, len(p.old))
-		p.startReplicas(p.targetCount() - countReachable(p.current))
+		p.startReplicas(p.targetCount() - countStaying(p.current))
 		p.retireSurplus(p.current, p.targetCount())
 	case p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY && p.change.Rollout == pb.RolloutState_ROLLOUT_STATE_UNSPECIFIED:
 		p.runTrialReplicas(int(p.spec.GetRollout().GetCanary()))
@@ -33,13 +36,16 @@ func (p *reconcilePass) reconcileReplicas() {
 		p.runTrialReplicas(min(surge, p.desired)) // the new revision is unproven until a replica is ready
 	default:
 		spare := countAvailable(p.current) + countAvailable(p.old) - p.desired
+		if p.retireMoved(p.current, spare) {
+			return
+		}
 		toRetire := max(0, min(countAvailable(p.old), spare))
 		if toRetire > 0 && toRetire == countAvailable(p.old) && !p.isRollback() && !p.isNewRevisionStable() {
 			toRetire-- // keep the last old replica until the new revision is stable
 		}
 		toRetire += countMatching(p.old, p.isPersistentlyUnavailable)
 		p.retireReplicas(p.old, toRetire)
-		p.startReplicas(min(p.desired-countReachable(p.current), p.desired+surge-countReachable(p.current)-max(countReachable(p.old)-toRetire, 0)))
+		p.startReplicas(min(p.desired-countStaying(p.current), p.desired+surge-countStaying(p.current)-max(countStaying(p.old)-toRetire, 0)))
 		p.setReasonIfEmpty(p.replacementReason())
 		p.retireSurplus(p.current, p.desired)
 	}
@@ -47,19 +53,27 @@ func (p *reconcilePass) reconcileReplicas() {
 
 func isMoving(r *Replica) bool { return r.Moving || r.LeavingNode != "" }
 
-// moveReplicas starts a replacement for each moving replica. A moving replica that serves requests
-// is retired only if the desired number of replicas is available without it.
-func (p *reconcilePass) moveReplicas() {
-	staying := slices.DeleteFunc(slices.Clone(p.current), isMoving)
-	moving := filterReplicas(p.current, isMoving)
-	spare := max(0, min(countAvailable(moving), countAvailable(p.current)-p.desired))
-	missing, toRetire := p.desired-countReachable(staying), spare+countMatching(moving, p.isPersistentlyUnavailable)
-	if missing > 0 || toRetire > 0 {
-		p.setReasonIfEmpty(moveReason(moving))
+// retireMoved retires the moving replicas that serve no requests, and up to spare of the others. It
+// reports whether it retired any. The caller then leaves other changes to the next pass.
+func (p *reconcilePass) retireMoved(replicas []*Replica, spare int) bool {
+	moving := filterReplicas(replicas, func(r *Replica) bool { return isMoving(r) && !r.Unreachable })
+	n := max(0, min(countAvailable(moving), spare)) + countMatching(moving, p.isPersistentlyUnavailable)
+	if n == 0 {
+		return false
 	}
-	p.retireReplicas(moving, toRetire)
-	p.startReplicas(missing)
-	p.retireSurplus(staying, p.desired)
+	p.retireReplicas(moving, n)
+	p.setReasonIfEmpty(moveReason(moving))
+	return true
+}
+
+// limitStartsForMoves keeps the replacements of moving replicas within the state machine's limit.
+func (p *reconcilePass) limitStartsForMoves() {
+	if !slices.ContainsFunc(p.current, isMoving) && !slices.ContainsFunc(p.old, isMoving) {
+		return
+	}
+	allowed := max(state.MaxActiveReplicas(p.spec)-int32(len(p.current)+len(p.old)), 0)
+	p.change.StartPrevious = min(p.change.StartPrevious, allowed)
+	p.change.Start = min(p.change.Start, allowed-p.change.StartPrevious)
 }
 
 func moveReason(moving []*Replica) string {
@@ -106,7 +120,10 @@ func (p *reconcilePass) isPersistentlyUnavailable(r *Replica) bool {
 // runTrialReplicas runs the given number of replicas of the new revision, in addition to the full
 // count of the old revision.
 func (p *reconcilePass) runTrialReplicas(few int) {
-	p.startReplicas(few - countReachable(p.current))
+	if p.retireMoved(p.current, countAvailable(p.current)-few) || p.retireMoved(p.old, countAvailable(p.old)-p.desired) {
+		return
+	}
+	p.startReplicas(few - countStaying(p.current))
 	p.retireSurplus(p.current, few)
 	if p.status.GetPrevious() != nil {
 		c := p.crashHistoryFor(p.status.GetPreviousRevision())
@@ -148,6 +165,9 @@ func (p *reconcilePass) startReason(c crashHistory, replicas []*Replica) string 
 			return fmt.Sprintf("replacing replica %s, because its node is unreachable", r.Job.GetId())
 		}
 	}
+	if moving := filterReplicas(replicas, isMoving); len(moving) > 0 {
+		return moveReason(moving)
+	}
 	if len(p.old) > 0 {
 		return p.replacementReason()
 	}
@@ -158,16 +178,11 @@ func (p *reconcilePass) startReason(c crashHistory, replicas []*Replica) string 
 }
 
 // retireSurplus retires the replicas in excess of limit. Replicas on unreachable nodes are ignored
-// until their nodes are reachable again.
+// until their nodes are reachable again. Moving replicas are ignored too.
 func (p *reconcilePass) retireSurplus(replicas []*Replica, limit int) {
-	var reachable []*Replica
-	for _, r := range replicas {
-		if !r.Unreachable {
-			reachable = append(reachable, r)
-		}
-	}
-	if n := len(reachable) - limit; n > 0 {
-		p.retireReplicas(reachable, n)
-		p.setReasonIfEmpty(fmt.Sprintf("the service needs %s but had %d", formatReplicaCount(limit), len(reachable)))
+	staying := filterReplicas(replicas, isStaying)
+	if n := len(staying) - limit; n > 0 {
+		p.retireReplicas(staying, n)
+		p.setReasonIfEmpty(fmt.Sprintf("the service needs %s but had %d", formatReplicaCount(limit), len(staying)))
 	}
 }

@@ -243,11 +243,11 @@ func (p *reconcilePass) restartsForOwner() bool {
 
 // countMissingOld returns the number of old replicas to replace while the new revision is on trial.
 func (p *reconcilePass) countMissingOld() int {
-	missing := p.desired - countReachable(p.old)
+	missing := p.desired - countStaying(p.old)
 	switch {
 	case p.service.capacity.successor != "":
 		return 0
-	case countReachable(p.current) > 0:
+	case countStaying(p.current) > 0:
 		return missing - p.service.capacity.retired
 	}
 	return missing
@@ -280,8 +280,8 @@ func (p *reconcilePass) retireOldSurplus() {
 // oldCountWhileBlocked returns the number of old replicas that a blocked rollout keeps. The state
 // machine would reject the new replicas if more remained.
 func (p *reconcilePass) oldCountWhileBlocked() int {
-	unreachable := len(p.old) - countReachable(p.old)
-	allowed := int(state.MaxActiveReplicas(p.spec)-p.change.Start) - len(p.current) - unreachable
+	replaced := len(p.old) - countStaying(p.old)
+	allowed := int(state.MaxActiveReplicas(p.spec)-p.change.Start) - len(p.current) - replaced
 	return max(p.desired, min(allowed, countAvailable(p.old)))
 }
 

@@ -138,11 +138,11 @@ func (r *Replica) isAvailable() bool { return r.Job.GetReplica().GetReady() && !
 
 func countAvailable(replicas []*Replica) int { return countMatching(replicas, (*Replica).isAvailable) }
 
-// countReachable returns the number of replicas that are not on an unreachable node. An unreachable
-// replica is replaced, although it may come back.
-func countReachable(replicas []*Replica) int {
-	return countMatching(replicas, func(r *Replica) bool { return !r.Unreachable })
-}
+// isStaying reports whether a replica needs no replacement. An unreachable replica is replaced,
+// although it may come back.
+func isStaying(r *Replica) bool { return !r.Unreachable && !isMoving(r) }
+
+func countStaying(replicas []*Replica) int { return countMatching(replicas, isStaying) }
 
 func countMatching(replicas []*Replica, of func(*Replica) bool) int {
 	n := 0

@@ -46,10 +46,10 @@ func TestFieldMaskSelectsFieldsAndRejectsUnknown(t *testing.T) {
 		{"nodes.tasks,nodes.node.devices.id, index", `{"nodes":[{"node":{"devices":[{"id":"d"}]},"tasks":2},{"node":null,"tasks":0}],"index":"1152921504606846976"}`},
 		{"nodes.node.labels", `{"nodes":[{"node":{"labels":{"a":"1","b":"2"}}},{"node":null}]}`},
 		{"nodes.node.devices.id,nodes.node.devices,more", `{"nodes":[{"node":{"devices":[{"id":"d","kind":"","vendor":"","model":"","memory_bytes":"0","health":"DEVICE_HEALTH_OK","reason":"","index":-3,`},
-		{"nodes.nam", `fields: NodeView has no field "nam" (hint: the valid fields are node, account, tasks, sample, allocations, events, to_copy, join_token_id, ephemeral, remove_after_ms, kept_reason, sandbox_problem)`},
+		{"nodes.nam", `fields: NodeView has no field "nam" (hint: the valid fields are node, account, tasks, sample, allocations, events, to_copy, join_token_id, ephemeral, remove_after_ms, kept_reason, sandbox_problem, removal_loss)`},
 		{"nodes.node.nme", `fields: Node has no field "nme" (hint: did you mean name?)`},
 		{"index.x", `fields: field index has no subfields (hint: specify the field without a subfield)`},
-		{"nodes.", `fields: NodeView has no field "" (hint: the valid fields are node, account, tasks, sample, allocations, events, to_copy, join_token_id, ephemeral, remove_after_ms, kept_reason, sandbox_problem)`},
+		{"nodes.", `fields: NodeView has no field "" (hint: the valid fields are node, account, tasks, sample, allocations, events, to_copy, join_token_id, ephemeral, remove_after_ms, kept_reason, sandbox_problem, removal_loss)`},
 	} {
 		got := ""
 		f, err := parseFieldMask(c.fields, (&pb.ListNodesResponse{}).ProtoReflect().Descriptor())

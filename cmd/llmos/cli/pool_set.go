@@ -81,7 +81,7 @@ func (a *app) poolSetCommand() *cobra.Command {
 				}
 				a.printf("%s pool %s, which has between %d and %d hosts\n", verb, spec.Name, spec.MinHosts, spec.MaxHosts)
 				if nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{}); err == nil && !slices.ContainsFunc(nodes.Nodes, func(v *pb.NodeView) bool { return v.Node.PoolHost == "" }) {
-					a.eprintf("warning: the cluster has no permanent node, so while the pools have no hosts, users cannot upload code or read logs; add one node that is not in a pool\n")
+					a.eprintf("warning: the cluster has no permanent node, so users cannot upload code while the pools have no hosts, and a pool keeps its last host for the logs and data on that host; add one node that is not in a pool\n")
 				}
 				return nil
 			})

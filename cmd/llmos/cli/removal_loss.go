@@ -21,7 +21,7 @@ func formatRemovalLoss(n *pb.Node, loss *pb.RemovalLoss) string {
 		add(humanize.Plural(loss.OrphanedTasks, "orphaned task"), "to list them, run: llmos resume --look")
 	}
 	for _, data := range removal.DescribeMovingData(loss) {
-		add(data, "a drain copies this data to a node in service that has enough disk space")
+		add(data, "a drain copies this data if another node is in service and has enough disk space")
 	}
 	if loss.Quarantined != nil {
 		add(humanize.Content(loss.Quarantined)+" in quarantine", "to list and adopt the data, run: llmos data quarantine")

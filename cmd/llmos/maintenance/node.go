@@ -111,29 +111,32 @@ func (r *run) runSteps(ctx context.Context, n *pb.Node) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.NodeTimeout)
 	defer cancel()
-	var servers []string
+	var loss *pb.RemovalLoss
 	n, err = r.waitFor(ctx, n, func(v *pb.NodeView) string {
-		servers = v.GetRemovalLoss().GetServers()
+		loss = v.GetRemovalLoss()
 		switch {
 		case r.failed.Load() != nil:
 			return ""
 		case v.Node.State != pb.NodeState_NODE_STATE_READY:
 			return "the node is unreachable"
-		case (v.ToCopy != nil || v.GetRemovalLoss().GetContent() != nil) && r.hasCopyTarget(ctx):
+		case (v.ToCopy != nil || loss.GetContent() != nil) && r.hasCopyTarget(ctx, false):
 			return "the node's checkpoints and artifacts are being copied"
-		case v.GetRemovalLoss().GetLogsUnchecked():
+		case loss.GetLogsUnchecked() || loss.GetLogs() > 0 && r.hasCopyTarget(ctx, true):
 			return "the node's logs are being copied"
 		}
 		if other := r.otherServerHost(ctx, v); other != "" {
 			return other
 		}
-		return r.otherServerProblem(ctx, servers)
+		return r.otherServerProblem(ctx, loss.GetServers())
 	})
 	if err != nil {
 		return err
 	}
 	if r.failed.Load() != nil {
 		return errOtherFailed
+	}
+	if data := removal.Describe(loss); data != "" {
+		r.Progress(n.Name, "warning: the action must keep the node's disk, because no other node in service has "+data)
 	}
 	if r.Command != nil {
 		r.Progress(n.Name, "running the command")
@@ -152,7 +155,7 @@ func (r *run) runSteps(ctx context.Context, n *pb.Node) error {
 		if problem := r.healthProblem(ctx, n, v.Node); problem != "" {
 			return problem
 		}
-		return r.ownServerProblem(ctx, servers)
+		return r.ownServerProblem(ctx, loss.GetServers())
 	})
 	return err
 }
@@ -162,7 +165,7 @@ func (r *run) remainingWork(v *pb.NodeView) string {
 	loss := v.GetRemovalLoss()
 	switch {
 	case len(loss.GetServices()) > 0 && r.StopAfterMS == 0:
-		return removal.DescribeWork(loss)[0] + "; a replica moves only if another node has capacity, unless you add --stop-after"
+		return removal.DescribeWork(loss)[0] + "; to see why a replica has not moved, run: llmos why SERVICE; to set a deadline, add --stop-after"
 	case v.Tasks > 0:
 		return humanize.Plural(int(v.Tasks), "task") + " still running"
 	case loss.GetOrphanedTasks() > 0:
@@ -282,12 +285,12 @@ func (r *run) fetchNode(ctx context.Context, n *pb.Node) (*pb.NodeView, error) {
 	return nil, errNodeRemoved
 }
 
-// hasCopyTarget reports whether any node can receive a drained node's data. It returns true if the
-// answer is unknown.
-func (r *run) hasCopyTarget(ctx context.Context) bool {
+// hasCopyTarget reports whether any node can receive a drained node's data. With anyQueue, a node that
+// is limited to queues does not count. It returns true if the answer is unknown.
+func (r *run) hasCopyTarget(ctx context.Context, anyQueue bool) bool {
 	nodes, err := r.fetchNodes(ctx)
 	return err != nil || slices.ContainsFunc(nodes, func(v *pb.NodeView) bool {
-		return v.Node.State == pb.NodeState_NODE_STATE_READY && v.Node.Drain == nil
+		return v.Node.State == pb.NodeState_NODE_STATE_READY && v.Node.Drain == nil && (!anyQueue || len(v.Node.Queues) == 0)
 	})
 }
 

@@ -110,12 +110,13 @@ type RemovalLoss struct {
 	Quarantined   *ContentSummary `protobuf:"bytes,6,opt,name=quarantined,proto3" json:"quarantined,omitempty"`                           // See LocalData.quarantined.
 	UnstoredTasks int32           `protobuf:"varint,7,opt,name=unstored_tasks,json=unstoredTasks,proto3" json:"unstored_tasks,omitempty"` // See LocalData.unstored_tasks.
 	// See LocalData.unstored_task_ids. Set only for a caller who may manage nodes.
-	UnstoredTaskIds []string `protobuf:"bytes,8,rep,name=unstored_task_ids,json=unstoredTaskIds,proto3" json:"unstored_task_ids,omitempty"`
-	Logs            int32    `protobuf:"varint,9,opt,name=logs,proto3" json:"logs,omitempty"`                                         // See LocalData.logs. Logs are counted only on a drained node without tasks.
-	LogsUnchecked   bool     `protobuf:"varint,10,opt,name=logs_unchecked,json=logsUnchecked,proto3" json:"logs_unchecked,omitempty"` // The node is drained, and its agent has not counted the logs yet.
-	Servers         []string `protobuf:"bytes,11,rep,name=servers,proto3" json:"servers,omitempty"`                                   // IDs of the servers on the same host.
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	UnstoredTaskIds  []string `protobuf:"bytes,8,rep,name=unstored_task_ids,json=unstoredTaskIds,proto3" json:"unstored_task_ids,omitempty"`
+	Logs             int32    `protobuf:"varint,9,opt,name=logs,proto3" json:"logs,omitempty"`                                                  // See LocalData.logs. Logs are counted only on a drained node without tasks.
+	LogsUnchecked    bool     `protobuf:"varint,10,opt,name=logs_unchecked,json=logsUnchecked,proto3" json:"logs_unchecked,omitempty"`          // The node is drained, and its agent has not counted the logs yet.
+	Servers          []string `protobuf:"bytes,11,rep,name=servers,proto3" json:"servers,omitempty"`                                            // IDs of the servers on the same host.
+	UnreplicatedLogs bool     `protobuf:"varint,12,opt,name=unreplicated_logs,json=unreplicatedLogs,proto3" json:"unreplicated_logs,omitempty"` // See LocalData.unreplicated_logs.
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RemovalLoss) Reset() {
@@ -225,6 +226,13 @@ func (x *RemovalLoss) GetServers() []string {
 	return nil
 }
 
+func (x *RemovalLoss) GetUnreplicatedLogs() bool {
+	if x != nil {
+		return x.UnreplicatedLogs
+	}
+	return false
+}
+
 // ServiceOnNode is a service that has replicas on a node.
 type ServiceOnNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -297,8 +305,11 @@ type LocalData struct {
 	DrainSinceMs    int64    `protobuf:"varint,4,opt,name=drain_since_ms,json=drainSinceMs,proto3" json:"drain_since_ms,omitempty"`         // Drain.since_ms of the drain for which logs was counted.
 	Logs            int32    `protobuf:"varint,5,opt,name=logs,proto3" json:"logs,omitempty"`                                               // Number of task logs that no node in service has.
 	InheritedLogs   bool     `protobuf:"varint,6,opt,name=inherited_logs,json=inheritedLogs,proto3" json:"inherited_logs,omitempty"`        // True if the node stores logs that a drained node has handed over.
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// True if a task has run while no other node could receive its log, and that log may still have
+	// no copy.
+	UnreplicatedLogs bool `protobuf:"varint,7,opt,name=unreplicated_logs,json=unreplicatedLogs,proto3" json:"unreplicated_logs,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *LocalData) Reset() {
@@ -373,16 +384,24 @@ func (x *LocalData) GetInheritedLogs() bool {
 	return false
 }
 
+func (x *LocalData) GetUnreplicatedLogs() bool {
+	if x != nil {
+		return x.UnreplicatedLogs
+	}
+	return false
+}
+
 // LogHandover is the leader's instruction to a node that sends or receives the logs of a drained
 // node. Each message replaces the previous one.
 type LogHandover struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If not 0, the node must send the logs that no node in service has to one of the heirs. The
-	// value is the node's Drain.since_ms.
+	// value is the node's Drain.since_ms. If 0, a node with heirs sends only the logs that never had
+	// a copy.
 	DrainSinceMs  int64      `protobuf:"varint,1,opt,name=drain_since_ms,json=drainSinceMs,proto3" json:"drain_since_ms,omitempty"`
 	InService     []string   `protobuf:"bytes,2,rep,name=in_service,json=inService,proto3" json:"in_service,omitempty"` // Sorted IDs of the nodes that are ready and not drained.
 	Heirs         []*LogPeer `protobuf:"bytes,3,rep,name=heirs,proto3" json:"heirs,omitempty"`                          // In order of preference.
-	Senders       []*LogPeer `protobuf:"bytes,4,rep,name=senders,proto3" json:"senders,omitempty"`                      // The drained nodes that may send logs to this node.
+	Senders       []*LogPeer `protobuf:"bytes,4,rep,name=senders,proto3" json:"senders,omitempty"`                      // The nodes that may send logs to this node.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -516,7 +535,7 @@ const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\vcheckpoints\x18\x02 \x01(\x05R\vcheckpoints\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\x14\n" +
-	"\x05names\x18\x04 \x03(\tR\x05names\"\xd8\x03\n" +
+	"\x05names\x18\x04 \x03(\tR\x05names\"\x85\x04\n" +
 	"\vRemovalLoss\x12\x14\n" +
 	"\x05tasks\x18\x01 \x01(\x05R\x05tasks\x12%\n" +
 	"\x0eorphaned_tasks\x18\x02 \x01(\x05R\rorphanedTasks\x123\n" +
@@ -529,18 +548,20 @@ const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\x04logs\x18\t \x01(\x05R\x04logs\x12%\n" +
 	"\x0elogs_unchecked\x18\n" +
 	" \x01(\bR\rlogsUnchecked\x12\x18\n" +
-	"\aservers\x18\v \x03(\tR\aservers\"X\n" +
+	"\aservers\x18\v \x03(\tR\aservers\x12+\n" +
+	"\x11unreplicated_logs\x18\f \x01(\bR\x10unreplicatedLogs\"X\n" +
 	"\rServiceOnNode\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x05R\breplicas\x12\x14\n" +
-	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\xfb\x01\n" +
+	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\xa8\x02\n" +
 	"\tLocalData\x12:\n" +
 	"\vquarantined\x18\x01 \x01(\v2\x18.llmos.v1.ContentSummaryR\vquarantined\x12%\n" +
 	"\x0eunstored_tasks\x18\x02 \x01(\x05R\runstoredTasks\x12*\n" +
 	"\x11unstored_task_ids\x18\x03 \x03(\tR\x0funstoredTaskIds\x12$\n" +
 	"\x0edrain_since_ms\x18\x04 \x01(\x03R\fdrainSinceMs\x12\x12\n" +
 	"\x04logs\x18\x05 \x01(\x05R\x04logs\x12%\n" +
-	"\x0einherited_logs\x18\x06 \x01(\bR\rinheritedLogs\"\xa8\x01\n" +
+	"\x0einherited_logs\x18\x06 \x01(\bR\rinheritedLogs\x12+\n" +
+	"\x11unreplicated_logs\x18\a \x01(\bR\x10unreplicatedLogs\"\xa8\x01\n" +
 	"\vLogHandover\x12$\n" +
 	"\x0edrain_since_ms\x18\x01 \x01(\x03R\fdrainSinceMs\x12\x1d\n" +
 	"\n" +
