@@ -152,12 +152,13 @@ func (p *promises) checkStart(t *task) {
 	}
 }
 
-// checkStop rejects the stop of a running task in a restored cluster, unless the task's attempt is ending.
+// checkStop rejects the stop of a running task in a restored cluster, unless the task's attempt is ending
+// or its host is departing.
 func (p *promises) checkStop(t *task) {
 	st := p.c.State()
 	job := t.job()
 	isEnding := job.GetEpoch() > t.Assignment.Task.Epoch || st.Task(t.id()) != nil && st.Attempt(job.Id, job.Epoch).State != pb.AttemptState_ATTEMPT_STATE_LIVE
-	if st.Cluster().Paused && t.Phase == reconcile.Running && !isEnding {
+	if st.Cluster().Paused && t.Phase == reconcile.Running && !isEnding && t.n.departure == nil {
 		p.c.Failf("the restore stopped the healthy task %s", t.id())
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // This file checks that a queue with demand reaches its quota where an allowed set of victims
@@ -68,7 +69,7 @@ func (c *cluster) ownerCanReclaim() bool {
 	}
 	var used, available, mostOnNode int
 	for _, n := range c.nodes {
-		gpus := state.CountWorkingGPUs(n.Inventory())
+		gpus := removal.CountWorkingGPUs(n.Inventory())
 		for task := range st.NodeTasks(n.id) {
 			job := st.Job(task.JobId)
 			held := len(st.Allocation(task.Id).GetDevices())

@@ -10,6 +10,7 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // This file plans the removal and the maintenance of nodes, and checks that a planned removal loses
@@ -77,8 +78,8 @@ func (c *cluster) continueDrain(n *node, plan *plannedDrain) {
 func (c *cluster) finishDrain(n *node, plan *plannedDrain, loss *pb.RemovalLoss) {
 	st := c.State()
 	switch {
-	case len(state.DescribeWork(loss)) > 0:
-	case state.DescribeLoss(loss) != "" || loss.StoredContent != nil:
+	case len(removal.DescribeWork(loss)) > 0:
+	case removal.Describe(loss) != "" || loss.StoredContent != nil:
 		c.promises.checkNoTaskRuns(st, n)
 	case plan.maintenance != "":
 		c.Logf("maintained %s", n.id)

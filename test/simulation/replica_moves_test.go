@@ -11,6 +11,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/removal"
 )
 
 // This file checks that a service keeps a ready replica throughout a drain, if the cluster has
@@ -136,7 +137,7 @@ func (m *replicaMoves) canMove(service *pb.Job) bool {
 func fitsReplacement(st *state.State, n *pb.Node, service *pb.Job) bool {
 	cpu := n.CpuMilli
 	memory := n.MemoryBytes
-	gpus := state.CountWorkingGPUs(n)
+	gpus := removal.CountWorkingGPUs(n)
 	for task := range st.NodeTasks(n.Id) {
 		if job := st.Job(task.JobId); job.GetParent() == service.Id && state.IsActiveReplica(job) && !job.Replica.Ready {
 			continue
