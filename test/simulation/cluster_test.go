@@ -138,6 +138,8 @@ func (c *cluster) tick() {
 	}
 	if c.Now()%(10*time.Second) == 0 {
 		c.promises.checkPeriodically()
+	} else if c.promises.belowQuotaSince > 0 && !c.ownerCanReclaim() {
+		c.promises.belowQuotaSince = 0 // an elastic job may have its only turn in a short gap
 	}
 }
 
