@@ -43,6 +43,7 @@ type session struct {
 
 	mayRunStaleTasks bool     // the agent may run tasks without allocations; see hasStaleTasks
 	orphans          []string // IDs of orphan tasks that the agent was instructed to keep running
+	keepsOrphans     bool     // the node's record lists orphans that the agent has not reported in this session
 }
 
 type sessionPhase int
@@ -99,7 +100,7 @@ func (c *Controller) openSession(ev SessionOpened) {
 		welcome.ServerAddrs = c.cfg.ServerAddrs()
 	}
 	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: welcome}})
-	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: reportHello, register: c.filterNodeByVersion(s.agentProtocol, ev.Hello.GetNode()), reports: reports})
+	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: reportHello, register: c.filterNodeByVersion(s.agentProtocol, c.keepKnownOrphans(s)), reports: reports})
 }
 
 func (c *Controller) dropSession(s *session) {

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -34,4 +36,31 @@ func findOrphanTasks(st *state.State, tasks []*pb.TaskReport) (out []string) {
 // the resources of a reported orphan.
 func isReportedOrphan(n *pb.Node, taskID string) bool {
 	return slices.ContainsFunc(n.GetStrays(), func(s *pb.Stray) bool { return s.TaskId == taskID })
+}
+
+// keepKnownOrphans returns the node of a hello message together with the recorded orphans that still
+// run. A restarted agent lists its orphans only after the leader has named them, and the node would
+// look empty until then.
+func (c *Controller) keepKnownOrphans(s *session) *pb.Node {
+	reported := s.hello.GetNode()
+	stored := c.st.Node(s.node)
+	if len(reported.GetStrays()) > 0 || len(stored.GetStrays()) == 0 {
+		return reported
+	}
+	running := findOrphanTasks(c.st, s.hello.GetTasks())
+	n := proto.CloneOf(reported)
+	for _, orphan := range stored.Strays {
+		if !slices.Contains(running, orphan.TaskId) {
+			continue
+		}
+		n.Strays = append(n.Strays, orphan)
+		s.keepsOrphans = true
+		for _, d := range n.Devices {
+			if slices.Contains(orphan.DeviceIds, d.Id) && d.Health == pb.DeviceHealth_DEVICE_HEALTH_OK {
+				d.Health = pb.DeviceHealth_DEVICE_HEALTH_BLOCKED
+				d.Reason = "in use by task " + orphan.TaskId + ", which was started before the cluster was restored from a backup"
+			}
+		}
+	}
+	return n
 }

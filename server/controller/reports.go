@@ -147,6 +147,10 @@ func (l *reportQueue) proposalDone(c *Controller, ev ProposalDone, applied bool)
 		s.minStateIndex = max(s.minStateIndex, l.appliedIndex)
 		for _, t := range e.reports {
 			s.recordTaskEnd(t)
+			// The agent sends no inventory if the orphan has ended before the agent could list it.
+			if s.keepsOrphans && state.IsTaskTerminal(t.State) && isReportedOrphan(c.st.Node(s.node), t.TaskId) {
+				c.reportInventory(s, s.inventory)
+			}
 		}
 		if s.id != e.session {
 			continue

@@ -41,6 +41,7 @@ func (c *Controller) filterNodeByVersion(agent uint32, n *pb.Node) *pb.Node {
 // reportInventory queues an agent's description of its node.
 func (c *Controller) reportInventory(s *session, n *pb.Node) {
 	s.inventory = n
+	s.keepsOrphans = false
 	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: reportInventory, register: c.filterNodeByVersion(s.agentProtocol, n)})
 }
 
