@@ -114,18 +114,23 @@ func (c *Controller) serviceKey(jobID string) (key string, record *pb.AccessKey)
 	return routes.NewAccessKey(c.cfg.AttemptKey("services/"+jobID, 0)[:routes.KeyIDBytes+routes.KeySecretBytes])
 }
 
-// unreadyService returns a service of j that has fewer ready replicas than its minimum, and the
-// number of its ready replicas. It returns nil if all services are ready.
+// unreadyService returns a service of j that has fewer ready replicas than its minimum or still serves
+// old weights, and the number of its ready replicas. It returns nil if all services are ready.
 func (c *Controller) unreadyService(j *pb.Job) (service *pb.Job, ready int32) {
 	for _, service := range c.st.OwnedServices(j) {
 		ready = 0
 		isBehind, _ := c.lacksStartingWeights(service, j)
+		servesOldWeights := false
 		for r := range c.st.Replicas(service.Id) {
-			if r.Replica.Ready && state.IsActiveReplica(r) && !isBehind && !state.HasOldWeights(service, r) {
+			switch {
+			case !r.Replica.Ready || !state.IsActiveReplica(r) || isBehind:
+			case !state.HasOldWeights(service, r):
 				ready++
+			case c.st.Node(c.st.Task(state.TaskID(r.Id, r.Epoch, 0)).GetNodeId()).GetState() == pb.NodeState_NODE_STATE_READY:
+				servesOldWeights = true
 			}
 		}
-		if ready < service.Spec.Service.ReplicasMin {
+		if ready < service.Spec.Service.ReplicasMin || servesOldWeights {
 			return service, ready
 		}
 	}
