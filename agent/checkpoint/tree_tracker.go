@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/gob"
 	"io"
+	"io/fs"
 	"maps"
 	"slices"
 	"strings"
@@ -180,6 +181,18 @@ func (t *TreeTracker) Contents() []Digest {
 	}
 	delete(used, Digest{})
 	return slices.Collect(maps.Keys(used))
+}
+
+// Covers reports whether a path is an unchanged file of the tree, or an unchanged entry that the
+// retention rule omits. info is the current state of the path.
+func (t *TreeTracker) Covers(name string, info fs.FileInfo) bool {
+	var n treeNode
+	n.setInfo(info)
+	if dropped, found := t.Dropped[name]; found {
+		return trackedFile{ID: dropped.ID, IsLinked: t.InMemory}.matches(n.id)
+	}
+	f, found := t.Files[name]
+	return found && !n.isDir() && f.matches(n.id)
 }
 
 // Commit records that the tree of a plan was stored as content.

@@ -26,7 +26,7 @@ type index struct {
 	CheckpointDir string
 	Identities    map[string]fileIdentity // by path; missing if an earlier release wrote the index
 	KeepHidden    bool                    // a missing output may be in a hidden directory
-	Stored        []string                // further paths that llmos stores by itself
+	Stored        []string                // further paths that llmos stores by itself, sorted
 	Interactive   bool                    // the task is a shell or notebook, and its earlier files are restored
 	Scratch       bool                    // the files are large, and the node may delete them as soon as it needs the space
 }
@@ -63,7 +63,14 @@ func (x *index) isNoResult(name string) bool {
 	}
 	// The working directory is also HOME, so programs create hidden directories for their caches there.
 	isHidden := strings.HasPrefix(name, ".") && !strings.Contains(name, "/")
-	return isHidden && !x.Interactive && !x.KeepHidden || name == ".cache" || name == x.CheckpointDir || slices.Contains(x.Stored, name)
+	return isHidden && !x.Interactive && !x.KeepHidden || name == ".cache" || name == x.CheckpointDir || containsSorted(x.Stored, name)
+}
+
+func sortedCopy(names []string) []string { return slices.Sorted(slices.Values(names)) }
+
+func containsSorted(names []string, name string) bool {
+	_, found := slices.BinarySearch(names, name)
+	return found
 }
 
 func readIndex(taskDir string) (x index, err error) {
@@ -99,6 +106,21 @@ func KeepHiddenFiles(taskDir string) error {
 	return updateIndex(taskDir, func(x *index) { x.KeepHidden = true })
 }
 
+// NarrowCheckpointDir makes the files in the default checkpoint directory of an ended task count as
+// results, except for the stored paths.
+func NarrowCheckpointDir(taskDir string, stored []string) error {
+	x, err := readIndex(taskDir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil || x.CheckpointDir == "" {
+		return err
+	}
+	x.CheckpointDir = ""
+	x.Stored = sortedCopy(stored)
+	return writeIndex(taskDir, x)
+}
+
 func updateIndex(taskDir string, change func(*index)) error {
 	x, err := readIndex(taskDir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -126,7 +148,7 @@ func TrackPrivateDir(taskDir string, stored []string, scratch bool) error {
 	if IsTracked(taskDir) || slices.Contains(stored, ".") {
 		return nil
 	}
-	return writeIndex(taskDir, index{Stored: stored, Scratch: scratch})
+	return writeIndex(taskDir, index{Stored: sortedCopy(stored), Scratch: scratch})
 }
 
 // IsHomeEmpty reports whether the working directory of a task is empty or missing.

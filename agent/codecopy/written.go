@@ -74,6 +74,7 @@ func Scan(taskDir string, excluded []string) (*Written, error) {
 	} else if err != nil {
 		return nil, err
 	}
+	excluded = sortedCopy(excluded)
 	missing := maps.Clone(x.Files)
 	var skipped []string
 	err = w.home.Walk(func(e *taskfs.Entry) error {
@@ -82,7 +83,7 @@ func Scan(taskDir string, excluded []string) (*Written, error) {
 		switch {
 		case len(w.Files)+len(w.layout.Links)+len(w.layout.Dirs) > maxScannedFiles:
 			return fmt.Errorf("the directory has more than %d files", maxScannedFiles)
-		case slices.Contains(excluded, name) || e.Depth > 0 && !isCleaned && x.isNoResult(name):
+		case containsSorted(excluded, name) || e.Depth > 0 && !isCleaned && x.isNoResult(name):
 			skipped = append(skipped, name+"/")
 			return fs.SkipDir
 		case e.IsDir() && (e.Depth == maxScanDepth || w.owner != 0 && e.Stat.Mode&0o500 != 0o500):

@@ -237,7 +237,8 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 func (r *treeRestore) removeStale(tree *savetree.Index) error {
 	a, resumed := r.assignment, r.assignment.GetResume().GetCheckpoint()
 	q := checkpoint.StaleQuery{Tree: tree, OwnerUID: r.uid}
-	if finished := resumed.GetTree().GetSourceFinishedMs(); finished > 0 {
+	// The restored files of a shell have new times, but no other job wrote them.
+	if finished := resumed.GetTree().GetSourceFinishedMs(); finished > 0 && !isInteractive(a) {
 		q.IdleFrom = time.UnixMilli(finished + 1).Add(checkpoint.ClockTolerance(r.dir.root, r.dir.dir))
 		q.IdleUntil = time.UnixMilli(resumed.GetRegisteredMs() + 1) // when this job was submitted
 		if a.GetTask().GetEpoch() == 1 {

@@ -26,6 +26,7 @@ func (sv *CheckpointSaver) storeCandidate(f checkpointCandidate, ended bool) {
 		return
 	}
 	if state.wasStored() && state.stored == f.Fingerprint && state.storedStep == key.Step || sv.isDuplicateStep(f) {
+		sv.recordStoredEntry(f.path, f.WriteTime)
 		state.markHandled(f)
 		return
 	}
@@ -112,6 +113,7 @@ func (sv *CheckpointSaver) markStored(f checkpointCandidate, ref checkpoint.Ref)
 		}
 	}
 	sv.trackInMemory(f, ref.Key)
+	sv.recordStoredEntry(f.path, f.WriteTime)
 	state.markHandled(f)
 	state.stored, state.storedStep, state.renameUsed = f.Fingerprint, ref.Step, f.renamedAt
 	sv.noteStored(ref)

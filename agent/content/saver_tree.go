@@ -117,6 +117,7 @@ func (sv *CheckpointSaver) leaveSharedScan(a *pb.Assignment) {
 func (sv *CheckpointSaver) fallBackToEntries(reason string) {
 	sv.storeKeptPart(sv.tree.PlanOwedPart(sv.manager.now()), dirUsers{}, true)
 	sv.manager.reportFallback(sv.baseKey, reason)
+	sv.recordTreeSaves()
 	_ = os.Remove(sv.manager.trackerPath(sv.taskID)) // a restarted agent would fall back again
 	sv.tree.unpin()
 	sv.leaveSharedScan(sv.tree.assignment)

@@ -87,7 +87,11 @@ func (mgr *Manager) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 			mgr.log.Warn("failed to retain the hidden files of a task", "task", a.GetTask().GetId(), "error", err)
 		}
 	}
-	stored := mgr.separatelyStoredPaths(a, end)
+	saves := mgr.storedSavePaths(a)
+	if err := codecopy.NarrowCheckpointDir(dir, saves); err != nil {
+		mgr.log.Warn("failed to retain the files in the checkpoint directory of a task", "task", a.GetTask().GetId(), "error", err)
+	}
+	stored := slices.Concat(saves, storedOutputPaths(a, end))
 	omitted, err := mgr.storeWithinLimits(ctx, a, stored, saving)
 	isScratch := err != nil || omitted.Bytes > maxBatchBytes
 	// Leftover files would keep the next job with such a request off the node.
@@ -136,13 +140,8 @@ func writtenFileLimits(a *pb.Assignment) (files int, bytes int64) {
 	return maxBatchFiles, maxBatchBytes
 }
 
-// separatelyStoredPaths returns the paths of the working directory that the cluster stores as
-// checkpoints or outputs.
-func (mgr *Manager) separatelyStoredPaths(a *pb.Assignment, end exec.Exit) (paths []string) {
-	if a.GetCheckpoint() != nil {
-		_, rel := mgr.locateCheckpointDir(a)
-		paths = append(paths, rel)
-	}
+// storedOutputPaths returns the paths of the working directory that the cluster stores as outputs.
+func storedOutputPaths(a *pb.Assignment, end exec.Exit) (paths []string) {
 	if end.State == exec.Succeeded || taskconventions.IsPythonFunction(a.GetRole().GetCommand()) {
 		for _, out := range a.GetOutputs() {
 			paths = append(paths, path.Clean(out.GetPath()))

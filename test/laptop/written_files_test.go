@@ -95,3 +95,41 @@ func TestRequestedDiskSpaceIsFreedButSmallFilesAreKept(t *testing.T) {
 	l.runCLI("pull", "job", "saved").checkOutput(0, "that were only on its node are missing")
 	l.runProgram("", "ls", "saved").checkOutput(0, "small", "!scratch")
 }
+
+func TestUnstoredFilesInCheckpointDirAreWrittenFiles(t *testing.T) {
+	// final.pt looks like a truncated pickle, so no checkpoint contains it.
+	const notes = "mkdir -p $D; echo notes >$D/notes.txt; echo c >$D/final.pt"
+	const saves = "mkdir -p out; for i in 1 2 3; do mkdir out/.tmp; echo $i >out/.tmp/w.bin; mv out/.tmp out/step-$i; done; echo r >result"
+	const outside = "mkdir -p out other; echo notes >out/notes.txt; echo w >other/step-1; echo @llmos checkpoint step=1 path=other/step-1"
+	for _, job := range []struct {
+		name, fields, script string
+		want                 []string
+	}{
+		{"private", "checkpoint: {path: out}", "D=out; " + notes, []string{"out/notes.txt", "out/final.pt"}},
+		{"uploaded", "code: upload, checkpoint: {path: out}", "D=out; " + notes, []string{"out/notes.txt", "out/final.pt"}},
+		{"default", "code: upload, checkpoint: {keep: 2}", "D=$LLMOS_CHECKPOINT_DIR; " + notes, []string{"checkpoints/final.pt"}},
+		{"stored", "code: upload, checkpoint: {path: out, keep: 1}", saves, []string{"result", "!step-"}},
+		{"entries", "checkpoint: {path: out}", outside, []string{"out/notes.txt", "!step-"}},
+	} {
+		t.Run(job.name, func(t *testing.T) {
+			l := startLaptop(t, 2)
+			l.writeProjectFiles("job.yaml", "{name: job, command: '"+job.script+"', "+job.fields+"}")
+			l.runCLI("run", "--wait", "job.yaml").checkOutput(0)
+			node := l.WaitForJob("job", "a task", func(v *pb.JobView) bool { return len(v.Tasks) > 0 }).Tasks[0].NodeId
+			l.runCLI("why", "job").checkOutput(0, "!only on node")
+			l.runCLI("drain", node).checkOutput(0)
+			wait.For(t, "the copies", func() bool { return !strings.Contains(l.runCLI("nodes").stdout, "must still be copied") })
+			l.runCLI("nodes", "rm", "--revoke", node).checkOutput(0)
+			l.runCLI("pull", "job", "saved").checkOutput(0)
+			l.runProgram("", "find", "saved", "-type", "f").checkOutput(0, job.want...)
+		})
+	}
+}
+
+func TestShellResumesDespiteItsUnfinishedSave(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.runCLI("shell", "--name", "box", "--checkpoint-path", "out", "--", "sh", "-ec",
+		"mkdir -p out; echo model >out/.tmp; mv out/.tmp out/step-1.pt; echo c >out/step-2.pt").checkOutput(0)
+	l.runCLI("wait", "box")
+	l.runCLI("shell", "--continue", "box", "--resume", "box", "--", "ls", "out").checkOutput(0, "step-1", "!step-2", "!stored no files")
+}
