@@ -77,8 +77,12 @@ func (s *specFlags) overrideFile(a *app, set changedFlags, f *jobspec.File, dir 
 	}
 	s.sweep.base = f.Sweep()
 	evaluationPriority := spec.EachCheckpoint.GetPriority()
+	fileDependencies := spec.After
 	if errs := s.applyFlags(a, set, spec, roles); len(errs) > 0 {
 		return &specErrors{errs: errs}
+	}
+	if set.Changed("after") {
+		spec.After = addDependencies(fileDependencies, spec.After)
 	}
 	if spec.EachCheckpoint != nil { // the parser decides whether the evaluation inherits the priority
 		spec.EachCheckpoint.Priority = evaluationPriority
@@ -87,6 +91,15 @@ func (s *specFlags) overrideFile(a *app, set changedFlags, f *jobspec.File, dir 
 		f.SetProject(role, s.overrideProject(set, role, f.Project(role), dir))
 	}
 	return nil
+}
+
+// addDependencies returns the dependencies of a file, followed by those of the flags. A flag
+// replaces the file's dependency on the same job.
+func addDependencies(inFile, inFlags []*pb.Dependency) []*pb.Dependency {
+	kept := slices.DeleteFunc(inFile, func(old *pb.Dependency) bool {
+		return slices.ContainsFunc(inFlags, func(added *pb.Dependency) bool { return added.GetJob() == old.GetJob() })
+	})
+	return append(kept, inFlags...)
 }
 
 // overrideProject applies the flags to the project of a role from a file in the directory dir.
