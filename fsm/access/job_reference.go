@@ -35,8 +35,8 @@ func FindReferencedJob(r JobReader, idOrName, queue, user string, lookUpUser fun
 			}
 		}
 	}
-	if own := OwnJobID(idOrName, job, user, candidates); own != "" {
-		return r.Job(own)
+	if own := OwnJob(idOrName, job, user, candidates); own != nil {
+		return r.Job(OwnJobID(idOrName, own))
 	}
 	return job
 }

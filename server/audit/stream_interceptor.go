@@ -113,7 +113,7 @@ func (s *taskAccessStream) recordStart() {
 	s.start = s.w.now()
 	st := s.w.server.LocalState()
 	job := st.FindJob(s.line.Job)
-	if own := access.OwnJobID(s.line.Job, job, s.line.Actor, st.JobsMatching); own != "" {
+	if own := access.OwnJobID(s.line.Job, access.OwnJob(s.line.Job, job, s.line.Actor, st.JobsMatching)); own != "" {
 		job = st.Job(own)
 	}
 	if job != nil {

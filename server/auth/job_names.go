@@ -15,7 +15,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// This file applies access.OwnJobID to the job names in a request. Unlike the state machine, it
+// This file applies access.OwnJob to the job names in a request. Unlike the state machine, it
 // also considers archived jobs.
 
 // PreferOwnJob returns the ID of the caller's own job if ref is a name that would otherwise select
@@ -29,12 +29,12 @@ func PreferOwnJob(ctx context.Context, st *state.State, ref string, filter func(
 	}
 	search := jobSearch{caller: FromContext(ctx), st: st, filter: filter}
 	newest := search.newest(name)
-	own := access.OwnJobID(ref, newest, search.caller.UserID(), search.jobsNamed)
-	if search.err != nil || own != "" {
-		return own, search.err
+	own := access.OwnJob(ref, newest, search.caller.UserID(), search.jobsNamed)
+	if search.err != nil {
+		return "", search.err
 	}
-	addOwnerNotice(ctx, ref, newest)
-	return ref, nil
+	addOwnerNotice(ctx, ref, cmp.Or(own, newest))
+	return cmp.Or(access.OwnJobID(ref, own), ref), nil
 }
 
 // CheckJobReference checks a job name in a field of a job that the caller submits to queue. The
@@ -44,7 +44,7 @@ func PreferOwnJob(ctx context.Context, st *state.State, ref string, filter func(
 func CheckJobReference(ctx context.Context, st *state.State, ref, queue string) error {
 	selected := FindReferencedJob(ctx, st, ref, queue)
 	search := jobSearch{caller: FromContext(ctx), st: st, filter: JobVisibilityFilter(ctx)}
-	own := access.OwnJobID(ref, selected, search.caller.UserID(), search.jobsNamed)
+	own := access.OwnJobID(ref, access.OwnJob(ref, selected, search.caller.UserID(), search.jobsNamed))
 	if search.err != nil {
 		return search.err
 	}
@@ -74,11 +74,9 @@ func OwnStoredJobID(ctx context.Context, st *state.State, ref string, found *pb.
 	if saver == nil || saver.Store.Newest.OriginMs != found.OriginMs {
 		return "", search.err
 	}
-	own := access.OwnJobID(ref, saver, search.caller.UserID(), search.jobsNamed)
-	if own == "" {
-		addOwnerNotice(ctx, ref, saver)
-	}
-	return own, search.err
+	own := access.OwnJob(ref, saver, search.caller.UserID(), search.jobsNamed)
+	addOwnerNotice(ctx, ref, cmp.Or(own, saver))
+	return access.OwnJobID(ref, own), search.err
 }
 
 // jobSearch finds live and archived jobs by name.
@@ -138,7 +136,7 @@ func (n *Notices) Texts() []string {
 	return n.texts
 }
 
-// addOwnerNotice adds a notice if ref is a name that selected another user's job.
+// addOwnerNotice adds a notice if ref is a name that selected a job that another user owns or wrote.
 func addOwnerNotice(ctx context.Context, ref string, job *pb.Job) {
 	n, ok := ctx.Value(noticesKey{}).(*Notices)
 	if !ok || !access.NamesJobOfOtherUser(ref, job, FromContext(ctx).UserID()) {
@@ -156,6 +154,9 @@ func addOwnerNotice(ctx context.Context, ref string, job *pb.Job) {
 }
 
 func describeJobWithOwner(ctx context.Context, job *pb.Job) string {
+	if job.User == FromContext(ctx).UserID() {
+		return fmt.Sprintf("job %s, which another user wrote", job.Id)
+	}
 	owner := cmp.Or(FromContext(ctx).AccessTable().UserName(job.User), job.User)
 	return fmt.Sprintf("job %s of user %s", job.Id, owner)
 }

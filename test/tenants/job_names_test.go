@@ -32,9 +32,12 @@ func TestJobNamePrefersOwnJob(t *testing.T) {
 	ownArray := submit("rita", "sweep", "true", &pb.ArraySpec{Count: 2})
 	newerArray := submit("olga", "sweep", "true", &pb.ArraySpec{Count: 3})
 	prep := submit("olga", "prep", "true", nil)
+	given := submit("olga", "gift", script, nil)
+	submit("olga", "gift", "true", nil)
 	c.waitForLogAs(c.users["rita"], own, "started")
 	c.waitForLogAs(c.users["olga"], newer, "started")
 	trainNotice := "llmos: the name train refers to job " + newer + " of user olga\n"
+	givenNotice := "llmos: the name gift refers to job " + given + ", which another user wrote\n"
 	prepNotice := "llmos: the name prep refers to job " + prep + " of user olga\n"
 
 	for _, tt := range []struct {
@@ -65,6 +68,12 @@ func TestJobNamePrefersOwnJob(t *testing.T) {
 		{user: "rita", command: "stop -o json train", want: own},
 		{user: "olga", command: "ps -o json train", want: "JOB_STATE_RUNNING"},
 		{user: "bea", command: "why train", want: `there is no job "train"`, fails: true},
+		{user: "olga", command: "give " + newer + " rita"},
+		{user: "rita", command: "why -o json train", want: own},
+		{user: "rita", command: "run --code shared --checkpoint-path out --resume train -- true", want: own, fails: true},
+		{user: "olga", command: "give " + given + " rita"},
+		{user: "rita", command: "why -o json gift", want: given, notice: givenNotice},
+		{user: "rita", command: "run --code shared --after gift -- true", notice: givenNotice},
 	} {
 		got, stderr, err := run(tt.user, tt.command)
 		if tt.fails {
