@@ -108,7 +108,7 @@ func (a *applier) findBestRun(sweep *pb.Job) *pb.BestRun {
 func (a *applier) betterRun(sweep *pb.Job, best *pb.BestRun, run *pb.Job) *pb.BestRun {
 	array := sweep.Spec.Array
 	metrics := runmetrics.WithEvaluations(run.Metrics, run.EvaluationMetrics)
-	name := runmetrics.SelectMetric(best.GetMetric(), array.Metric, metrics)
+	name := selectSweepMetric(best, array.Metric, metrics)
 	if best == nil || name != best.Metric {
 		best = &pb.BestRun{Metric: name} // no earlier run has reported this metric
 	}
@@ -122,6 +122,23 @@ func (a *applier) betterRun(sweep *pb.Job, best *pb.BestRun, run *pb.Job) *pb.Be
 		return &pb.BestRun{Metric: name, JobId: run.Id, ArrayIndex: run.ArrayIndex, Cost: cost}
 	}
 	return best
+}
+
+// selectSweepMetric returns the metric of a sweep after one more run. If the runs have reported only
+// other metrics, the result is the requested metric, for which no run qualifies. The result is ""
+// only while no run has reported any metric.
+func selectSweepMetric(best *pb.BestRun, requested string, run *pb.MetricSummary) string {
+	selected := best.GetMetric()
+	if best.GetJobId() == "" && selected == requested {
+		selected = "" // the name may still resolve to the metric of an evaluation
+	}
+	if name := runmetrics.SelectMetric(selected, requested, run); name != "" {
+		return name
+	}
+	if len(run.GetMetrics()) > 0 {
+		return requested
+	}
+	return best.GetMetric()
 }
 
 // tagOutputs moves the tags of a sweep's shared outputs to the versions that run has published.

@@ -60,7 +60,9 @@ func TestSweepProvidesOutputOfBestRun(t *testing.T) {
 		"failed":            {9, "", [3]string{loss(2), loss(3), "FAILED, exit_code: 1" + reported("loss", 1)}, "tune-1_0"},
 		"preferred metric":  {9, "", [3]string{ok + reported("val_loss", 5), loss(1), loss(0)}, "tune-1_0"},
 		"no metric":         {9, "", [3]string{ok, ok, ok}, "tune-1_2"},
-		"unreported metric": {9, "f1", [3]string{loss(2), loss(1), diverged}, "tune-1_0"},
+		"unreported metric": {9, "f1", [3]string{loss(2), loss(1), ok}, ""},
+		"metric of one run": {9, "accuracy", [3]string{accuracy(1), loss(1), loss(2)}, "tune-1_0"},
+		"nothing reported":  {9, "f1", [3]string{ok, ok, ok}, "tune-1_2"},
 		"all diverged":      {9, "", [3]string{diverged, diverged, diverged}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -130,7 +132,7 @@ func TestLateEvaluationMovesSweepTag(t *testing.T) {
 	for index := range int32(3) {
 		task := s.startRun(state.ChildJobID("tune-1", index))
 		s.must(saveStep(task, 10))
-		s.must(taskReport(task, "SUCCEEDED"))
+		s.must(taskReport(task, "SUCCEEDED"+reported("loss", 1)))
 	}
 	scores := map[string]float64{"tune-1_0": 1, "tune-1_1": 3, "tune-1_2": 2}
 	for job := range s.State().UnfinishedJobs() {

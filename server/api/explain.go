@@ -65,6 +65,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		s.explainFailures(ctx, st, job, x)
 	}
 	explainHookHold(job, x)
+	explainMissingBestRun(job, x)
 	if job.LastRejection != "" {
 		x.Reason += "; " + job.LastRejection
 	}
@@ -81,6 +82,16 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		x.Details = append(x.Details, fmt.Sprintf("attempt %d ended: %s", compat.AttemptNumber(job, last.Epoch), last.Cause))
 	}
 	return x, nil
+}
+
+// explainMissingBestRun adds to x that a finished sweep has no run to provide its outputs.
+func explainMissingBestRun(job *pb.Job, x *pb.Explanation) {
+	best := job.GetBestRun()
+	if best.GetMetric() == "" || best.JobId != "" || !state.IsJobFinished(job.State) {
+		return
+	}
+	x.Reason += fmt.Sprintf("; the sweep has no best run for its tags and dependent jobs, because every run diverged, did not succeed or has no value for %s; "+
+		"to see the reported metrics, run: llmos runs %s", best.Metric, job.Id)
 }
 
 // explainHookHold adds the hold after hook failures to x. That hold also applies to running jobs,

@@ -120,6 +120,10 @@ func formatMilli(milli int64) string {
 // formatMetricValue formats v with about four significant digits.
 func formatMetricValue(v float64) string {
 	switch {
+	case v >= 1e9 || v <= -1e9:
+		return strconv.FormatFloat(v, 'g', 4, 64)
+	case v >= 1e6 || v <= -1e6:
+		return strconv.FormatFloat(v/1e6, 'f', 2, 64) + "M"
 	case v >= 10_000 || v <= -10_000:
 		return strconv.FormatFloat(v/1000, 'f', 1, 64) + "k"
 	case v >= 100 || v <= -100:

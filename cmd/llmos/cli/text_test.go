@@ -135,7 +135,7 @@ func TestDurationsAreFormattedCompactly(t *testing.T) {
 }
 
 func TestMetricValuesAreFormattedForDisplay(t *testing.T) {
-	for want, v := range map[string]float64{"1.831": 1.83112, "5400": 5400.4, "54.0k": 54000, "0.0003": 0.0003, "0": 0, "-12.5": -12.5} {
+	for want, v := range map[string]float64{"1.831": 1.83112, "5400": 5400.4, "54.0k": 54000, "-2.50M": -2.5e6, "1e+09": 1e9, "0.0003": 0.0003, "0": 0, "-12.5": -12.5} {
 		if got := formatMetricValue(v); got != want {
 			t.Errorf("formatMetricValue(%v) = %s, want %s", v, got, want)
 		}
