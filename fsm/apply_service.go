@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
@@ -65,7 +67,8 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 		return f
 	}
 	r.JobId, r.Revision = job.Id, job.Serving.Revision
-	if !proto.Equal(spec, job.Spec) {
+	keepsReplicas = keepsReplicas && getsSameSecrets(spec, job.PersonalSecrets, ticket.PersonalSecrets())
+	if !keepsReplicas || !proto.Equal(spec, job.Spec) {
 		next := state.CopyJob(job)
 		ticket.SetSpec(next)
 		next.Serving = state.CopyServiceStatus(job.Serving)
@@ -93,6 +96,19 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 	}
 	a.recordRequest(request, job.Id, r.Revision)
 	return nil
+}
+
+// getsSameSecrets reports whether a replica with spec gets the same secrets from two lists of
+// personal secrets.
+func getsSameSecrets(spec *pb.JobSpec, personal, other []string) bool {
+	for _, role := range spec.Roles {
+		for _, use := range role.Secrets {
+			if slices.Contains(personal, use.Secret) != slices.Contains(other, use.Secret) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // startNextRevision starts a rollout. next must be a mutable copy of job with the new spec. The
@@ -309,8 +325,9 @@ func (a *applier) startRequestedReplicas(next *pb.Job, c *pb.ChangeReplicas) *pb
 }
 
 // rollBackService restores the previous spec of a service under a new revision number. Replicas of
-// the previous revision already have that spec, so they move to the new revision without a restart.
-// The current minimum and maximum replica counts are kept.
+// the previous revision already have that spec, so they move to the new revision without a restart,
+// unless the service's personal secrets have changed. The current minimum and maximum replica counts
+// are kept.
 func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
 	was := service.Serving
 	if was.Previous == nil {
@@ -334,7 +351,7 @@ func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
 		return f
 	}
 	for _, job := range a.txn.Replicas(service.Id) {
-		if job.Replica.Revision != was.PreviousRevision {
+		if job.Replica.Revision != was.PreviousRevision || !getsSameSecrets(next.Spec, job.PersonalSecrets, next.PersonalSecrets) {
 			continue
 		}
 		same := state.CopyJob(job)

@@ -109,3 +109,30 @@ func TestPersonalSecretLimits(t *testing.T) {
 	}
 	s.checkFault(setSecret("ann", "~ann", "key"), pb.ErrorKind_ERROR_KIND_LIMIT)
 }
+
+func TestChangedPersonalSecretsStartRevision(t *testing.T) {
+	s := newTeamState(t, 9)
+	s.must(setSecret("admin", "red", "key"))
+	deploy := func(wantRevision uint64, wantScope string) string {
+		t.Helper()
+		id := s.must(submitAs("ann", asService(specWithKey("web"))))
+		if got := s.State().Job(id).Serving.Revision; got != wantRevision {
+			t.Errorf("the service has revision %d, want %d", got, wantRevision)
+		}
+		s.checkKeyScope(id, wantScope)
+		return id
+	}
+	id := deploy(1, "red")
+	s.must(textCommand(`change_replicas {job_id: %q, revision: 1, replicas: -1, start: 1}`, id))
+	s.must(setSecret("ann", "~ann", "key"))
+	deploy(2, "~ann")
+	deploy(2, "~ann")
+
+	s.must(textCommand(`change_replicas {job_id: %q, revision: 2, replicas: -1, back: true}`, id))
+	if got := s.State().Job(id + "_0").GetReplica().GetRevision(); got != 1 {
+		t.Errorf("after the rollback, the replica with the queue's secret has revision %d, want 1", got)
+	}
+
+	s.must(textCommand(`change_secrets {user: "ann", remove_queue: "~ann", remove_name: "key"}`))
+	deploy(4, "red")
+}

@@ -18,6 +18,9 @@ type Ticket struct {
 // Spec returns the admitted spec, which must not be modified.
 func (t Ticket) Spec() *pb.JobSpec { return t.spec }
 
+// PersonalSecrets returns the admitted value of Job.personal_secrets, which must not be modified.
+func (t Ticket) PersonalSecrets() []string { return t.personal.names }
+
 // NewJob returns the record of a new pending job.
 func (t Ticket) NewJob(id string) *pb.Job {
 	job := &pb.Job{Id: id, Spec: t.spec, User: t.owner, Limit: t.limit, State: pb.JobState_JOB_STATE_PENDING, RetriesLeft: t.spec.Retries}
