@@ -47,7 +47,13 @@ func (s *serviceSpecFlags) applyToSpec(set interface{ Changed(name string) bool 
 		v.Models = s.models
 	}
 	if set.Changed("health") {
-		v.Readiness = &pb.Probe{HttpPath: s.health}
+		if v.Readiness == nil {
+			v.Readiness = &pb.Probe{}
+		}
+		// The path replaces the kind of check. The probe keeps its port and timing.
+		v.Readiness.HttpPath = s.health
+		v.Readiness.Tcp = false
+		v.Readiness.Command = nil
 	}
 	if set.Changed("engine") {
 		v.Engine = s.engine

@@ -78,11 +78,15 @@ func (s *specFlags) overrideFile(a *app, set changedFlags, f *jobspec.File, dir 
 	s.sweep.base = f.Sweep()
 	evaluationPriority := spec.EachCheckpoint.GetPriority()
 	fileDependencies := spec.After
+	fileParallel := spec.Array.GetParallel()
 	if errs := s.applyFlags(a, set, spec, roles); len(errs) > 0 {
 		return &specErrors{errs: errs}
 	}
 	if set.Changed("after") {
 		spec.After = addDependencies(fileDependencies, spec.After)
+	}
+	if set.Changed("array") && !set.Changed("parallel") {
+		spec.Array.Parallel = cmp.Or(spec.Array.Parallel, fileParallel)
 	}
 	if spec.EachCheckpoint != nil { // the parser decides whether the evaluation inherits the priority
 		spec.EachCheckpoint.Priority = evaluationPriority

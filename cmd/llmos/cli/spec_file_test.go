@@ -28,6 +28,7 @@ const (
 	sweepJobFile      = "command: [train]\nsweep: {grid: {lr: [1, 2]}, @}"
 	evaluatedJobFile  = "command: [train]\ncheckpoint: {path: out, each: {command: [eval]}}\n@"
 	twoRoleJobFile    = "roles: [{name: a, command: [a]}, {name: b, command: [b], @}]"
+	probedServiceFile = "command: [serve]\nservice: {health: {ready: {@, timeout: 5s, every: 9s, failures: 9}}}"
 	engineServiceFile = "kind: service\ncommand: [vllm, serve, /model, --data-parallel-size, $N]\n@"
 )
 
@@ -87,6 +88,11 @@ var overrideCases = []overrideCase{
 	{"--after=new:any", plainJobFile, "after: old", "after: [old, {job: new, on: any}]"},
 	{"--after=b:any", plainJobFile, "after: [a, b]", "after: [a, {job: b, on: any}]"},
 	{"--array=5", plainJobFile, "array: 2", "array: 5"},
+	{"--array=0-3", plainJobFile, "array: 0-9%2", "array: 0-3%2"},
+	{"--array=0-1", plainJobFile, "array: 0-9%5", "array: 0-1%5"},
+	{"--array=0-3%3", plainJobFile, "array: 0-9%2", "array: 0-3%3"},
+	{"--health=/new", probedServiceFile, "http: /old", "http: /new"},
+	{"--health=/new", probedServiceFile, "command: [check]", "http: /new"},
 	{"--cron=@daily", plainJobFile, "cron: '@hourly'", "cron: '@daily'"},
 	{"--time-zone=Asia/Tokyo", plainJobFile, "cron: '@daily'", "cron: {schedule: '@daily', time_zone: Asia/Tokyo}"},
 	{"--overlap=allow", plainJobFile, "cron: '@daily'", "cron: {schedule: '@daily', overlap: allow}"},
@@ -140,6 +146,9 @@ func loadFileWithFlags(t *testing.T, text, args string) (spec *pb.JobSpec, local
 	cmd := &cobra.Command{}
 	cmd.SetContext(t.Context())
 	flags.addFlags(cmd.Flags())
+	if strings.Contains(text, "\nservice:") {
+		flags.service = addServiceSpecFlags(cmd.Flags())
+	}
 	if err := cmd.ParseFlags(strings.Fields(args)); err != nil {
 		t.Fatal(err)
 	}
