@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"llmos/agent/exec"
@@ -67,7 +69,24 @@ func Restore(taskDir, staged string, o RestoreOptions) error {
 			return err
 		}
 	}
+	if err := restoreDirModes(home, l.DirModes); err != nil {
+		return err
+	}
 	return checkStaysInside(home, o.CheckpointDir, inMemory)
+}
+
+// restoreDirModes sets the permissions of directories, children first. It must follow all other
+// changes, because a directory can be read-only.
+func restoreDirModes(home *os.Root, modes map[string]fs.FileMode) error {
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(modes))) {
+		if info, err := home.Lstat(name); err != nil || !info.IsDir() {
+			continue // the code of this task lacks the directory
+		}
+		if err := home.Chmod(name, modes[name].Perm()); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkStaysInside returns an error if a link leads the path out of home. The path itself may be a

@@ -58,6 +58,8 @@ type layout struct {
 	Links   map[string]string `json:"links,omitempty"`
 	Dirs    []string          `json:"dirs,omitempty"`
 	Deleted []string          `json:"deleted,omitempty"`
+	// The permissions of the directories that are new or have changed their mode.
+	DirModes map[string]fs.FileMode `json:"dir_modes,omitempty"`
 }
 
 // Scan lists the files that the task in taskDir has written, except for those below the excluded
@@ -68,7 +70,7 @@ func Scan(taskDir string, excluded []string) (*Written, error) {
 		return nil, err
 	}
 	isCleaned := err != nil && exec.IsWorkdirRetained(taskDir, time.Now())
-	w := &Written{layout: layout{Links: map[string]string{}}}
+	w := &Written{layout: layout{Links: map[string]string{}, DirModes: map[string]fs.FileMode{}}}
 	if err := w.openHome(taskDir); errors.Is(err, fs.ErrNotExist) {
 		return w, nil
 	} else if err != nil {
@@ -139,6 +141,9 @@ func (w *Written) addEntry(x *index, name string, e *taskfs.Entry) {
 			w.layout.Deleted = append(w.layout.Deleted, name)
 		}
 		w.layout.Dirs = append(w.layout.Dirs, name)
+		w.layout.DirModes[name] = fs.FileMode(e.Stat.Mode).Perm()
+	case kind == syscall.S_IFDIR && x.Identities[name].Mode != e.Stat.Mode:
+		w.layout.DirModes[name] = fs.FileMode(e.Stat.Mode).Perm()
 	}
 }
 
@@ -152,7 +157,7 @@ func (w *Written) Close() {
 // IsEmpty reports whether a copy would contain no change.
 func (w *Written) IsEmpty() bool { return len(w.Files) == 0 && w.layout.isEmpty() }
 
-func (l *layout) isEmpty() bool { return len(l.Links)+len(l.Dirs)+len(l.Deleted) == 0 }
+func (l *layout) isEmpty() bool { return len(l.Links)+len(l.Dirs)+len(l.Deleted)+len(l.DirModes) == 0 }
 
 // Bytes returns the total size of w.Files.
 func (w *Written) Bytes() (sum int64) {

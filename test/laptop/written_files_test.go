@@ -22,8 +22,9 @@ func TestShellKeepsItsEditsAcrossAttemptsAndJobs(t *testing.T) {
 	l.runCLI("config", "set", "min_run=off").checkOutput(0)
 	l.runCLI("shell", "--keep", "--name", "box", "--gpus", "1", "--", "sh", "-ec",
 		"echo one >code.txt; rm -r old; echo hidden >.rc; mkdir empty; ln -s /bin/sh lib/sh; chmod 700 lib/same.txt; "+
-			"rm data; mkdir data; touch -r a.cfg b.cfg; mv b.cfg a.cfg").checkOutput(0)
-	const check = "test -d data; grep -q 2 a.cfg; test ! -e old; test -x lib/sh; test -x lib/same.txt; test -w empty; cat .rc lib/same.txt code.txt; "
+			"mkdir -m 700 .ssh; echo key >.ssh/id; chmod 750 lib; rm data; mkdir data; touch -r a.cfg b.cfg; mv b.cfg a.cfg").checkOutput(0)
+	const check = "test $(stat -c %a .ssh) = 700; test $(stat -c %a lib) = 750; " +
+		"test -d data; grep -q 2 a.cfg; test ! -e old; test -x lib/sh; test -x lib/same.txt; test -w empty; cat .rc lib/same.txt code.txt; "
 
 	l.runCLI("run", "--wait", "--priority", "high", "-n", "2", "--gpus", "1", "--", "true").checkOutput(0)
 	second := l.waitForAttempt("box", 2)
