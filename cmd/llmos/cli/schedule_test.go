@@ -162,7 +162,7 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 	nodes.Nodes[0].Node.Drain = &pb.Drain{SinceMs: fixedNow.UnixMilli(), StopAtMs: fixedNow.Add(time.Hour).UnixMilli(), Reason: "new fan", User: "ann"}
 	nodes.Nodes[1].Node.Drain = &pb.Drain{SinceMs: fixedNow.Add(-48 * time.Hour).UnixMilli()}
 	nodes.Nodes[0].Node.Labels = map[string]string{"zone": "a", "rack": "r7"}
-	part("nodes", func() { a.showNodes(nodes) }, false)
+	part("nodes", func() { a.showNodes(nodes, false) })
 	checkGolden(t, "schedule.golden", out.String())
 }
 
