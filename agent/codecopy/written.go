@@ -50,7 +50,8 @@ type File struct {
 type Omitted struct {
 	Files      int // above the limits
 	Bytes      int64
-	Unreadable int // files and directories
+	Dir        string // the deepest directory that contains all files above the limits
+	Unreadable int    // files and directories
 }
 
 // layout holds the changes that regular files cannot express.
@@ -180,6 +181,12 @@ func (w *Written) Limit(files int, bytes int64) {
 		bytes -= candidates[kept].Size
 	}
 	for _, f := range w.Files[kept:] {
+		if w.Omitted.Files == 0 {
+			w.Omitted.Dir = path.Dir(f.Path)
+		}
+		for w.Omitted.Dir != "." && !strings.HasPrefix(f.Path, w.Omitted.Dir+"/") {
+			w.Omitted.Dir = path.Dir(w.Omitted.Dir)
+		}
 		w.Omitted.Files++
 		w.Omitted.Bytes += f.Size
 	}

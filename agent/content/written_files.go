@@ -7,6 +7,7 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"llmos/agent/checkpoint"
@@ -101,12 +102,23 @@ func (mgr *Manager) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	if err := codecopy.TrackPrivateDir(dir, stored, isScratch); err != nil {
 		mgr.log.Warn("failed to retain the written files of a task", "task", a.GetTask().GetId(), "error", err)
 	}
-	if err != nil || omitted.Files > 0 {
+	if err != nil || omitted.Files > 0 && !mgr.isInterruptedSave(a, end, omitted) {
 		if err := exec.MarkUnstoredFiles(dir); err != nil {
 			mgr.log.Warn("failed to record that a task has unstored files", "task", a.GetTask().GetId(), "error", err)
 		}
 	}
 	return mgr.describeOmittedFiles(a, omitted, err)
+}
+
+// isInterruptedSave reports whether a task was stopped, and all omitted files are in its checkpoint
+// directory. Such files are the rest of an unfinished save, for which no pool should keep a host.
+func (mgr *Manager) isInterruptedSave(a *pb.Assignment, end exec.Exit, omitted codecopy.Omitted) bool {
+	if end.State != exec.Stopped || a.GetCheckpoint() == nil {
+		return false
+	}
+	base, dir := mgr.locateCheckpointDir(a)
+	isInHome := base == exec.HomeDir(mgr.site.TaskDir(a.GetTask().GetId()))
+	return isInHome && dir != "." && strings.HasPrefix(omitted.Dir+"/", dir+"/")
 }
 
 // describeOmittedFiles returns the notice for a result of storeWithinLimits, or "".

@@ -45,6 +45,18 @@ func TestUnstoredFilesKeepTheirHostUntilForced(t *testing.T) {
 	c.waitForHosts(0, "")
 }
 
+func TestInterruptedSaveDoesNotKeepItsHost(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1)
+	c.setPool("--max", "1")
+	c.write("train.yaml", "name: train\nresources: {gpus: 1}\ncheckpoint: {path: out}\n"+
+		"command: mkdir -p out/.new; truncate --size 257M out/.new/model; echo saving; exec sleep 600\n")
+	c.MustRun("run", filepath.Join(c.commands, "train.yaml"))
+	c.WaitForLog("train", "saving")
+	c.MustRun("stop", "train")
+	c.waitForHosts(0, "")
+}
+
 func TestStoredCheckpointLetsTheLastHostGo(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
