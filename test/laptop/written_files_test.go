@@ -73,8 +73,9 @@ command: |
 	l.runCLI("wait", "job")
 	l.runCLI("why", "job").checkOutput(0, "1 written file (300 MiB) is only on node", "declare an output, or run: llmos pull --rank 0 job-1")
 	l.runCLI("drain", node).checkOutput(0)
-	wait.For(t, "the copies", func() bool { return !strings.Contains(l.runCLI("nodes").stdout, "must still be copied") })
-	l.runCLI("nodes", "rm", "--revoke", node).checkOutput(0)
+	l.WaitForOutput("the drain is complete", "nodes")
+	l.runCLI("nodes", "rm", "--revoke", node).checkOutput(6, "would lose the unstored files of 1 task (job-1.e2.r0)")
+	l.runCLI("nodes", "rm", "--revoke", "--force", node).checkOutput(0)
 	pull("moved").checkOutput(0, "last:2", "only-1:1", "only-2:2", "!large")
 }
 
