@@ -73,8 +73,7 @@ func TestOverdueCopiesGoToOneHostOfThePool(t *testing.T) {
 	c.scan(copyStartTime.Milliseconds(), "undrain p-a")
 	c.scan(1000, "")
 	c.mustApply(&pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: &pb.HoldArtifact{Artifact: "p-b", Version: 1, ManifestSha256: fakeHash, NodeId: "p-a"}}})
-	c.scan(1000, "release p-b")
-	c.scan(hourMS, "drain p-a")
+	c.scan(1000, "drain p-a, release p-b")
 	c.scan(60_000, "")
 	c.checkBlocked("keeps 1 unused host with 8 GPUs for 1m0s, because the release of p-a would lose 2 artifact versions (2 bytes); to see how to release the host, run: llmos nodes p-a")
 }

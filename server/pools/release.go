@@ -15,8 +15,9 @@ import (
 type idleTimes map[string]idleTime
 
 type idleTime struct {
-	sinceMS int64
-	account *pb.NodeAccount // changes with every allocation, so a short task between two scans is noticed
+	sinceMS    int64
+	account    *pb.NodeAccount // changes with every allocation, so a short task between two scans is noticed
+	wasDrained bool            // by the pool, at the latest scan
 	// replaced is true if the node is released without waiting for the idle timeout.
 	replaced bool
 }
@@ -30,9 +31,14 @@ func (old idleTimes) update(st *state.State, needed map[string]bool, nowMS int64
 				continue
 			}
 			t, known := old[n.Id]
-			if account := st.Account(n.Id); !known || t.account != account && !n.Drain.GetForPool() {
-				t = idleTime{sinceMS: nowMS, account: account}
+			account := st.Account(n.Id)
+			isDrained := n.Drain.GetForPool()
+			// The start and the end of the pool's drain also change the account.
+			if !known || t.account != account && !isDrained && !t.wasDrained {
+				t = idleTime{sinceMS: nowMS}
 			}
+			t.account = account
+			t.wasDrained = isDrained
 			t.replaced = false
 			next[n.Id] = t
 		}
@@ -180,11 +186,12 @@ func selectContentHolder(st *state.State, leaving []*pb.Node, found map[string]o
 	return holder
 }
 
-// hasStayingNode reports whether a node that is not leaving can receive data.
+// hasStayingNode reports whether a node that is not leaving can receive data. An unfit node may have a
+// full disk.
 func hasStayingNode(st *state.State, leaving map[string]obstacles) bool {
 	for n := range st.Nodes() {
 		_, leaves := leaving[n.Id]
-		if !leaves && n.State != pb.NodeState_NODE_STATE_LOST && (n.Drain == nil || n.Drain.ForPool) {
+		if !leaves && n.State != pb.NodeState_NODE_STATE_LOST && n.Unfit == "" && (n.Drain == nil || n.Drain.ForPool) {
 			return true
 		}
 	}
