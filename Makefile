@@ -110,10 +110,12 @@ test-unprivileged: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## like make t
 
 # The tests in test/e2e run one at a time and mostly wait, so two halves run next to the other packages.
 E2E_HALF := '^Test[A-K]'
+# These packages also mostly wait. They take the place of the half that finishes first.
+MOSTLY_IDLE := $(addprefix llmos/test/,cluster copies notify serve upgrade usage)
 
 test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv ## run vet and all tests, including the slow tests and a short chaos run
 	go vet ./...
-	@$(MAKE) --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others
+	@$(MAKE) --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-mostly-idle
 
 test-e2e-1:
 	@$(GO_TEST) -run $(E2E_HALF) ./test/e2e
@@ -122,7 +124,10 @@ test-e2e-2:
 	@$(GO_TEST) -skip $(E2E_HALF) ./test/e2e
 
 test-others:
-	@$(GO_TEST) $(filter-out %/test/e2e %/test/crossbuild,$(PACKAGES))
+	@$(GO_TEST) $(filter-out %/test/e2e %/test/crossbuild $(MOSTLY_IDLE),$(PACKAGES))
+
+test-mostly-idle:
+	@$(GO_TEST) -p 1 $(MOSTLY_IDLE)
 
 test-docs: ## run the examples of the manual with the binaries in bin (PAGES=docs/jobs selects pages by prefix)
 	@LLMOS_TEST_PAGES=$(PAGES) $(GO_TEST) -v -run TestUserManualExamplesRunSuccessfully ./test/e2e
@@ -152,15 +157,19 @@ check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, st
 
 # These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
 BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos %/test/tenants %/test/crossbuild %/test/gpu %/test/laptop %/test/sbatch %/test/pools %/test/checkpoints
+BLACK_BOX += %/test/copies %/test/notify %/test/serve %/test/upgrade %/test/usage
 
 # A pure package starts no goroutines (test/purity_test.go). If its tests start none either, it cannot have a data race.
 PURE       = $(shell sed -n '/^var purePackages/,/^}/s/.*"\(.*\)",/\1/p' test/purity_test.go)
 SEQUENTIAL = $(foreach dir,$(PURE),$(if $(shell grep -lsE '(^|[{;:])\s*go |[.](Go|Parallel|RunParallel|AfterFunc)\b' $(dir)/*_test.go),,llmos/$(dir)))
 SEQUENTIAL += llmos/test/bench/week/cluster
 
+# These packages check the sources and the manual.
+STATIC_CHECKS := llmos/test llmos/test/manual llmos/test/manual/reference
+
 # atexit_sleep_ms=0 removes the race detector's one-second sleep at process exit, which slows tests that start many processes.
-race: programs ## run the tests under the race detector
-	@GORACE=atexit_sleep_ms=0 $(GO_TEST) -race -p 3 $(filter-out $(BLACK_BOX) $(SEQUENTIAL),$(PACKAGES))
+race: programs ## run the tests under the race detector (SHORT=1 for only the fast tests)
+	@GORACE=atexit_sleep_ms=0 $(GO_TEST) -race $(if $(SHORT),-short) -p 3 $(filter-out $(BLACK_BOX) $(SEQUENTIAL) $(STATIC_CHECKS),$(PACKAGES))
 
 fuzz: ## run every fuzz target for FUZZTIME each
 	@set -e; for file in $$(git grep -l '^func Fuzz' -- '*_test.go'); do \
@@ -469,4 +478,4 @@ clean: ## remove bin/
 	rm -rf $(BIN)
 
 # Every target with a help line is phony.
-.PHONY: image-tools programs test-e2e-1 test-e2e-2 test-others $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
+.PHONY: image-tools programs test-e2e-1 test-e2e-2 test-others test-mostly-idle $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
