@@ -65,6 +65,12 @@ func (c *certificateSet) trustedCAs() (out []*x509.Certificate) {
 	return out
 }
 
+// hasIssuerOf reports whether the set has the CA of an already verified certificate. Each CA of a
+// cluster has a unique subject.
+func (c *certificateSet) hasIssuerOf(leaf *x509.Certificate) bool {
+	return slices.ContainsFunc(c.pairs, func(p certWithCA) bool { return bytes.Equal(p.ca.RawSubject, leaf.RawIssuer) })
+}
+
 // serverNameForCA returns the TLS server name (SNI) with which a client requests a server
 // certificate issued by the CA with the given pin.
 func serverNameForCA(pin [sha256.Size]byte) string { return "ca-" + hex.EncodeToString(pin[:16]) }

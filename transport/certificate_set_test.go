@@ -2,6 +2,8 @@ package transport_test
 
 import (
 	"crypto/tls"
+	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -78,6 +80,27 @@ func TestOlderClientsGetCertificateFromOldCA(t *testing.T) {
 		VerifyConnection:     func(s tls.ConnectionState) error { return s.PeerCertificates[0].CheckSignatureFrom(old.Certificate()) }})
 	if err != nil {
 		t.Error(err)
+	}
+}
+
+// TestCARemovedDuringHandshakeOnlyClosesConnection removes a CA after the server has offered it. A
+// TLS alert would keep the client from trying again with its other certificate.
+func TestCARemovedDuringHandshakeOnlyClosesConnection(t *testing.T) {
+	old, next := newCAAndSuccessor(t)
+	server := addCertificateFrom(t, newMemberCredentials(t, old, serverRole, "s-1"), next)
+	addr := serveAllProtocols(t, server).Addr().String()
+	cert := transport.CertificateOf(newMemberCredentials(t, old, agentRole, "n-1"))
+	pin := transport.ComputeCAPin(next.Certificate())
+	cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{transport.ProtoGRPC}}
+	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		server.PruneCAs([][]byte{pin[:]})
+		return cert, nil
+	}
+	if got, err := dialTLSAndReadGreeting(addr, cfg); !errors.Is(err, io.EOF) {
+		t.Errorf("the connection during the removal returned %q, %v, want EOF", got, err)
+	}
+	if got, err := dialTLSAndReadGreeting(addr, cfg); err == nil || !strings.Contains(err.Error(), "bad certificate") {
+		t.Errorf("the connection after the removal returned %q, %v, want a \"bad certificate\" alert", got, err)
 	}
 }
 

@@ -285,7 +285,12 @@ func (p *Port) routeToListener(c *Conn, raw net.Conn, alpn string) error {
 		return fmt.Errorf("this port does not serve the protocol %s", alpn)
 	}
 	if c.authenticated {
-		p.conns[raw] = c.ConnectionState().PeerCertificates[0]
+		// CloseUntrustedConns skips a connection until its certificate is recorded here.
+		leaf := c.ConnectionState().PeerCertificates[0]
+		if !p.creds.certs.Load().hasIssuerOf(leaf) {
+			return errors.New("the CA of the peer's certificate was removed during the handshake")
+		}
+		p.conns[raw] = leaf
 		if alpn == ProtoGRPC && c.peer.Role == pb.MemberRole_MEMBER_ROLE_AGENT {
 			c.limiter = &p.messageLimiter
 		}

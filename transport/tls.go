@@ -45,7 +45,7 @@ func serverTLSConfig(creds *Credentials, protos []string) *tls.Config {
 	cfg.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		return current.certificateForClient(hello.ServerName), nil
 	}
-	cfg.VerifyConnection = func(state tls.ConnectionState) error { return verifyClient(creds, state) }
+	cfg.VerifyConnection = func(state tls.ConnectionState) error { return verifyClient(creds, current, state) }
 	return cfg
 }
 
@@ -86,7 +86,10 @@ func clientTLSConfig(creds *Credentials, alpn string, want pb.MemberRole, member
 	return cfg
 }
 
-func verifyClient(creds *Credentials, state tls.ConnectionState) error {
+// verifyClient verifies a client against the CAs that the handshake has offered. If a rotation has
+// removed the client's CA since then, Port.routeToListener closes the connection. A client retries
+// after a closed connection, but not after a rejected certificate.
+func verifyClient(creds *Credentials, offered *certificateSet, state tls.ConnectionState) error {
 	roles, ok := allowedRolesByProtocol[compat.StripGeneration(state.NegotiatedProtocol)]
 	if !ok {
 		return fmt.Errorf("the client offers none of the protocols of this port (got %q)", state.NegotiatedProtocol)
@@ -97,7 +100,7 @@ func verifyClient(creds *Credentials, state tls.ConnectionState) error {
 		}
 		return fmt.Errorf("%s: %w", state.NegotiatedProtocol, errNoCertificate)
 	}
-	id, err := verifyPeer(creds.TrustedCAs(), creds.identity.ClusterID, x509.ExtKeyUsageClientAuth, state)
+	id, err := verifyPeer(offered.trustedCAs(), creds.identity.ClusterID, x509.ExtKeyUsageClientAuth, state)
 	if err != nil {
 		return err
 	}

@@ -120,18 +120,19 @@ const rotationPollInterval, maxRotationPolls = 250 * time.Millisecond, 40
 // succeeded.
 //
 // Servers present the new CA from the second rotation step on, and a session that sees a new CA
-// renews the certificate when it closes. The function therefore polls until the second step and
-// then opens one more session.
+// renews the certificate when it closes. The function therefore polls until the second step. A
+// renewal can fail, so polling continues until a session starts with the server's CAs.
 func (a *app) renewCertAfterCARotation(cmd *cobra.Command, c *connectionFlags) bool {
 	shown := false
 	for range maxRotationPolls {
-		was := shown
+		renewed := false
 		err := a.withSession(cmd, c, func(ctx context.Context, s *session) error {
 			keys, err := pb.NewKeyServiceClient(s).ListKeys(ctx, &pb.ListKeysRequest{})
+			renewed = shown && !s.creds.HasOutdatedCAs()
 			shown = shown || err == nil && keys.GetRotation().GetStep() != pb.RotationStep_ROTATION_STEP_ADD
 			return err
 		})
-		if err != nil || was {
+		if err != nil || renewed {
 			return err == nil
 		}
 		select {
