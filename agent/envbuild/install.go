@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"llmos/proto/taskconventions"
 )
 
 // This file connects a stored environment to a task. It runs in the agent, on files that a user wrote.
@@ -37,7 +39,7 @@ func readLayout(root *os.Root) (l layout, err error) {
 	} else if err == nil {
 		err = json.Unmarshal(data, &l)
 	}
-	if err != nil || !strings.HasPrefix(l.SourceDir, sourceDirPrefix) || strings.Contains(l.SourceDir, "/") || l.Subdir != "" && !filepath.IsLocal(l.Subdir) {
+	if err != nil || !strings.HasPrefix(l.SourceDir, taskconventions.BuildSourcePrefix) || strings.Contains(l.SourceDir, "/") || l.Subdir != "" && !filepath.IsLocal(l.Subdir) {
 		return l, errors.New("the environment's " + layoutFile + " is invalid")
 	}
 	return l, nil

@@ -23,10 +23,6 @@ import (
 
 // This file manages the copy of the project from which a build installs.
 
-// sourceDirPrefix starts the name of the copy in the environment's root. The name is unique, because uv
-// caches the wheel of a local package by the package's path.
-const sourceDirPrefix = "src-"
-
 // maxGeneratedBytes limits the files that a build adds to the project, because every task gets a copy.
 const maxGeneratedBytes = 1 << 30
 
@@ -52,7 +48,7 @@ func (s *sources) stateOf(name string) fileState {
 
 // copySources copies the project into a new directory below root.
 func copySources(r Request, root string) (*sources, error) {
-	s := &sources{dir: filepath.Join(root, sourceDirPrefix+strings.ToLower(rand.Text()[:8])), options: r.Options, tree: envspec.NewTree(), states: map[string]fileState{}}
+	s := &sources{dir: filepath.Join(root, taskconventions.BuildSourcePrefix+strings.ToLower(rand.Text()[:8])), options: r.Options, tree: envspec.NewTree(), states: map[string]fileState{}}
 	if r.Subdir != "" {
 		if err := s.copyDir(r.Workspace, "."); err != nil {
 			return nil, err

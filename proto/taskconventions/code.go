@@ -21,6 +21,10 @@ const SnapshotRetention = 14 * 24 * time.Hour
 // working directory. It is also the environment's path in the input directory of other jobs.
 const EnvironmentDir = ".llmos-env"
 
+// BuildSourcePrefix starts the name of the directory in EnvironmentDir that holds a build's copy of
+// the project. The name is unique, because uv caches the wheel of a local package by its path.
+const BuildSourcePrefix = "src-"
+
 // EnvironmentRoot is the path at which a build job and all later tasks find an environment, if their
 // agents can mount directories.
 const EnvironmentRoot = "/run/llmos/env"

@@ -2,15 +2,19 @@ package diskusage
 
 import (
 	"io/fs"
+	"path"
+	"strings"
 	"time"
 
 	"llmos/agent/taskfs"
+	"llmos/proto/taskconventions"
 )
 
 // maxSummaryDepth is the maximum directory nesting that a Summary covers.
 const maxSummaryDepth = 64
 
-// Summary describes the contents of a directory tree.
+// Summary describes the contents of a directory tree, except for an environment build's copy of the
+// project. The build would take a scan of that copy for an access by the installer.
 type Summary struct {
 	Files     int
 	Bytes     int64
@@ -29,6 +33,9 @@ func SummarizeAsTask(dir *taskfs.Dir, maxEntries int) Summary { return summarize
 
 func summarize(walk func(func(*taskfs.Entry) error) error, remaining int) (s Summary) {
 	err := walk(func(e *taskfs.Entry) error {
+		if isBuildSource(e) {
+			return fs.SkipDir
+		}
 		if e.Depth > maxSummaryDepth {
 			s.Truncated = true
 			return fs.SkipDir
@@ -48,4 +55,8 @@ func summarize(walk func(func(*taskfs.Entry) error) error, remaining int) (s Sum
 	})
 	s.Truncated = s.Truncated || err != nil
 	return s
+}
+
+func isBuildSource(e *taskfs.Entry) bool {
+	return strings.HasPrefix(e.Name, taskconventions.BuildSourcePrefix) && path.Base(e.Dir) == taskconventions.EnvironmentDir
 }
