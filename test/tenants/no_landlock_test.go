@@ -79,8 +79,11 @@ func TestKillingEveryProcessEndsNoOtherJob(t *testing.T) {
 		return id
 	}
 	bystanders := map[string]int{start(bea, "single", "blue", 1): 1, start(bea, "gang", "blue", 2): 2, start(rita, "colleague", "red", 1): 1}
+	// The ranks share a namespace, and a rank that is killed before its program starts has exit code
+	// 125. Each rank therefore waits until all ranks run.
+	const waitForRanks = `echo >>"$TMPDIR/ranks"; until [ "$(wc -l <"$TMPDIR/ranks")" = "$WORLD_SIZE" ]; do :; done; `
 	for _, ranks := range []int32{1, 2} {
-		killer := c.shellJobSpec(fmt.Sprint("killer", ranks), "red", `sleep 3600 & for p in /proc/[0-9]*; do [ "${p#/proc/}" = $$ ] || kill -KILL "${p#/proc/}"; done; kill -KILL -1; wait $!; exit`)
+		killer := c.shellJobSpec(fmt.Sprint("killer", ranks), "red", waitForRanks+`sleep 3600 & for p in /proc/[0-9]*; do [ "${p#/proc/}" = $$ ] || kill -KILL "${p#/proc/}"; done; kill -KILL -1; wait $!; exit`)
 		killer.Roles[0].Count = ranks
 		if v := c.waitForJobAs(rita, c.submitJob(rita, killer), isFinished); v.Job.ExitCode != 137 {
 			t.Errorf("the job that kills all processes ended as %v, want exit code 137 from its own killed child", v.Job)
