@@ -214,8 +214,9 @@ func (sp *schedulingPass) grantOnClaim(i int, c *activeClaim) ([]TaskPlacement, 
 	}
 	undoMark := len(sp.current.free.undoLog)
 	entries, ok := sp.placeOnClaim(&requested, c, c.Kind == ClaimRepair)
-	if ok && sp.recheckQuota && !sp.checkQuota(i, sp.current.free.demandSince(undoMark), c).OK {
-		sp.current.free.rollback(undoMark) // another job has used up the model's quota since the claim
+	// tryStart has checked the quota only for the job's minimum size, and without device models.
+	if ok && !sp.checkQuota(i, sp.current.free.demandSince(undoMark), c).OK {
+		sp.current.free.rollback(undoMark) // another job has used up the quota since the claim
 		ok = false
 	}
 	if !ok {
