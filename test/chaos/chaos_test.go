@@ -25,6 +25,10 @@ func TestShortChaosRunFindsNoViolations(t *testing.T) {
 	dir := t.TempDir()
 	cmd := exec.Command(filepath.Join(bin, "chaos"), "-bin", bin, "-minutes", "0.5", "-dir", dir)
 	out, err := cmd.CombinedOutput()
+	// The violation comes first, because CI's summary has only the first lines of a failed test.
+	if _, violation, found := strings.Cut(string(out), "first violation: "); found {
+		t.Error(violation)
+	}
 	t.Logf("%s", out)
 	if err != nil {
 		for _, name := range []string{"server1", "server2", "server3", "agent1", "agent2", "agent3"} {
