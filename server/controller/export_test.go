@@ -24,6 +24,13 @@ func (c *Controller) CheckViewMatchesState() error {
 			return fmt.Errorf("the view's %s jobs = %v, want %v", list.name, got, want)
 		}
 	}
+	for _, e := range c.view.running {
+		got := c.runningAttemptAt(e, c.wallClockMS()).Slots
+		want := toSchedulerRunning(c.st, e.job, e.attempt).Slots
+		if !reflect.DeepEqual(got, want) {
+			return fmt.Errorf("the view has the slots %+v for job %s, want %+v", got, e.job.Id, want)
+		}
+	}
 	if got, want := c.view.backlog.sortedJobs(), fresh.backlog.sortedJobs(); !slices.Equal(got, want) || c.view.backlog.size() != len(want) {
 		return fmt.Errorf("the backlog has %v, want %v", got, want)
 	}

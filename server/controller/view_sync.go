@@ -86,6 +86,7 @@ func (s *schedulerView) syncNodes(st *state.State, ids []string, found *stateCha
 		case n == nil && e == nil:
 			continue
 		case n == nil:
+			s.invalidateAttempts(e.value.Holdings)
 			delete(s.nodeByID, id)
 			s.sortedNodes = slices.DeleteFunc(s.sortedNodes, func(o *nodeEntry) bool { return o == e })
 			found.changedNodeRecords = append(found.changedNodeRecords, id)
@@ -116,8 +117,15 @@ func (s *schedulerView) updateNodeEntry(st *state.State, e *nodeEntry, n *pb.Nod
 	e.value.Artifacts, e.value.LinkRate = prev.Artifacts, prev.LinkRate
 	s.refreshNodeStatus(e)
 	found.needsPass = found.needsPass || nodeChangeNeedsPass(&prev, &e.value)
-	for t := range st.NodeTasks(n.Id) {
-		if j := s.jobs[t.JobId]; j != nil {
+	s.invalidateAttempts(prev.Holdings)
+	s.invalidateAttempts(e.value.Holdings)
+}
+
+// invalidateAttempts drops the cached attempts of the jobs that have or had resources on a changed
+// node. A lost task releases its resources without any change to its job or attempt.
+func (s *schedulerView) invalidateAttempts(holdings []scheduler.JobHolding) {
+	for _, h := range holdings {
+		if j := s.jobs[h.JobID]; j != nil {
 			j.running = nil
 		}
 	}

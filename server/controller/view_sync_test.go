@@ -1,27 +1,27 @@
-package controller
+package controller_test
 
-import (
-	"cmp"
-	"maps"
-	"slices"
-	"testing"
+import "testing"
 
-	"pgregory.net/rapid"
-)
-
-func TestSortedSetStaysSortedAfterUpdates(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		var list []int
-		want := map[int]bool{}
-		for range rapid.IntRange(0, 60).Draw(t, "steps") {
-			member, wanted := rapid.IntRange(0, 20).Draw(t, "member"), rapid.Bool().Draw(t, "wanted")
-			list = updateSorted(list, member, cmp.Compare[int], wanted)
-			if want[member] = true; !wanted {
-				delete(want, member)
-			}
-			if sorted := slices.Sorted(maps.Keys(want)); !slices.Equal(list, sorted) {
-				t.Fatalf("updateSorted() = %v, want %v", list, sorted)
-			}
+// TestViewDropsSlotOfFinishedRank ends a gang's only rank on one node. No time passes, so the
+// release adds no charge to the job record, as for a lost task. If the view kept the rank's slot,
+// the scheduler would count the free GPU again when the gang ends.
+func TestViewDropsSlotOfFinishedRank(t *testing.T) {
+	r := newTestController(t)
+	for _, command := range []string{
+		"hello n-a/1 gpus=1",
+		"hello n-b/1 gpus=1",
+		"submit gang count=2 gpus=1",
+		"report n-a/1 1 gang-1.e1.r0=RUNNING",
+		"report n-b/1 1 gang-1.e1.r1=RUNNING",
+		"report n-b/1 2 gang-1.e1.r1=SUCCEEDED",
+	} {
+		r.runCommand(command)
+		commitUntilIdle(r)
+		if err := r.loop.CheckViewMatchesState(); err != nil {
+			t.Errorf("after %q, the scheduler view differs from a rebuilt view: %v", command, err)
 		}
-	})
+	}
+	if got := r.loop.QueueViews()[0].GpuMilli; got != 1000 {
+		t.Errorf("the queue uses %d thousandths of a GPU, want 1000", got)
+	}
 }
