@@ -39,7 +39,9 @@ func readLayout(root *os.Root) (l layout, err error) {
 	} else if err == nil {
 		err = json.Unmarshal(data, &l)
 	}
-	if err != nil || !strings.HasPrefix(l.SourceDir, taskconventions.BuildSourcePrefix) || strings.Contains(l.SourceDir, "/") || l.Subdir != "" && !filepath.IsLocal(l.Subdir) {
+	validSource := strings.HasPrefix(l.SourceDir, taskconventions.BuildSourcePrefix) && !strings.Contains(l.SourceDir, "/")
+	validSubdir := l.Subdir == "" || filepath.IsLocal(l.Subdir)
+	if err != nil || !validSource || !validSubdir {
 		return l, errors.New("the environment's " + layoutFile + " is invalid")
 	}
 	return l, nil

@@ -48,7 +48,8 @@ func (s *sources) stateOf(name string) fileState {
 
 // copySources copies the project into a new directory below root.
 func copySources(r Request, root string) (*sources, error) {
-	s := &sources{dir: filepath.Join(root, taskconventions.BuildSourcePrefix+strings.ToLower(rand.Text()[:8])), options: r.Options, tree: envspec.NewTree(), states: map[string]fileState{}}
+	dirName := taskconventions.BuildSourcePrefix + strings.ToLower(rand.Text()[:8])
+	s := &sources{dir: filepath.Join(root, dirName), options: r.Options, tree: envspec.NewTree(), states: map[string]fileState{}}
 	if r.Subdir != "" {
 		if err := s.copyDir(r.Workspace, "."); err != nil {
 			return nil, err

@@ -14,7 +14,7 @@ import (
 const maxSummaryDepth = 64
 
 // Summary describes the contents of a directory tree, except for an environment build's copy of the
-// project. The build would take a scan of that copy for an access by the installer.
+// project. The build watches that copy, and would record the scanned directories as its inputs.
 type Summary struct {
 	Files     int
 	Bytes     int64

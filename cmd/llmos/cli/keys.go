@@ -121,7 +121,7 @@ const rotationPollInterval, maxRotationPolls = 250 * time.Millisecond, 40
 //
 // Servers present the new CA from the second rotation step on, and a session that sees a new CA
 // renews the certificate when it closes. The function therefore polls until the second step. A
-// renewal can fail, so polling continues until a session starts with the server's CAs.
+// renewal can fail, so polling continues until the saved credentials have the new CA.
 func (a *app) renewCertAfterCARotation(cmd *cobra.Command, c *connectionFlags) bool {
 	shown := false
 	for range maxRotationPolls {
