@@ -132,7 +132,7 @@ func (a *Agent) runUntilRestart(ctx context.Context) error {
 		return err
 	}
 	p.sessions.checkAddrChanged, p.sessions.renameOnConflict = place.ObserveServerContact, a.renameOnConflict
-	// p.run waits for all loops, so the deferred calls close nothing that is still in use.
+	// p.run waits for all loops, so the deferred calls close nothing that unblocked work still uses.
 	defer p.close()
 	a.mu.Lock()
 	a.addr = addr
@@ -177,6 +177,7 @@ func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
 	serve("cannot accept connections", c.port.Serve)
 	serve("cannot serve gRPC requests", func() error { return c.server.Serve(requests) })
 	serve("cannot serve content to other nodes", func() error { return c.content.ServePeers(ctx, bulk) })
+	work.Go(c.setUpSharedDir(ctx))
 	work.Go(func() { c.supervisor.run(ctx) })
 	work.Go(func() {
 		if err := c.sessions.run(ctx); err != nil {
@@ -206,20 +207,29 @@ func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
 		work.Go(func() { c.maintainGossip(ctx) })
 	}
 	<-ctx.Done()
-	work.Wait()
-	c.stopGRPCServer()
-	_ = c.port.Close()
-	serving.Wait()
-	close(failed)
-	return errors.Join(drainErrors(failed)...)
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		work.Wait()
+		c.stopGRPCServer()
+		_ = c.port.Close()
+		serving.Wait()
+	}()
+	select {
+	case <-stopped:
+	case <-time.After(shutdownTimeout):
+		c.cfg.Log.Warn("stopping without waiting for blocked work", "blocked_paths", c.supervisor.paths.Blocked())
+	}
+	var errs []error
+	for range len(failed) {
+		errs = append(errs, <-failed)
+	}
+	return errors.Join(errs...)
 }
 
-func drainErrors(errs <-chan error) (out []error) {
-	for err := range errs {
-		out = append(out, err)
-	}
-	return out
-}
+// shutdownTimeout limits the wait for the agent's loops, which can block on a hung mount. The next
+// agent process recovers their work as it does after a crash.
+const shutdownTimeout = 20 * time.Second
 
 // stopGRPCServer stops the gRPC server, giving active RPCs up to grpcStopTimeout to finish.
 func (c *components) stopGRPCServer() {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -30,6 +31,7 @@ import (
 	"llmos/agent/shimbinary"
 	"llmos/agent/taskapi"
 	"llmos/agent/taskenv"
+	"llmos/agent/taskfs"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -81,9 +83,11 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	if err != nil {
 		return nil, err
 	}
+	paths := newPathGuard()
+	putSample := func(s *pb.NodeSample) { outbox.PutNodeSample(paths.addBlockedPaths(s)) }
 	devices := nodestatus.NewMonitor(nodestatus.MonitorOptions{Node: nodeFromConfig(cfg, data, addr), InitialInventory: inventory, Dir: data.Dir,
 		CPUMilli: cfg.CPUMilli, MemoryBytes: cfg.MemoryBytes, TaskDiskBytes: cfg.DiskBytes, CacheBytes: caches.QuotaOnFilesystem(data.Path()), XIDs: cfg.XIDs, ForeignMemoryBytes: cfg.ForeignMemoryBytes, AllowMIG: cfg.AllowMIG,
-		Probers: probers, Links: rates, OnDevicesFailed: func(orders []health.StopOrder) { events.post(devicesFailedEvent{orders}) }, OnSample: outbox.PutNodeSample, Log: cfg.Log})
+		Probers: probers, Links: rates, OnDevicesFailed: func(orders []health.StopOrder) { events.post(devicesFailedEvent{orders}) }, OnSample: putSample, Log: cfg.Log})
 	engine := nodestatus.NewRuntimeMonitor(ctx, cfg.RuntimeSocket, devices.Record, cfg.Log)
 	site := newTaskSite(cfg, data, devices.Record)
 	site.Caches, site.ShortLinkDir, site.ProcessDirs = caches, taskenv.MakeShortLinkDir(), &taskenv.ProcessDirIndex{}
@@ -120,7 +124,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		eventQueue: events, site: site, driver: driver, journal: j, outbox: outbox, content: contentManager, endedTasks: endedTasks, logs: logs, idleTracker: idleTracker, devices: devices,
 		readDeviceUsage: func(ctx context.Context) (device.Usage, error) { return device.CollectUsage(ctx, probers) },
 		overrunPolicy:   cfg.OverrunPolicy, probes: newTaskProbeScheduler(site, host, events.post, cfg.Log), taskAPI: newTaskAPIServer(site, data, addrBook, events, cfg.Log), log: cfg.Log,
-		portableDataDir: cfg.PortableDataDir,
+		portableDataDir: cfg.PortableDataDir, paths: paths,
 	})
 	devices.DiskBytesAccounted = func() int64 {
 		u := contentManager.Store.Usage()
@@ -231,16 +235,29 @@ func nodeFromConfig(cfg Config, h *dataDir, addr string) *pb.Node {
 
 // newTaskSite returns the settings shared by all tasks on this node.
 func newTaskSite(cfg Config, h *dataDir, node *nodestatus.NodeRecord) taskenv.Site {
-	s := taskenv.Site{NodeID: h.id.MemberID, NodeName: cfg.Name, Host: cfg.listenHost(), TasksDir: h.Path(tasksDirName), SharedDir: cfg.SharedDir,
-		TaskUser: cfg.TaskUser, Executable: cfg.Executable, SoloPorts: taskenv.NewSoloPortAllocator(h.Path(portsDirName), h.Path(tasksDirName), cfg.PortMin, cfg.PortMax), MPSPipeDir: taskenv.FindMPSPipeDir, Device: node.Device, HasVendor: node.HasVendor, Node: node.Current, AllowedDevices: cfg.AllowDevices,
-		Env: cfg.TaskEnv, Mounts: cfg.TaskMounts, RuntimeSocket: cfg.RuntimeSocket}
-	s.PrivatePaths = slices.Concat([]string{h.Path()}, exec.SecretsRootPatterns(), checkpoint.TmpfsRootPatterns(cfg.MemoryDir))
-	s.Attempts = &taskenv.AttemptDirs{Dir: h.Path(attemptsDirName)}
-	if !cfg.NoLandlock {
-		s.HiddenDir, s.SharedEntries = h.Path(), &taskenv.SharedEntries{}
-	}
+	s := newBaseSite(cfg, h.id.MemberID, h.Path())
+	s.SoloPorts = taskenv.NewSoloPortAllocator(h.Path(portsDirName), s.TasksDir, cfg.PortMin, cfg.PortMax)
+	s.MPSPipeDir = taskenv.FindMPSPipeDir
+	s.Device = node.Device
+	s.HasVendor = node.HasVendor
+	s.Node = node.Current
 	if !cfg.NoLandlock && os.Geteuid() == 0 {
 		s.TmpfsDirs = ensureTmpfsDirs(cfg)
+	}
+	return s
+}
+
+// newBaseSite returns the part of newTaskSite that needs no running agent.
+func newBaseSite(cfg Config, nodeID, dataDir string) taskenv.Site {
+	s := taskenv.Site{NodeID: nodeID, NodeName: cfg.Name, Host: cfg.listenHost(), TasksDir: filepath.Join(dataDir, tasksDirName),
+		SharedDir: cfg.SharedDir, TaskUser: cfg.TaskUser, Executable: cfg.Executable, AllowedDevices: cfg.AllowDevices,
+		Env: cfg.TaskEnv, Mounts: cfg.TaskMounts, RuntimeSocket: cfg.RuntimeSocket}
+	s.RealSharedDir = sync.OnceValue(func() string { return taskfs.ResolveTrusted(cfg.SharedDir) })
+	s.PrivatePaths = slices.Concat([]string{dataDir}, exec.SecretsRootPatterns(), checkpoint.TmpfsRootPatterns(cfg.MemoryDir))
+	s.Attempts = &taskenv.AttemptDirs{Dir: filepath.Join(dataDir, attemptsDirName)}
+	if !cfg.NoLandlock {
+		s.HiddenDir = dataDir
+		s.SharedEntries = &taskenv.SharedEntries{}
 	}
 	return s
 }

@@ -225,7 +225,7 @@ func (c Config) validateTaskSettings(invalid func(field, format string, args ...
 		if !filepath.IsAbs(c.SharedDir) {
 			return invalid("shared-dir", "%q is not an absolute path", c.SharedDir)
 		}
-		if info, err := os.Stat(c.SharedDir); err != nil || !info.IsDir() {
+		if taskenv.IsMissingDir(c.SharedDir) {
 			return invalid("shared-dir", "%s is not a directory on this node", c.SharedDir).Hint("create or mount the directory before you start the agent")
 		}
 	}

@@ -13,7 +13,7 @@ import (
 // eventQueueSize is the capacity of the supervisor's event queue. Senders block when it is full.
 const eventQueueSize = 256
 
-// event is a message to the supervisor loop. All event types are declared in this file.
+// event is a message to the supervisor loop.
 type event interface {
 	// apply updates the supervisor's state. It must be called only from the supervisor loop.
 	apply(v *supervisor)

@@ -2,13 +2,15 @@ package agent
 
 import (
 	"context"
+	"fmt"
 
 	"llmos/agent/hostcheck"
+	"llmos/agent/mountwatch"
 	"llmos/proto/fault"
 )
 
-// CheckHost checks whether this host can run an agent with cfg and returns the findings. It does
-// not join a cluster or modify the host.
+// CheckHost checks whether this host can run an agent with cfg and returns the findings. It runs a
+// trial task, and does not join a cluster.
 func CheckHost(ctx context.Context, cfg Config) []hostcheck.Finding {
 	s := hostcheck.AgentSettings{DataDir: cfg.DataDir, Listen: cfg.Listen, PortMin: cfg.PortMin, PortMax: cfg.PortMax, User: cfg.TaskUser,
 		RuntimeSocket: cfg.RuntimeSocket, Join: cfg.Join, NoLandlock: cfg.NoLandlock, NoDevices: cfg.Devices != ""}
@@ -19,7 +21,15 @@ func CheckHost(ctx context.Context, cfg Config) []hostcheck.Finding {
 			s.ConfigError = "--" + f.Field + ": " + f.Message
 		}
 	}
-	return hostcheck.Evaluate(s, hostcheck.LocalHost().CollectFacts(ctx, s))
+	facts := hostcheck.LocalHost().CollectFacts(ctx, s)
+	switch {
+	case s.ConfigError != "", facts.DataDir.UnwritableDir != "":
+	case mountwatch.IsBlocked(cfg.SharedDir):
+		facts.Trial = &hostcheck.Trial{Err: fmt.Errorf("the file system of %s does not respond", cfg.SharedDir)}
+	default:
+		facts.Trial = &hostcheck.Trial{Err: runTrialTask(ctx, cfg)}
+	}
+	return hostcheck.Evaluate(s, facts)
 }
 
 // logUnreachableDataDir logs an error if the task user cannot reach the data directory at path.

@@ -20,6 +20,7 @@ import (
 // can be parked.
 func (sup *supervisor) newTaskRunner(t *task) taskRunner {
 	r := sup.runner
+	r.wait = &t.resultWait
 	if sup.site.CanParkProcesses(t.assignment) {
 		t.parking = sup.taskAPI.Parking().Register(t.id(), sup.site.RecordDir(t.id()), reconcile.ParkTimeout)
 		r.parking = t.parking
@@ -80,8 +81,9 @@ func (sup *supervisor) transferParkedProcesses(old *task, next *pb.Task, r taskR
 
 // parkProcesses ends a task whose program has left its attempt. It stores the final checkpoint,
 // records the exit, and then monitors the parked processes.
-func (r taskRunner) parkProcesses(ctx context.Context, id string, h *exec.Handle, saver *content.CheckpointSaver, end exec.Exit) {
-	r.saveFinalCheckpoint(id, saver)
+func (r taskRunner) parkProcesses(ctx context.Context, a *pb.Assignment, h *exec.Handle, saver *content.CheckpointSaver, end exec.Exit) {
+	id := a.GetTask().GetId()
+	r.saveFinalCheckpoint(ctx, a, saver)
 	saver.Stop()
 	end, err := r.parking.RecordParkedExit(end, r.now())
 	if err != nil { // Without the record, the next agent process would treat the task as running.
@@ -103,25 +105,9 @@ func (r taskRunner) waitWhileParked(ctx context.Context, h *exec.Handle, end exe
 // processes already have the task's inputs and secrets.
 func (r taskRunner) startWithParkedProcesses(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int) {
 	id := a.GetTask().GetId()
-	socket := r.taskAPI.OpenSocket(a)
-	defer socket.Close()
-	spec, err := r.site.PrepareInherited(a, localWorld)
-	if err == nil {
-		bare := proto.CloneOf(a)
-		bare.Inputs = nil
-		err = r.content.StageTaskContent(stagingCtx, bare, &spec)
-	}
-	if err == nil {
-		err = r.devices.AwaitSelfTests(stagingCtx, a, func(reason string) { r.post(taskWarningEvent{id, reason}) })
-	}
-	if err == nil {
-		err = r.site.ChownToTaskUser(a, spec.OwnedPaths)
-	}
-	if err == nil {
-		r.renames = r.content.WatchCheckpointDir(a)
-		defer r.renames.Close()
-		err = r.parking.WriteNextAttemptEnv(spec.Env)
-	}
+	s := &taskStart{taskRunner: r, assignment: a, localWorld: localWorld, agentCtx: ctx}
+	defer s.close()
+	err := s.runStages(stagingCtx, inheritedStartStages)
 	if err != nil && ctx.Err() == nil {
 		r.killAndWait(ctx, id)
 	}
@@ -133,7 +119,31 @@ func (r taskRunner) startWithParkedProcesses(ctx, stagingCtx context.Context, a 
 		r.reportStartFailure(ctx, stagingCtx, id, err)
 		return
 	}
-	r.monitorTask(ctx, a, h, socket, false)
+	s.monitorTask(ctx, a, h, s.socket, false)
+}
+
+// inheritedStartStages is like startStages for a task that inherited parked processes.
+var inheritedStartStages = []startStage{
+	(*taskStart).openSocket,
+	(*taskStart).waitForPaths,
+	abandonable((*taskStart).stageInherited, (*taskStart).waitForSelfTests, (*taskStart).watchCheckpointDir),
+	(*taskStart).writeNextAttemptEnv,
+}
+
+func (s *taskStart) stageInherited(ctx context.Context) (err error) {
+	if s.spec, err = s.site.PrepareInherited(s.assignment, s.localWorld); err != nil {
+		return err
+	}
+	bare := proto.CloneOf(s.assignment)
+	bare.Inputs = nil
+	if err := s.content.StageTaskContent(ctx, bare, &s.spec); err != nil {
+		return err
+	}
+	return s.site.ChownToTaskUser(s.assignment, s.spec.OwnedPaths)
+}
+
+func (s *taskStart) writeNextAttemptEnv(context.Context) error {
+	return s.parking.WriteNextAttemptEnv(s.spec.Env)
 }
 
 // translateShimStatus converts a shim's status, which describes processes that may span several

@@ -79,6 +79,7 @@ func (sup *supervisor) startMonitors(ctx context.Context) {
 	})
 	sup.work.Go(func() { sup.watchForeignPorts(ctx) })
 	sup.work.Go(func() { sup.probes.run(ctx) })
+	sup.work.Go(func() { sup.watchTaskPaths(ctx) })
 }
 
 // sampleTargets returns a snapshot of the running tasks.

@@ -44,6 +44,7 @@ type supervisorOptions struct {
 	readDeviceUsage func(context.Context) (device.Usage, error) // nil disables device usage polling
 	overrunPolicy   string                                      // see Config.OverrunPolicy
 	probes          *probeScheduler
+	paths           *pathGuard      // optional
 	taskAPI         *taskapi.Server // nil disables the tasks' API sockets
 	log             *slog.Logger
 	portableDataDir bool // see Config.PortableDataDir
@@ -84,11 +85,14 @@ type supervisor struct {
 }
 
 func newSupervisor(o supervisorOptions) *supervisor {
+	if o.paths == nil {
+		o.paths = newPathGuard()
+	}
 	v := &supervisor{supervisorOptions: o, now: time.Now, tasks: map[string]*task{}, desired: map[string]*pb.Assignment{},
 		toForget: map[string]bool{}, pendingReasons: map[string]string{}, adoptionDone: make(chan struct{})}
 	start := v.now()
 	v.lastServerContact.Store(&start)
-	v.runner = taskRunner{site: o.site, driver: o.driver, content: o.content, now: time.Now, post: o.post, warn: o.log.Warn, devices: o.devices, taskAPI: o.taskAPI}
+	v.runner = taskRunner{site: o.site, driver: o.driver, content: o.content, now: time.Now, post: o.post, warn: o.log.Warn, devices: o.devices, taskAPI: o.taskAPI, paths: o.paths}
 	if o.site.Node != nil {
 		v.runner.leases = newLeaseRelay(o.site.Node)
 	}
@@ -378,6 +382,7 @@ func (sup *supervisor) reconcileOnce(ctx context.Context) time.Time {
 		case reconcile.Stop:
 			sup.log.Info("stopping task", "task", a.TaskID, "reason", a.Reason)
 			t.stopAt = sup.now()
+			t.resultWait.isStopped.Store(true)
 			t.parking.RejectParking()
 			sup.setPhaseAndStopProbes(t, reconcile.Stopping)
 			if t.handle != nil {
@@ -397,6 +402,7 @@ func (sup *supervisor) reconcileOnce(ctx context.Context) time.Time {
 			t.parked.Kill()
 		case reconcile.Kill:
 			t.killed = true
+			t.killedAt = sup.now()
 			if t.saving { // the task has ended and its checkpoint or outputs are being stored
 				continue
 			}

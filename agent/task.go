@@ -21,6 +21,8 @@ type task struct {
 	phase               reconcile.Phase
 	stopAt              time.Time
 	killed              bool
+	killedAt            time.Time
+	resultWait          resultWait
 	released            bool // the task waited for its gang and was told to start
 	adopting            bool // the task is from a previous agent process and its state is still unknown
 	unreported          bool

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"sync/atomic"
 	"syscall"
 
 	"llmos/agent/content"
@@ -127,8 +128,19 @@ func (e *taskExit) saveOutputs(ctx context.Context) {
 		return
 	}
 	e.post(taskSavingEvent{e.taskID()})
-	stored := e.content.StoreOutputs(ctx, a, e.exit, func(reason string) { e.post(taskWarningEvent{e.taskID(), reason}) })
-	if !raised { // a function that crashed has no output, and keeps its exit code and reason
+	stored := e.exit
+	var isRead atomic.Bool
+	warn := func(reason string) { e.post(taskWarningEvent{a.GetTask().GetId(), reason}) }
+	err := e.readResults(ctx, a, func() bool { return !isRead.Load() }, func(ctx context.Context) {
+		waitForServers := e.content.ReadOutputs(ctx, a, warn)
+		isRead.Store(true)
+		stored = waitForServers(stored)
+	})
+	switch {
+	case raised: // a function that crashed has no output, and keeps its exit code and reason
+	case err != nil:
+		e.exit.UnsavedResults = fmt.Sprintf("cannot store the outputs, because %v; the files stay in the working directory", err)
+	default:
 		e.exit = stored
 	}
 }

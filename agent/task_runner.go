@@ -36,6 +36,8 @@ type taskRunner struct {
 	content *content.Manager
 	secrets *secretProvider
 	leases  *leaseRelay
+	paths   *pathGuard
+	wait    *resultWait
 	hooks   *hooks.Manager // nil disables the prolog and the epilog
 	now     func() time.Time
 	post    func(event) bool // returns false if the supervisor loop has exited
@@ -56,14 +58,13 @@ type taskRunner struct {
 // starts a task in a shim. limits are the memory limits of the node's other tasks. stagingCtx
 // derives from ctx and is canceled if the task is stopped before it has a shim.
 func (r taskRunner) startTask(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, limits []int64) {
-	s := &taskStart{taskRunner: r, assignment: a, localWorld: localWorld, otherLimits: limits}
-	defer s.close()
-	for _, stage := range startStages {
-		if err := stage(s, stagingCtx); err != nil {
-			r.reportStartFailure(ctx, stagingCtx, s.taskID(), err)
-			return
-		}
+	s := &taskStart{taskRunner: r, assignment: a, localWorld: localWorld, otherLimits: limits, agentCtx: ctx}
+	if err := s.runStages(stagingCtx, startStages); err != nil {
+		s.close()
+		r.reportStartFailure(ctx, stagingCtx, s.taskID(), err)
+		return
 	}
+	defer s.close()
 	s.monitorTask(ctx, a, s.handle, s.socket, false)
 }
 
@@ -165,6 +166,8 @@ func (r taskRunner) recordNeverStarted(ctx context.Context, id, reason string) {
 // lost, from a task whose shim failed while this agent monitored it.
 func (r taskRunner) exitFromShimError(err error, adopted bool) (exec.Exit, bool) {
 	switch {
+	case errors.Is(err, exec.ErrStartAborted):
+		return exec.Exit{State: exec.Stopped, Reason: "stopped before it was started"}, true
 	case errors.Is(err, exec.ErrNotStarted) && !adopted:
 		return exec.Exit{State: exec.Failed, Code: exec.ExitCannotStart, Blameless: true,
 			Reason: fmt.Sprintf("the task could not be started on node %s: %v", r.site.NodeName, err)}, true
@@ -212,7 +215,7 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 			saver = r.ensureCheckpointSaver(ctx, a, saver)
 			stopLease()
 			endLease(a, r.site.TaskDir(id))
-			r.parkProcesses(ctx, id, h, saver, end)
+			r.parkProcesses(ctx, a, h, saver, end)
 			return
 		case <-r.parking.JoinTimedOut():
 			r.parking.RejectParking()
@@ -221,9 +224,13 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 			if !open || status.Exit != nil {
 				saver = r.repairRestoreMount(saver)
 			}
+			if !open && errors.Is(h.Err(), exec.ErrStartAborted) {
+				r.recordNeverStarted(ctx, id, "stopped before it was started")
+				return
+			}
 			if !open {
 				saver = r.ensureCheckpointSaver(ctx, a, saver)
-				r.saveFinalCheckpoint(id, saver)
+				r.saveFinalCheckpoint(ctx, a, saver)
 				if exit, isFinal := r.exitFromShimError(h.Err(), adopted); isFinal {
 					r.recordAndPostExit(ctx, id, r.withWrittenFilesSaved(ctx, a, exit))
 				} else {
@@ -242,7 +249,7 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 			}
 			saver.Announce(status.Checkpoints)
 			if status.Exit != nil && status.Exit.StartedMS > 0 {
-				r.saveFinalCheckpoint(id, saver)
+				r.saveFinalCheckpoint(ctx, a, saver)
 			}
 			if e := status.Exit; e != nil && e.ShimTerminated && !e.Blameless {
 				if ctxtime.Sleep(ctx, shutdownSignalDelay) != nil {
@@ -284,12 +291,14 @@ func (r taskRunner) repairRestoreMount(saver *content.CheckpointSaver) *content.
 }
 
 // saveFinalCheckpoint stores any checkpoint that the task saved before it ended.
-func (r taskRunner) saveFinalCheckpoint(id string, saver *content.CheckpointSaver) {
+func (r taskRunner) saveFinalCheckpoint(ctx context.Context, a *pb.Assignment, saver *content.CheckpointSaver) {
 	if saver == nil {
 		return
 	}
-	r.post(taskSavingEvent{id})
-	saver.Finish()
+	r.post(taskSavingEvent{a.GetTask().GetId()})
+	if err := r.readResults(ctx, a, saver.NeedsWorkdir, func(context.Context) { saver.Finish() }); err != nil {
+		saver.Abandon(err)
+	}
 }
 
 // recordAndPostExit records the exit of a task that has no shim to record it, runs the task's

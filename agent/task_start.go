@@ -13,21 +13,27 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
+// startStage is one step of a task's start. The context is canceled if the task is stopped.
+type startStage func(*taskStart, context.Context) error
+
 // startStages lists, in order, what the agent does to start a task. The first error ends the task,
-// and starterror.Classify decides whether the error counts against the job. The context is canceled
-// if the task is stopped.
-var startStages = []func(*taskStart, context.Context) error{
-	(*taskStart).prepareSpec,
+// and starterror.Classify decides whether the error counts against the job. A stage that uses a
+// user's paths must be abandonable.
+var startStages = []startStage{
+	(*taskStart).waitForPaths,
+	abandonable((*taskStart).prepareSpec),
 	(*taskStart).waitForSelfTests,
 	(*taskStart).runProlog,
-	(*taskStart).stageContent,
-	(*taskStart).injectSecrets,
-	(*taskStart).checkPorts,
-	(*taskStart).expandEnvReferences,
-	(*taskStart).openSocket,
-	(*taskStart).setMemoryLimits,
-	(*taskStart).watchCheckpointDir,
-	(*taskStart).startShim,
+	abandonable(
+		(*taskStart).stageContent,
+		(*taskStart).injectSecrets,
+		(*taskStart).checkPorts,
+		(*taskStart).expandEnvReferences,
+		(*taskStart).openSocket,
+		(*taskStart).setMemoryLimits,
+		(*taskStart).watchCheckpointDir,
+		(*taskStart).startShim,
+	),
 }
 
 // taskStart is the state that the start stages of one task share.
@@ -40,6 +46,42 @@ type taskStart struct {
 	spec   exec.Spec
 	socket *taskapi.TaskSocket
 	handle *exec.Handle
+
+	agentCtx    context.Context // canceled if the agent stops
+	isAbandoned bool            // blocked stages still use the state
+}
+
+// runStages runs stages until one fails or ctx is canceled.
+func (s *taskStart) runStages(ctx context.Context, stages []startStage) error {
+	for _, stage := range stages {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := stage(s, ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// preventStart reports whether the task's stages can be abandoned without leaving an unmonitored task.
+// The next agent process adopts or restarts the task of an agent that stops.
+func (s *taskStart) preventStart() bool {
+	if s.agentCtx.Err() != nil || s.site.HasInheritedProcesses(s.taskID()) {
+		return true
+	}
+	return exec.PreventStart(s.site.TaskDir(s.taskID()))
+}
+
+// discard releases the state of abandoned stages that have returned.
+func (s *taskStart) discard() {
+	if s.handle != nil {
+		s.handle.Detach()
+	}
+	if s.agentCtx.Err() == nil { // preventStart has made the shim reject the task
+		s.handle = nil
+	}
+	s.close()
 }
 
 func (s *taskStart) taskID() string { return s.assignment.GetTask().GetId() }
@@ -49,8 +91,16 @@ func (s *taskStart) reportWaiting(reason string) { s.post(taskWarningEvent{s.tas
 
 // close releases what the stages opened.
 func (s *taskStart) close() {
+	if s.isAbandoned {
+		return
+	}
+	if s.handle == nil {
+		s.spec.Secrets.Remove()
+	}
 	s.restored.Close()
-	s.renames.Close()
+	if s.renames != nil {
+		go s.renames.Close() // waits for a saver that may be blocked
+	}
 	s.socket.Close()
 }
 
@@ -114,7 +164,6 @@ func (s *taskStart) watchCheckpointDir(context.Context) error {
 func (s *taskStart) startShim(context.Context) error {
 	handle, err := s.driver.StartTask(s.site.TaskDir(s.taskID()), s.spec)
 	if err != nil {
-		s.spec.Secrets.Remove()
 		return starterror.Wrap(starterror.Node, false, err)
 	}
 	s.handle = handle

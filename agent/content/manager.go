@@ -124,7 +124,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 		v.probeMount()
 	}
 	for _, ref := range store.Refs() {
-		// A task output is stored and reported again by StoreOutputs if it was not recorded.
+		// A task output is stored and reported again by ReadOutputs if it was not recorded.
 		if isTaskOutput(ref.Key) {
 			store.RemoveRefKeepContent(ref.Key)
 			continue
@@ -188,7 +188,7 @@ func (mgr *Manager) ReportUnlisted(h *pb.Holdings) {
 	mgr.reportQuarantined()
 }
 
-// isTaskOutput reports whether key names a task's output, which only StoreOutputs may report.
+// isTaskOutput reports whether key names a task's output, which only ReadOutputs may report.
 func isTaskOutput(key checkpoint.Key) bool { return key.Artifact != "" && key.Job != "" }
 
 func holdingsByKey(h *pb.Holdings) map[checkpoint.Key]*pb.Holding {

@@ -28,40 +28,54 @@ const (
 	outputReportInterval  = 3 * time.Second // between reports of the progress of one output
 )
 
-// StoreOutputs stores the declared outputs of a successful task and returns the task's final exit.
-// It waits without a timeout until the servers have recorded every output. If the agent exits
-// first, the next agent process repeats the work.
+// pendingOutput is an output that the servers have not recorded yet.
+type pendingOutput struct {
+	ack    *reportAck
+	err    error
+	path   string
+	exists bool
+}
+
+// ReadOutputs stores the declared outputs of a successful task. waitForServers then waits without a
+// timeout until the servers have recorded every output, and returns the task's final exit. It does not
+// use the task's files. If the agent exits first, the next agent process repeats the work.
 //
 // A missing output fails the task. An output that exists but cannot be stored does not. It is
 // retained on the node for a while and listed in UnsavedResults. warn is called while waiting for
 // disk space, and with the progress of a large output.
-func (mgr *Manager) StoreOutputs(ctx context.Context, a *pb.Assignment, end exec.Exit, warn func(reason string)) exec.Exit {
-	acks, errs := make([]*reportAck, len(a.Outputs)), make([]error, len(a.Outputs))
+func (mgr *Manager) ReadOutputs(ctx context.Context, a *pb.Assignment, warn func(reason string)) (waitForServers func(exec.Exit) exec.Exit) {
+	pending := make([]pendingOutput, len(a.Outputs))
 	for i, out := range a.Outputs {
-		acks[i], errs[i] = mgr.storeOutput(ctx, a, out, warn)
+		p := &pending[i]
+		p.ack, p.err = mgr.storeOutput(ctx, a, out, warn)
 		if ctx.Err() != nil {
-			return end
+			return func(end exec.Exit) exec.Exit { return end }
 		}
+		p.path, p.exists = mgr.findOutput(a, out.GetPath())
 	}
+	return func(end exec.Exit) exec.Exit { return mgr.waitForOutputs(ctx, a, pending, end) }
+}
+
+func (mgr *Manager) waitForOutputs(ctx context.Context, a *pb.Assignment, pending []pendingOutput, end exec.Exit) exec.Exit {
 	var unstored []string
 	for i, out := range a.Outputs {
-		if errs[i] == nil && !acks[i].wait(ctx) {
-			errs[i] = errOutputCorrupt
+		p := pending[i]
+		if p.err == nil && !p.ack.wait(ctx) {
+			p.err = errOutputCorrupt
 		}
 		if ctx.Err() != nil {
 			return end
 		}
-		if errs[i] == nil {
+		if p.err == nil {
 			continue
 		}
-		reason := fmt.Sprintf("cannot store output %s as artifact %s: %s", out.GetPath(), out.GetArtifact(), rejectionReason(errs[i]))
-		path, exists := mgr.findOutput(a, out.GetPath())
-		if !exists {
+		reason := fmt.Sprintf("cannot store output %s as artifact %s: %s", out.GetPath(), out.GetArtifact(), rejectionReason(p.err))
+		if !p.exists {
 			end.State, end.Code, end.Reason = exec.Failed, 1, reason
 			end.OutputMissing = true
 			return end
 		}
-		unstored = append(unstored, reason+"; "+mgr.retainUnstoredPath(a.GetTask().GetId(), path))
+		unstored = append(unstored, reason+"; "+mgr.retainUnstoredPath(a.GetTask().GetId(), p.path))
 	}
 	end.UnsavedResults = strings.Join(unstored, "; ")
 	return end

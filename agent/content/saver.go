@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"llmos/agent/checkpoint"
@@ -50,6 +51,9 @@ type CheckpointSaver struct {
 	announcements chan []exec.CheckpointNotice
 	ending        chan struct{}
 	done          chan struct{}
+	hasRoots      atomic.Bool // all roots are open
+	readsWorkdir  atomic.Bool // checkpoints can be in a working directory that the job has named
+	isAbandoned   atomic.Bool
 
 	// The remaining fields belong to the saver's goroutine. They use saver paths, which are
 	// relative to workDir, or start with homePathPrefix or memoryPathPrefix for the other roots.
@@ -140,7 +144,7 @@ func (mgr *Manager) StartCheckpointSaver(ctx context.Context, a *pb.Assignment, 
 func (mgr *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, watcher *checkpoint.RenameWatcher) *CheckpointSaver {
 	spec, task := a.GetCheckpoint(), a.GetTask()
 	ctx, cancel := context.WithCancel(ctx)
-	sv := &CheckpointSaver{manager: mgr, files: mgr.filesOf(a), ctx: ctx, cancel: cancel, workDir: mgr.site.Workdir(a), ownerUID: -1, scanInterval: checkpointScanInterval,
+	sv := &CheckpointSaver{manager: mgr, files: mgr.filesOf(a), ctx: ctx, cancel: cancel, ownerUID: -1, scanInterval: checkpointScanInterval,
 		startedAt: mgr.site.PreparedAt(task.GetId()),
 		taskID:    task.GetId(), worldSize: a.GetAttempt().GetWorldSize(), perRank: savesPerRank(spec), useRevisions: a.GetCheckpointRevisions(),
 		proof:         hex.EncodeToString(a.GetCheckpointProof()),
@@ -151,11 +155,12 @@ func (mgr *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, wa
 	if uid, _, err := mgr.site.OwnerIDs(a); err == nil {
 		sv.ownerUID = uid
 	}
-	switch home := exec.HomeDir(mgr.site.TaskDir(task.GetId())); {
-	case taskenv.RunsInContainer(a):
-		sv.workDir = home // the container's working directory may be inside the image
-	case home != sv.workDir:
-		sv.homeDir = home
+	sv.workDir = exec.HomeDir(mgr.site.TaskDir(task.GetId()))
+	// A container's working directory may be inside the image.
+	if dir := a.GetRole().GetWorkdir(); dir != "" && dir != sv.workDir && !taskenv.RunsInContainer(a) {
+		sv.homeDir = sv.workDir
+		sv.workDir = dir
+		sv.readsWorkdir.Store(!taskenv.UsesPrivateCheckpointDir(a))
 	}
 	switch {
 	case taskenv.UsesPrivateCheckpointDir(a):
@@ -214,9 +219,26 @@ func (sv *CheckpointSaver) Finish() {
 	}
 }
 
-// Stop stops the saver and waits for its goroutine to exit.
+// NeedsWorkdir reports whether the saver can block on a working directory that the job has named.
+func (sv *CheckpointSaver) NeedsWorkdir() bool {
+	select {
+	case <-sv.done:
+		return false
+	default:
+		return sv.homeDir != "" && (sv.readsWorkdir.Load() || !sv.hasRoots.Load())
+	}
+}
+
+// Abandon stops a blocked saver without waiting, and reports the cause to the user.
+func (sv *CheckpointSaver) Abandon(cause error) {
+	sv.isAbandoned.Store(true)
+	sv.cancel()
+	sv.manager.reportRejected(sv.baseKey, "directory", "cannot look for a last checkpoint, because "+cause.Error())
+}
+
+// Stop stops the saver and waits for its goroutine to exit, unless the saver was abandoned.
 func (sv *CheckpointSaver) Stop() {
-	if sv != nil {
+	if sv != nil && !sv.isAbandoned.Load() {
 		sv.cancel()
 		<-sv.done
 	}
@@ -341,6 +363,9 @@ func (sv *CheckpointSaver) applyAnnouncements(announced []exec.CheckpointNotice)
 			sv.manager.reportRejected(sv.baseKey, path.Base(t.Path), "the task announced a checkpoint, but the path "+t.Path+" "+reason)
 			continue
 		}
+		if !strings.HasPrefix(rel, homePathPrefix) && !strings.HasPrefix(rel, memoryPathPrefix) {
+			sv.readsWorkdir.Store(true)
+		}
 		state := sv.state(rel)
 		state.announcement, state.wasAnnounced, state.retryAt, sv.announces = &t, true, time.Time{}, true
 	}
@@ -389,6 +414,7 @@ func (sv *CheckpointSaver) openDirs() bool {
 	if !sv.openRoot(&sv.workRoot, sv.workDir) || !sv.openRoot(&sv.homeRoot, sv.homeDir) || !sv.openRoot(&sv.memoryRoot, sv.memoryDir) {
 		return false
 	}
+	sv.hasRoots.Store(true)
 	if a := sv.files.assignment; sv.shared == nil && recordsTree(a) && sv.scanDir != "" {
 		root, dir := sv.rootAndRelPath(sv.scanDir)
 		if d := (&checkpointDir{root: root, dir: dir}); sv.manager.isLastingDir(d, a) {

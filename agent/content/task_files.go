@@ -1,6 +1,7 @@
 package content
 
 import (
+	"llmos/agent/exec"
 	"llmos/agent/taskenv"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
@@ -26,7 +27,8 @@ func (f taskFiles) open(dir string) (*taskfs.Dir, error) {
 	if rel, err := taskenv.RelPathWithin(memoryDir, dir); err == nil && memoryDir != "" {
 		return access.OpenBeneath(memoryDir, rel)
 	}
-	if dir == site.Workdir(a) {
+	// Workdir can block on a container's mounts, so the private directory does not use it.
+	if dir != exec.HomeDir(site.TaskDir(a.GetTask().GetId())) && dir == site.Workdir(a) {
 		return site.OpenWorkdir(a, access)
 	}
 	return site.OpenTaskDir(a, access, dir)

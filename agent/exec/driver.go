@@ -321,7 +321,7 @@ func (d *Driver) connectShim(ctx context.Context, dir string) (*net.UnixConn, er
 	if exit, err := ReadExit(dir); err != nil || exit != nil {
 		return nil, err
 	}
-	if err := d.cleanUpDeadShim(dir); err != nil {
+	if err := d.cleanUpDeadShim(dir, 0); err != nil {
 		return nil, err
 	}
 	return nil, ErrShimDied
@@ -332,12 +332,13 @@ func (d *Driver) connectShim(ctx context.Context, dir string) (*net.UnixConn, er
 func (d *Driver) KillProcesses(dir string) {
 	var id TaskIdentity
 	if found, err := readJSON(dir, identityFile, &id); err == nil && found && id.BootID == procfs.BootID() && !HasExited(dir) {
-		killOrphanProcesses(dir, &id, cgroup.Open(d.hierarchies, id.Cgroup), time.Time{})
+		killOrphanProcesses(dir, &id, cgroup.Open(d.hierarchies, id.Cgroup), 0, time.Time{})
 	}
 }
 
-// cleanUpDeadShim removes the processes, container, cgroup and secrets left by a dead shim.
-func (d *Driver) cleanUpDeadShim(dir string) error {
+// cleanUpDeadShim removes the processes, container, cgroup and secrets left by a dead shim. It does
+// not wait for the process killedShim, which may be 0.
+func (d *Driver) cleanUpDeadShim(dir string, killedShim int) error {
 	var spec Spec
 	if _, err := readJSON(dir, specFile, &spec); err != nil && !isCorruptJSON(err) {
 		return err
@@ -354,7 +355,7 @@ func (d *Driver) cleanUpDeadShim(dir string) error {
 	}
 	defer spec.Secrets.Remove()
 	g := cgroup.Open(d.hierarchies, spec.Cgroup)
-	if !killOrphanProcesses(dir, id, g, time.Now().Add(orphanKillTimeout)) {
+	if !killOrphanProcesses(dir, id, g, killedShim, time.Now().Add(orphanKillTimeout)) {
 		return fmt.Errorf("processes of task %s could not be killed within %s", spec.TaskID, orphanKillTimeout)
 	}
 	g.Remove()

@@ -31,9 +31,9 @@ func taskFileAccess(dir string, spec Spec) *taskfs.Access {
 // containerFileAccess returns the access of a Docker or Podman container. own lists the task's
 // directories other than the job's directory.
 func containerFileAccess(spec Spec, user *syscall.Credential, own ...string) *taskfs.Access {
-	access := taskfs.NewAccess(user, spec.PrivatePaths, append(own, spec.JobDir))
-	if spec.JobDir != "" && spec.User != "" {
-		access.HideEntries(filepath.Dir(spec.JobDir), taskfs.IsUnpublishedJobDir)
+	access := taskfs.NewAccess(user, spec.PrivatePaths, own)
+	if spec.RealSharedDir != "" {
+		access.HideJobDirs(spec.RealSharedDir, filepath.Base(spec.JobDir))
 	}
 	return access
 }

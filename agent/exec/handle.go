@@ -30,6 +30,9 @@ type Handle struct {
 	conn    *net.UnixConn  // nil between connections and after the exit
 	pending controlRequest // the request that takes precedence so far; resent on each new connection
 	err     error
+
+	abortTimer  *time.Timer // set by the first stop or kill request
+	abortedShim int         // PID of the shim if abortIfUnstarted has killed it
 }
 
 // Updates returns a channel that delivers the task's latest status. A new status replaces an unread
@@ -38,7 +41,7 @@ type Handle struct {
 func (h *Handle) Updates() <-chan Status { return h.updates }
 
 // Err returns the reason why the Updates channel was closed without an exit: ErrShimDied,
-// ErrNotStarted if the shim rejected the task, or context.Canceled after Detach.
+// ErrStartAborted, ErrNotStarted if the shim rejected the task, or context.Canceled after Detach.
 func (h *Handle) Err() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -94,11 +97,14 @@ func (h *Handle) Detach() {
 }
 
 func (h *Handle) sendRequest(o controlRequest) {
-	defer resumeShim(h.dir)
+	defer signalShim(h.dir, unix.SIGCONT) // a suspended shim cannot handle requests
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.pending.isSupersededBy(o) {
 		h.pending = o
+	}
+	if h.abortTimer == nil && (o.Op == opStop || o.Op == opKill) {
+		h.abortTimer = time.AfterFunc(abortStartDelay, h.abortIfUnstarted)
 	}
 	h.sendPendingLocked()
 }
@@ -112,17 +118,21 @@ func (r controlRequest) isSupersededBy(by controlRequest) bool {
 	return r.Op != opKill && r.Op != opFail && (r.Op == "" || r.Op == opUseImage || by.Op != opRelease && by.Op != opUseImage)
 }
 
-// resumeShim sends SIGCONT to the shim of the task in dir, because a suspended shim cannot handle
-// requests.
-func resumeShim(dir string) {
+// signalShim sends a signal to the shim that has claimed the task in dir. It returns the shim's PID,
+// or 0 if there is no such shim.
+func signalShim(dir string, sig unix.Signal) (pid int) {
 	var c shimClaim
 	if found, err := readJSON(dir, claimFile, &c); err != nil || !found || c.Canceled || c.BootID != procfs.BootID() {
-		return
+		return 0
 	}
-	_ = procfs.SignalIf(c.PID, unix.SIGCONT, func() bool {
+	_ = procfs.SignalIf(c.PID, sig, func() bool {
 		stat, err := procfs.ReadStat(c.PID)
-		return err == nil && stat.StartTicks == c.StartTicks
+		if err == nil && stat.StartTicks == c.StartTicks {
+			pid = c.PID
+		}
+		return pid != 0
 	})
+	return pid
 }
 
 // sendPendingLocked sends the pending request, if any. The caller must hold h.mu.
@@ -184,7 +194,13 @@ func (d *Driver) watchStatus(ctx context.Context, h *Handle, w *shimConn) error 
 	for w.conn != nil {
 		lines := bufio.NewScanner(w.conn)
 		last, ended := h.readStatuses(lines)
-		if ended && w.pool != nil {
+		h.mu.Lock()
+		abortedShim := h.abortedShim
+		h.mu.Unlock()
+		if abortedShim != 0 && !ended {
+			return d.finishAbort(ctx, h.dir, abortedShim)
+		}
+		if ended && w.pool != nil && abortedShim == 0 {
 			w.pool.Recycle(w, lines, cgroup.NextGroupName(w.cgroup))
 			return nil
 		}

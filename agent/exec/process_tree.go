@@ -3,6 +3,7 @@ package exec
 import (
 	"bytes"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -117,11 +118,11 @@ func (t *processTree) kill() {
 
 // killOrphanProcesses kills the processes of a dead or blocked shim: members of the cgroup, the
 // first process as identified by id, and processes whose environment names the task directory. It
-// reports whether all of the processes exited before the deadline.
-func killOrphanProcesses(dir string, id *TaskIdentity, group *cgroup.Group, deadline time.Time) bool {
+// reports whether all of the processes except ignoredPID exited before the deadline.
+func killOrphanProcesses(dir string, id *TaskIdentity, group *cgroup.Group, ignoredPID int, deadline time.Time) bool {
 	retry := backoff.New(2*time.Millisecond, 200*time.Millisecond)
 	for {
-		left := len(group.PIDs())
+		left := len(slices.DeleteFunc(group.PIDs(), func(pid int) bool { return pid == ignoredPID }))
 		if left > 0 {
 			group.Kill()
 		}

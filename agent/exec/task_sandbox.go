@@ -38,6 +38,7 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 	if spec.HasStableWorkdir && spec.ApptainerPath == "" { // Apptainer mounts the directory itself
 		b.view.Alias = sandbox.Alias{Source: dir, Target: StableTaskDir}
 	}
+	b.view.User = spec.Account.Credential()
 	b.view.Overlays = spec.overlays()
 	if b.view.Restricts() {
 		b.view.Visible = append([]string{dir, spec.JobDir, spec.CacheDir, spec.Secrets.Dir, spec.AttemptTempDir}, spec.VisiblePaths...)

@@ -27,7 +27,7 @@ func (f *findings) checkDirectories(s AgentSettings, r Facts) {
 	switch {
 	case d.UnwritableDir != "":
 		f.addFailure("data folder", "run the agent as root, or set --data-dir to a directory that the agent can write to", "cannot create %s: this user has no permission to write to %s", s.DataDir, d.UnwritableDir)
-	case d.UntraversableDir != "":
+	case d.UntraversableDir != "" && (r.Trial == nil || r.Trial.Err != nil): // an ACL can grant access
 		f.addFailure("data folder", "run sudo chmod o+x "+d.UntraversableDir+", or choose another directory with --data-dir", "tasks run as user %s, which has no permission to traverse %s to reach %s", r.TaskUser.Name, d.UntraversableDir, s.DataDir)
 	case d.Total > 0 && d.Free < minDiskBytes:
 		f.addFailure("data folder", "free disk space, or choose another disk with --data-dir", "%s has only %s free", s.DataDir, humanize.WholeBytes(d.Free))
@@ -117,5 +117,15 @@ func (f *findings) checkPorts(s AgentSettings, r Facts) {
 	}
 	if n := len(s.Join) - len(r.UnreachableServers); n > 0 {
 		f.addOK("server", "%s in --join %s reachable", humanize.Plural(n, "server"), humanize.PluralForm(n, "is", "are"))
+	}
+}
+
+func (f *findings) checkTrial(r Facts) {
+	switch {
+	case r.Trial == nil:
+	case r.Trial.Err != nil:
+		f.addFailure("trial task", "fix the cause, or change --user, --data-dir or --shared-dir", "%v", r.Trial.Err)
+	default:
+		f.addOK("trial task", "a task ran as %s and wrote to its directories", r.TaskUser.Name)
 	}
 }

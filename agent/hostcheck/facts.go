@@ -7,6 +7,8 @@ import (
 
 // Facts is the information collected from a host. Anything absent or unreadable has its zero value.
 type Facts struct {
+	Trial *Trial // set by the caller of CollectFacts; nil if no task was run
+
 	NVIDIA     NVIDIAFacts
 	AMD        AMDFacts
 	InfiniBand InfiniBandFacts
@@ -171,3 +173,6 @@ func (f FilePermissions) allows(u User, bits fs.FileMode) bool {
 	}
 	return f.Mode&bits == bits
 }
+
+// Trial is the result of a real task that ran with the agent's settings.
+type Trial struct{ Err error }

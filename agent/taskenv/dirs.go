@@ -1,15 +1,12 @@
 package taskenv
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 
 	"llmos/agent/exec"
@@ -20,45 +17,6 @@ import (
 // can be parked; see process_dirs.go.
 func (s Site) TaskDir(taskID string) string {
 	return filepath.Join(s.TasksDir, s.ProcessDirs.dirNameForTask(taskID))
-}
-
-// sharedJobDir returns the job's subdirectory of SharedDir, or "" if the node has no shared
-// directory.
-func (s Site) sharedJobDir(a *pb.Assignment) string {
-	if s.SharedDir == "" {
-		return ""
-	}
-	return filepath.Join(s.SharedDir, cmp.Or(a.GetSpareOf(), a.GetTask().GetJobId()))
-}
-
-// makeJobDir creates the job's directory if necessary. ours is true if the agent's user owns the
-// directory and the directory is empty, meaning that no node has transferred it to the task's user
-// yet. A directory with content may be an administrator's, and only share its name with the job.
-func makeJobDir(path string) (ours bool, err error) {
-	if err := os.Mkdir(path, 0o770); err == nil {
-		return true, nil
-	} else if !errors.Is(err, fs.ErrExist) {
-		return false, err
-	}
-	info, err := os.Lstat(path)
-	if err != nil {
-		return false, err
-	}
-	if !info.IsDir() {
-		return false, fmt.Errorf("%s is not a directory", path)
-	}
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	return ok && int(stat.Uid) == os.Geteuid() && isEmptyDir(path), nil
-}
-
-func isEmptyDir(path string) bool {
-	dir, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
-	if err != nil {
-		return false
-	}
-	defer dir.Close()
-	_, err = dir.Readdirnames(1)
-	return errors.Is(err, io.EOF)
 }
 
 // MakeTaskDir creates the task directory if it does not exist.

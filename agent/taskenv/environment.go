@@ -49,6 +49,7 @@ type Site struct {
 
 	Attempts      *AttemptDirs   // nil gives each task its own temporary directory and sandbox
 	SharedEntries *SharedEntries // nil leaves all of SharedDir visible to tasks
+	RealSharedDir func() string  // returns the cached real path of SharedDir; may be nil
 
 	Caches       *DownloadCaches  // nil disables the shared download caches
 	ProcessDirs  *ProcessDirIndex // nil disables process parking

@@ -27,11 +27,19 @@ func (s Site) FileAccess(a *pb.Assignment, own ...string) (*taskfs.Access, error
 
 func (s Site) fileAccessAs(a *pb.Assignment, user *syscall.Credential, own ...string) *taskfs.Access {
 	dir := s.TaskDir(a.GetTask().GetId())
-	access := taskfs.NewAccess(user, s.hiddenPaths(), append([]string{dir, attachedCacheDir(dir), s.sharedJobDir(a)}, own...))
+	if s.isSharedDirPrivate() {
+		own = append(own, s.sharedJobDir(a))
+	}
+	access := taskfs.NewAccess(user, s.hiddenPaths(), append([]string{dir, attachedCacheDir(dir)}, own...))
 	if s.SharedDir != "" && s.RunAsUser(a) != "" {
-		access.HideEntries(s.SharedDir, taskfs.IsUnpublishedJobDir)
+		access.HideJobDirs(s.realSharedDir(), jobDirName(a))
 	}
 	return access
+}
+
+// isSharedDirPrivate reports whether the shared directory is inside one of the agent's directories.
+func (s Site) isSharedDirPrivate() bool {
+	return slices.ContainsFunc(s.PrivatePaths, func(dir string) bool { return isWithinDir(s.SharedDir, dir) })
 }
 
 func (s Site) hiddenPaths() []string {
@@ -98,7 +106,7 @@ func nobody() *syscall.Credential {
 func (s Site) PublicFileAccess() *taskfs.Access {
 	access := taskfs.NewAccess(nobody(), s.hiddenPaths(), nil)
 	if s.SharedDir != "" && os.Geteuid() == 0 {
-		access.HideEntries(s.SharedDir, taskfs.IsUnpublishedJobDir)
+		access.HideJobDirs(s.realSharedDir(), "")
 	}
 	return access
 }

@@ -85,28 +85,6 @@ func TestImageFileInOtherTaskDirIsRejected(t *testing.T) {
 	}
 }
 
-func TestOtherJobsSharedDirectoriesAreHidden(t *testing.T) {
-	s := Site{TasksDir: t.TempDir(), SharedDir: t.TempDir(), TaskUser: "train"}
-	access := s.fileAccessAs(&pb.Assignment{Task: &pb.Task{Id: "own-1.e1.r0", JobId: "own-1"}}, nil)
-	for _, c := range []struct {
-		name string
-		mode os.FileMode
-		want error
-	}{{"own-1", 0o770, nil}, {"other-2", 0o770, taskfs.ErrHidden}, {"sweep-3_1", 0o770, taskfs.ErrHidden}, {"published-4", 0o775, nil}, {"code", 0o770, nil}} {
-		dir := s.SharedDir + "/" + c.name
-		if err := errors.Join(os.MkdirAll(dir+"/sub", 0o755), os.Chmod(dir, c.mode)); err != nil {
-			t.Fatal(err)
-		}
-		d, err := access.Open(dir + "/sub")
-		if err == nil {
-			d.Close()
-		}
-		if !errors.Is(err, c.want) {
-			t.Errorf("opening %s returned %v, want %v", c.name, err, c.want)
-		}
-	}
-}
-
 func TestJobDirMountIsPinnedIfItsPathCouldBeSwapped(t *testing.T) {
 	s := Site{TasksDir: t.TempDir(), SharedDir: t.TempDir()}
 	if err := os.Chmod(s.SharedDir, 0o777); err != nil {

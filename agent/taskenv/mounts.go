@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec"
+	"llmos/agent/mountwatch"
 	"llmos/agent/taskfs"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -126,12 +127,16 @@ func (s Site) replaceableJobDirMount(a *pb.Assignment) []exec.Mount {
 	if job == "" || !a.GetStanding().GetConfined() {
 		return nil
 	}
-	var stat unix.Stat_t
-	shared, err := filepath.EvalSymlinks(s.SharedDir)
-	if err != nil || unix.Stat(shared, &stat) != nil || stat.Uid == 0 && stat.Mode&0o022 == 0 {
+	shared := s.realSharedDir()
+	isReplaceable := slices.ContainsFunc([]string{shared, filepath.Dir(job)}, func(dir string) bool {
+		info, err := os.Stat(dir)
+		return err != nil || !isWritableOnlyByRoot(info)
+	})
+	if !isReplaceable {
 		return nil
 	}
-	return []exec.Mount{{Source: filepath.Join(shared, filepath.Base(job)), Target: job, AllowedDir: shared}}
+	rel, _ := filepath.Rel(s.SharedDir, job) // both paths are absolute
+	return []exec.Mount{{Source: filepath.Join(shared, rel), Target: job, AllowedDir: shared}}
 }
 
 // resolveMountSource returns the host path for a mount source and reports whether the source is in
@@ -171,9 +176,22 @@ func isWithinDir(path, dirPath string) bool {
 // CheckMountDirs returns an error unless every entry is an existing directory.
 func CheckMountDirs(dirs []*pb.HostFolder) error {
 	for _, f := range dirs {
-		if info, err := os.Stat(f.GetPath()); err != nil || !info.IsDir() {
+		if IsMissingDir(f.GetPath()) {
 			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is not a directory on this node", f.GetPath()).Hint("create or mount the directory before you start the agent")
 		}
 	}
 	return nil
+}
+
+// IsMissingDir reports whether path is certainly no directory. An agent must be able to start while a
+// file server is down, and root may be unable to reach a directory that tasks can use.
+func IsMissingDir(path string) bool {
+	if mountwatch.IsBlocked(path) {
+		return false
+	}
+	info, err := os.Stat(path)
+	if errors.Is(err, fs.ErrPermission) && os.Geteuid() == 0 {
+		return false
+	}
+	return err != nil || !info.IsDir()
 }

@@ -2,6 +2,7 @@ package taskenv
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 
 	"llmos/agent/exec"
@@ -19,12 +20,19 @@ func (s Site) configureSandbox(a *pb.Assignment, localWorld int, spec *exec.Spec
 	if s.Caches != nil && !isBelow(s.HiddenDir, s.Caches.Dir) {
 		spec.OtherHiddenDirs = append(spec.OtherHiddenDirs, s.Caches.Dir)
 	}
-	if s.SharedDir != "" && s.SharedEntries != nil && s.RunAsUser(a) != "" {
-		entries, err := s.SharedEntries.list(s.SharedDir)
+	if s.hidesJobDirs(a) {
+		dirs, err := s.otherJobDirs(a)
 		if err != nil {
 			return fmt.Errorf("list the shared directory: %w", err)
 		}
-		spec.OtherHiddenDirs, spec.VisiblePaths = append(spec.OtherHiddenDirs, s.SharedDir), append(spec.VisiblePaths, entries...)
+		spec.OtherHiddenDirs = append(spec.OtherHiddenDirs, s.jobsDir())
+		for _, name := range dirs.topLevel {
+			spec.OtherHiddenDirs = append(spec.OtherHiddenDirs, filepath.Join(s.SharedDir, name))
+		}
+		spec.VisiblePaths = append(spec.VisiblePaths, s.SharedDir) // it may be in an isolated queue's /tmp
+		for _, name := range dirs.published {
+			spec.VisiblePaths = append(spec.VisiblePaths, filepath.Join(s.jobsDir(), name))
+		}
 	}
 	// Parked processes and spares meet the tasks of later attempts.
 	spec.HasLocalPeers = s.Attempts != nil && (localWorld > 1 || s.CanParkProcesses(a))

@@ -3,7 +3,6 @@ package taskenv
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"testing"
 
 	"llmos/agent/exec"
@@ -51,19 +50,6 @@ func TestLocalRanksShareTempDir(t *testing.T) {
 	s.removeUnusedAttemptDirs()
 	if left, err := os.ReadDir(s.Attempts.Dir); len(left) > 0 || err != nil {
 		t.Errorf("the attempt directories %v remain (error %v), want none", left, err)
-	}
-}
-
-func TestOnlyPrivateJobDirectoriesAreHiddenFromTasks(t *testing.T) {
-	dir := t.TempDir()
-	for name, mode := range map[string]os.FileMode{"train-12": 0o750, "sweep-7_3": 0o770, "llama-3": 0o755, "project": 0o700} {
-		if err := os.Mkdir(filepath.Join(dir, name), mode); err != nil {
-			t.Fatal(err)
-		}
-	}
-	got, err := new(SharedEntries).list(dir)
-	if want := []string{filepath.Join(dir, "llama-3"), filepath.Join(dir, "project")}; err != nil || !slices.Equal(got, want) {
-		t.Errorf("visible entries are %q (%v), want %q", got, err, want)
 	}
 }
 

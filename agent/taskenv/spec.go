@@ -107,13 +107,13 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	} else if python != "" {
 		owned = append(owned, python)
 	}
-	if jobDir := s.sharedJobDir(a); jobDir != "" {
-		ours, err := makeJobDir(jobDir)
+	if s.SharedDir != "" {
+		needsChown, err := s.prepareJobDir(a)
 		if err != nil {
-			return exec.Spec{}, fmt.Errorf("cannot create the job's directory in the shared directory: %w", err)
+			return exec.Spec{}, err
 		}
-		if ours {
-			owned = append(owned, jobDir)
+		if needsChown {
+			owned = append(owned, s.sharedJobDir(a))
 		}
 	}
 	saveDir := ""
@@ -173,6 +173,9 @@ func (s Site) configureContainer(a *pb.Assignment, spec *exec.Spec) (err error) 
 		return err
 	}
 	spec.PrivatePaths = s.hiddenPaths()
+	if s.SharedDir != "" && spec.User != "" {
+		spec.RealSharedDir = s.realSharedDir()
+	}
 	if spec.ApptainerPath == "" && len(spec.AllowedHosts) > 0 {
 		return fmt.Errorf("queue %s restricts the network access of its tasks, which llmos cannot enforce in Docker or Podman containers", a.GetQueue())
 	}

@@ -40,8 +40,7 @@ type Access struct {
 	user        *syscall.Credential
 	hidden, own []string // real paths
 
-	entriesDir    string // real path; see HideEntries
-	isHiddenEntry func(path string) bool
+	sharedDir, ownJob string // see HideJobDirs
 }
 
 // NewAccess returns the access of a task that runs as user. A nil user means the user of this
@@ -51,7 +50,7 @@ func NewAccess(user *syscall.Credential, hidden, own []string) *Access {
 	a := &Access{user: user}
 	for _, dir := range hidden {
 		if dir != "" {
-			a.hidden = append(a.hidden, resolveTrusted(dir))
+			a.hidden = append(a.hidden, ResolveTrusted(dir))
 		}
 	}
 	parent, realParent := "", ""
@@ -60,17 +59,11 @@ func NewAccess(user *syscall.Credential, hidden, own []string) *Access {
 			continue
 		}
 		if filepath.Dir(dir) != parent { // a shared directory can have a thousand entries
-			parent, realParent = filepath.Dir(dir), resolveTrusted(filepath.Dir(dir))
+			parent, realParent = filepath.Dir(dir), ResolveTrusted(filepath.Dir(dir))
 		}
 		a.own = append(a.own, filepath.Join(realParent, filepath.Base(dir)))
 	}
 	return a
-}
-
-// HideEntries also hides the entries of dir for which isHidden returns true. It must be called
-// before any other method, and at most once.
-func (a *Access) HideEntries(dir string, isHidden func(path string) bool) {
-	a.entriesDir, a.isHiddenEntry = resolveTrusted(dir), isHidden
 }
 
 // AsAgent returns an Access that hides the same directories as a, but has the file permissions of
@@ -81,8 +74,8 @@ func (a *Access) AsAgent() *Access {
 	return &privileged
 }
 
-// resolveTrusted returns the real path of a file that the agent has chosen. The file need not exist.
-func resolveTrusted(path string) string {
+// ResolveTrusted returns the real path of a file that the agent has chosen. The file need not exist.
+func ResolveTrusted(path string) string {
 	if abs, err := filepath.Abs(path); err == nil {
 		path = abs
 	}
@@ -162,10 +155,8 @@ func (a *Access) isHidden(path string) bool {
 	if a.isOwn(path) {
 		return false
 	}
-	if below, found := strings.CutPrefix(path, a.entriesDir+"/"); found && a.isHiddenEntry != nil {
-		if entry, _, _ := strings.Cut(below, "/"); a.isHiddenEntry(filepath.Join(a.entriesDir, entry)) {
-			return true
-		}
+	if a.isInOtherJobDir(path) {
+		return true
 	}
 	return slices.ContainsFunc(a.hidden, func(dir string) bool {
 		prefix, isPattern := strings.CutSuffix(dir, "*")
@@ -175,7 +166,7 @@ func (a *Access) isHidden(path string) bool {
 
 // check returns ErrHidden if the task may not use the entry name of the open directory dir.
 func (a *Access) check(dir int, name string) error {
-	if err := rejectProcfs(dir); err != nil || len(a.hidden) == 0 && a.isHiddenEntry == nil {
+	if err := rejectProcfs(dir); err != nil || len(a.hidden) == 0 && a.sharedDir == "" {
 		return err
 	}
 	path, err := realPath(dir)

@@ -39,7 +39,7 @@ func (d *Dir) Close() error {
 // do calls f as the task's user with the checked parent directory and the last element of name.
 // f must not follow a symbolic link, because the task can replace the element at any time.
 func (d *Dir) do(op, name string, follow bool, f func(dir int, last string) error) error {
-	if err := asUser(d.access.user, func() error { return d.at(name, follow, f) }); err != nil {
+	if err := AsUser(d.access.user, func() error { return d.at(name, follow, f) }); err != nil {
 		return &fs.PathError{Op: op, Path: name, Err: err}
 	}
 	return nil
@@ -106,7 +106,7 @@ func (d *Dir) OpenFile(name string, flag int, perm fs.FileMode) (f *os.File, err
 // error, the path is resolved only as far as the task can see, and ends with the remaining elements.
 func (d *Dir) Resolve(name string) (real string, _ fs.FileInfo, err error) {
 	info := &fileInfo{name: path.Base(name)}
-	err = asUser(d.access.user, func() (err error) {
+	err = AsUser(d.access.user, func() (err error) {
 		var dir int
 		var last string
 		if dir, last, real, err = d.resolveStepwise(name, true); err != nil {

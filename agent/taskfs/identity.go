@@ -23,12 +23,12 @@ var processIdentity = sync.OnceValues(func() (identity, error) {
 	return identity{os.Geteuid(), os.Getegid(), groups}, err
 })
 
-// asUser calls f with the file permissions of user, or of this process if user is nil. f must not
-// start goroutines or call asUser.
+// AsUser calls f with the file permissions of user, or of this process if user is nil. f must not
+// start goroutines or call AsUser.
 //
 // The calling thread changes its IDs and restores them, because passing each system call to a
 // dedicated thread would cost two context switches.
-func asUser(user *syscall.Credential, f func() error) error {
+func AsUser(user *syscall.Credential, f func() error) error {
 	if user == nil {
 		return f()
 	}
@@ -60,7 +60,27 @@ func asUser(user *syscall.Credential, f func() error) error {
 	return f()
 }
 
-// asProcess calls f with the file permissions of this process, from a function that asUser has
+// AsUserOrAgent calls f as user. If permission is denied, it calls f again as this process. The agent
+// must have chosen the paths that f uses.
+func AsUserOrAgent(user *syscall.Credential, f func() error) error {
+	err := AsUser(user, f)
+	if user != nil && errors.Is(err, os.ErrPermission) {
+		return f()
+	}
+	return err
+}
+
+// AsAgentOrUser is like AsUserOrAgent in the opposite order. On NFS with root_squash, root has fewer
+// rights than user.
+func AsAgentOrUser(user *syscall.Credential, f func() error) error {
+	err := f()
+	if user != nil && errors.Is(err, os.ErrPermission) {
+		return AsUser(user, f)
+	}
+	return err
+}
+
+// asProcess calls f with the file permissions of this process, from a function that AsUser has
 // called for user.
 func asProcess(user *syscall.Credential, f func() error) error {
 	if user == nil {

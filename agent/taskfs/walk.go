@@ -30,7 +30,7 @@ func (e *Entry) IsDir() bool { return e.Stat.Mode&unix.S_IFMT == unix.S_IFDIR }
 // Walk opens only directories and follows no symbolic links, even if the task replaces an entry
 // during the walk. It omits hidden, inaccessible and deleted files.
 func (d *Dir) Walk(visit func(*Entry) error) error {
-	return asUser(d.access.user, func() error { return d.walk(d.fd, &Entry{Name: "."}, visit) })
+	return AsUser(d.access.user, func() error { return d.walk(d.fd, &Entry{Name: "."}, visit) })
 }
 
 // walk visits the entry e of the open directory parent, and then the contents of e.

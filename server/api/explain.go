@@ -60,6 +60,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		jobreport.ExplainProblem(job, s.findProblem(view), x)
 		jobreport.ExplainIdleGPUs(st, job, s.nowMS(st), x)
 		s.explainOwnedServices(st, job, x)
+		jobreport.ExplainBlockedTask(st, progress, x)
 	}
 	if req.GetLogs() {
 		s.explainFailures(ctx, st, job, x)

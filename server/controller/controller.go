@@ -114,6 +114,7 @@ type Controller struct {
 	effects         []Effect
 	lastProposalID  uint64
 	prover          *contentProver
+	jobDirs         jobDirSupport
 
 	view             *schedulerView
 	sessions         map[string]*session // by node ID

@@ -11,7 +11,7 @@ import (
 const (
 	maxSampledNodes   = 16384
 	maxSampledDevices = limits.Devices // per node; a sample with more devices is dropped
-	maxSampleListLen  = 256            // interfaces, huge page sizes or links per node
+	maxSampleListLen  = 256            // interfaces, huge page sizes, links or blocked paths per node
 )
 
 // NodeSampleCache stores the latest resource sample of each node. The zero value is ready to use.
@@ -23,7 +23,7 @@ type NodeSampleCache struct {
 
 // Record stores a node's sample. The caller must not modify s afterwards.
 func (n *NodeSampleCache) Record(nodeID string, s *pb.NodeSample) {
-	if s == nil || len(s.Devices) > maxSampledDevices || len(s.Interfaces) > maxSampleListLen || len(s.HugePagesFree) > maxSampleListLen || len(s.Links) > maxSampleListLen {
+	if s == nil || len(s.Devices) > maxSampledDevices || max(len(s.Interfaces), len(s.HugePagesFree), len(s.Links), len(s.BlockedPaths)) > maxSampleListLen {
 		return
 	}
 	n.mu.Lock()

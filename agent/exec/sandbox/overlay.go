@@ -20,7 +20,7 @@ type Overlay struct {
 
 func (o Overlay) mount() error {
 	if o.Lower == "" {
-		return Alias{Source: o.Upper, Target: o.Target}.mount()
+		return View{Alias: Alias{Source: o.Upper, Target: o.Target}}.mountAlias()
 	}
 	var paths []any // a descriptor's path contains no comma or colon, which separate the options
 	for _, dir := range []string{o.Lower, o.Upper, o.Work} {

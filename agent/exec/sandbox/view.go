@@ -9,6 +9,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
+
+	"llmos/agent/taskfs"
 
 	"golang.org/x/sys/unix"
 )
@@ -21,6 +24,36 @@ type View struct {
 	Visible  []string          // paths that stay available below Hidden and Replaced; "" is ignored
 	Alias    Alias             // optional
 	Overlays []Overlay
+	// User looks up the paths that root cannot reach, as on NFS with root_squash. It may be nil.
+	User *syscall.Credential
+}
+
+// realPath returns path without symbolic links.
+func (v View) realPath(path string) (real string, err error) {
+	err = taskfs.AsAgentOrUser(v.User, func() (err error) {
+		real, err = filepath.EvalSymlinks(path)
+		return err
+	})
+	return real, err
+}
+
+// openPath returns an O_PATH descriptor, or -1 and an error.
+func (v View) openPath(path string, flags int) (fd int, err error) {
+	err = taskfs.AsAgentOrUser(v.User, func() (err error) {
+		fd, err = unix.Open(path, flags|unix.O_PATH|unix.O_CLOEXEC, 0)
+		return err
+	})
+	return fd, err
+}
+
+// hide mounts an empty directory at target.
+func (v View) hide(target string) error {
+	fd, err := v.openPath(target, unix.O_DIRECTORY|unix.O_NOFOLLOW)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	return unix.Mount("llmos", descriptorPath(fd), "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755")
 }
 
 // Alias makes a directory available under a second path. Unlike a symbolic link, the second path is
@@ -30,7 +63,8 @@ type Alias struct {
 	Target string // created if necessary; the parent directory must exist
 }
 
-func (a Alias) mount() error {
+func (v View) mountAlias() error {
+	a := v.Alias
 	if a.Target == "" {
 		return nil
 	}
@@ -39,7 +73,7 @@ func (a Alias) mount() error {
 		return fmt.Errorf("open %s: %w", a.Source, err)
 	}
 	defer unix.Close(source)
-	if err := bindMount(source, filepath.Dir(a.Target), a.Target); err != nil {
+	if err := v.bindMount(source, filepath.Dir(a.Target), a.Target); err != nil {
 		return fmt.Errorf("mount %s: %w", a.Target, err)
 	}
 	return nil
@@ -70,7 +104,7 @@ func (v View) mounts() ([]viewMount, error) {
 		// A task may own the last component, and could replace it with a link to a hidden directory.
 		if dir := filepath.Dir(path); dir != parent {
 			parent = dir
-			realParent, _ = filepath.EvalSymlinks(dir)
+			realParent, _ = v.realPath(dir)
 		}
 		if realParent != "" {
 			path = filepath.Join(realParent, filepath.Base(path))
@@ -78,7 +112,7 @@ func (v View) mounts() ([]viewMount, error) {
 		}
 	}
 	cover := func(dir, source string) error {
-		dir, err := filepath.EvalSymlinks(dir)
+		dir, err := v.realPath(dir)
 		if err == nil {
 			all = append(all, viewMount{dir, source})
 		} else if errors.Is(err, fs.ErrNotExist) {
@@ -155,7 +189,7 @@ func (v View) Enter() error {
 		}
 	}
 	if !v.Restricts() {
-		return v.Alias.mount()
+		return v.mountAlias()
 	}
 	unix.Umask(0o022) // affects only this thread, which no longer shares its file system attributes
 	mounts, err := v.mounts()
@@ -174,7 +208,7 @@ func (v View) Enter() error {
 	for _, m := range mounts {
 		fd := -1
 		if m.source != "" {
-			if fd, err = unix.Open(m.source, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0); err != nil && m.covers() {
+			if fd, err = v.openPath(m.source, unix.O_NOFOLLOW); err != nil && m.covers() {
 				return fmt.Errorf("open %s: %w", m.source, err)
 			}
 		}
@@ -184,9 +218,9 @@ func (v View) Enter() error {
 		var err error
 		switch {
 		case m.source == "":
-			err = unix.Mount("llmos", m.target, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755")
+			err = v.hide(m.target)
 		case sources[i] >= 0:
-			err = bindMount(sources[i], cmp.Or(lastMountAbove(mounts[:i], m.target).target, m.target), m.target)
+			err = v.bindMount(sources[i], cmp.Or(lastMountAbove(mounts[:i], m.target).target, m.target), m.target)
 		}
 		if err != nil {
 			return fmt.Errorf("mount %s: %w", m.target, err)
@@ -195,18 +229,18 @@ func (v View) Enter() error {
 	if err := mountPrivateProc(); err != nil {
 		return err
 	}
-	return v.Alias.mount()
+	return v.mountAlias()
 }
 
 // bindMount makes the open file source available at target, which is base or a path below base.
 // It creates the mount point without following symbolic links below base, because another rank
 // may be able to write there.
-func bindMount(source int, base, target string) error {
+func (v View) bindMount(source int, base, target string) error {
 	var st unix.Stat_t
 	if err := unix.Fstat(source, &st); err != nil {
 		return err
 	}
-	at, err := unix.Open(base, unix.O_PATH|unix.O_CLOEXEC, 0)
+	at, err := v.openPath(base, 0)
 	if err != nil {
 		return err
 	}

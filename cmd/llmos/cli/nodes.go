@@ -89,6 +89,9 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse, isNamed bool) {
 		if why := n.GetNode().GetUnfit(); why != "" {
 			a.printf("%s: not accepting new tasks: %s\n", n.Node.Name, sanitizeLine(why))
 		}
+		for _, path := range n.GetSample().GetBlockedPaths() {
+			a.printf("%s: the file system at %s does not respond, so tasks that use it wait; check its file server\n", n.Node.Name, sanitizeLine(path))
+		}
 		if why := n.GetNode().GetUnreached(); why != "" {
 			a.printf("%s: outbound only: the servers cannot connect to %s (%s), so the node runs no multi-node jobs. Allow inbound TCP and UDP on that port, or start the agent with --advertise ADDRESS\n", n.Node.Name, n.Node.Addr, sanitizeLine(why))
 		} else if n.GetNode().GetBehindNat() && len(nodes.Nodes) == 1 {

@@ -1580,10 +1580,12 @@ type Assignment struct {
 	// value is part of their artifact's name.
 	JobSubmittedMs int64 `protobuf:"varint,2360,opt,name=job_submitted_ms,json=jobSubmittedMs,proto3" json:"job_submitted_ms,omitempty"`
 	// The written files only stay on the node.
-	TooManyArtifacts bool         `protobuf:"varint,2361,opt,name=too_many_artifacts,json=tooManyArtifacts,proto3" json:"too_many_artifacts,omitempty"`
-	Hooks            *HookContext `protobuf:"bytes,1902,opt,name=hooks,proto3" json:"hooks,omitempty"` // Set if the node has a prolog or an epilog.
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	TooManyArtifacts bool `protobuf:"varint,2361,opt,name=too_many_artifacts,json=tooManyArtifacts,proto3" json:"too_many_artifacts,omitempty"`
+	// Every node with a shared directory can find a job's directory in the subdirectory .llmos-jobs.
+	NestsJobDir   bool         `protobuf:"varint,2400,opt,name=nests_job_dir,json=nestsJobDir,proto3" json:"nests_job_dir,omitempty"`
+	Hooks         *HookContext `protobuf:"bytes,1902,opt,name=hooks,proto3" json:"hooks,omitempty"` // Set if the node has a prolog or an epilog.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1934,6 +1936,13 @@ func (x *Assignment) GetJobSubmittedMs() int64 {
 func (x *Assignment) GetTooManyArtifacts() bool {
 	if x != nil {
 		return x.TooManyArtifacts
+	}
+	return false
+}
+
+func (x *Assignment) GetNestsJobDir() bool {
+	if x != nil {
+		return x.NestsJobDir
 	}
 	return false
 }
@@ -4131,7 +4140,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xd0\x0f\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xf5\x0f\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4191,7 +4200,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"job_number\x18\xed\x0e \x01(\x04R\tjobNumber\x12)\n" +
 	"\x10job_submitted_ms\x18\xb8\x12 \x01(\x03R\x0ejobSubmittedMs\x12-\n" +
-	"\x12too_many_artifacts\x18\xb9\x12 \x01(\bR\x10tooManyArtifacts\x12,\n" +
+	"\x12too_many_artifacts\x18\xb9\x12 \x01(\bR\x10tooManyArtifacts\x12#\n" +
+	"\rnests_job_dir\x18\xe0\x12 \x01(\bR\vnestsJobDir\x12,\n" +
 	"\x05hooks\x18\xee\x0e \x01(\v2\x15.llmos.v1.HookContextR\x05hooks\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -8967,8 +8967,11 @@ type Progress struct {
 	// task announced no pause.
 	Pause string `protobuf:"bytes,820,opt,name=pause,proto3" json:"pause,omitempty"`
 	// All metrics that the task has reported so far, including values that are not finite.
-	Metrics       *MetricSummary `protobuf:"bytes,1600,opt,name=metrics,proto3" json:"metrics,omitempty"`
-	GpuMeter      *GpuMeter      `protobuf:"bytes,1950,opt,name=gpu_meter,json=gpuMeter,proto3" json:"gpu_meter,omitempty"` // Unset until the utilization of the task's GPUs has been measured.
+	Metrics  *MetricSummary `protobuf:"bytes,1600,opt,name=metrics,proto3" json:"metrics,omitempty"`
+	GpuMeter *GpuMeter      `protobuf:"bytes,1950,opt,name=gpu_meter,json=gpuMeter,proto3" json:"gpu_meter,omitempty"` // Unset until the utilization of the task's GPUs has been measured.
+	// A path of the task whose file system does not respond, usually a mount point. Empty if there is none.
+	BlockedPath   string `protobuf:"bytes,2400,opt,name=blocked_path,json=blockedPath,proto3" json:"blocked_path,omitempty"`
+	SurvivesKill  bool   `protobuf:"varint,2401,opt,name=survives_kill,json=survivesKill,proto3" json:"survives_kill,omitempty"` // A process of the task has not exited after SIGKILL.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9085,6 +9088,20 @@ func (x *Progress) GetGpuMeter() *GpuMeter {
 		return x.GpuMeter
 	}
 	return nil
+}
+
+func (x *Progress) GetBlockedPath() string {
+	if x != nil {
+		return x.BlockedPath
+	}
+	return ""
+}
+
+func (x *Progress) GetSurvivesKill() bool {
+	if x != nil {
+		return x.SurvivesKill
+	}
+	return false
 }
 
 // Sample is a measurement of a task's resource usage.
@@ -9281,7 +9298,9 @@ type NodeSample struct {
 	Interfaces    []*InterfaceSample `protobuf:"bytes,5,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
 	Devices       []*DeviceSample    `protobuf:"bytes,6,rep,name=devices,proto3" json:"devices,omitempty"`
 	// Latest throughput from each other node to this node, sorted by node ID.
-	Links         []*LinkSample `protobuf:"bytes,50,rep,name=links,proto3" json:"links,omitempty"`
+	Links []*LinkSample `protobuf:"bytes,50,rep,name=links,proto3" json:"links,omitempty"`
+	// Paths that tasks have used and whose file systems do not respond, usually mount points.
+	BlockedPaths  []string `protobuf:"bytes,2400,rep,name=blocked_paths,json=blockedPaths,proto3" json:"blocked_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9361,6 +9380,13 @@ func (x *NodeSample) GetDevices() []*DeviceSample {
 func (x *NodeSample) GetLinks() []*LinkSample {
 	if x != nil {
 		return x.Links
+	}
+	return nil
+}
+
+func (x *NodeSample) GetBlockedPaths() []string {
+	if x != nil {
+		return x.BlockedPaths
 	}
 	return nil
 }
@@ -10539,7 +10565,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vspec_sha256\x18\x05 \x01(\fR\n" +
 	"specSha256\x12\x1a\n" +
 	"\brevision\x18A \x01(\x04R\brevision\x12\x19\n" +
-	"\x04user\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\x04user\"\xc8\x03\n" +
+	"\x04user\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\x04user\"\x92\x04\n" +
 	"\bProgress\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x12\n" +
@@ -10552,7 +10578,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\aunready\x18K \x01(\tR\aunready\x12\x15\n" +
 	"\x05pause\x18\xb4\x06 \x01(\tR\x05pause\x122\n" +
 	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryR\ametrics\x120\n" +
-	"\tgpu_meter\x18\x9e\x0f \x01(\v2\x12.llmos.v1.GpuMeterR\bgpuMeter\x1a9\n" +
+	"\tgpu_meter\x18\x9e\x0f \x01(\v2\x12.llmos.v1.GpuMeterR\bgpuMeter\x12\"\n" +
+	"\fblocked_path\x18\xe0\x12 \x01(\tR\vblockedPath\x12$\n" +
+	"\rsurvives_kill\x18\xe1\x12 \x01(\bR\fsurvivesKill\x1a9\n" +
 	"\vValuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\xf8\x02\n" +
@@ -10573,7 +10601,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"work_milli\x18\xb6\x06 \x01(\x03R\tworkMilli\"R\n" +
 	"\x04Rate\x12#\n" +
 	"\x0ein_bytes_per_s\x18\x01 \x01(\x03R\vinBytesPerS\x12%\n" +
-	"\x0fout_bytes_per_s\x18\x02 \x01(\x03R\foutBytesPerS\"\xd9\x02\n" +
+	"\x0fout_bytes_per_s\x18\x02 \x01(\x03R\foutBytesPerS\"\xff\x02\n" +
 	"\n" +
 	"NodeSample\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x124\n" +
@@ -10584,7 +10612,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"interfaces\x18\x05 \x03(\v2\x19.llmos.v1.InterfaceSampleR\n" +
 	"interfaces\x120\n" +
 	"\adevices\x18\x06 \x03(\v2\x16.llmos.v1.DeviceSampleR\adevices\x12*\n" +
-	"\x05links\x182 \x03(\v2\x14.llmos.v1.LinkSampleR\x05links\"v\n" +
+	"\x05links\x182 \x03(\v2\x14.llmos.v1.LinkSampleR\x05links\x12$\n" +
+	"\rblocked_paths\x18\xe0\x12 \x03(\tR\fblockedPaths\"v\n" +
 	"\n" +
 	"LinkSample\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1e\n" +
