@@ -99,7 +99,7 @@ func InstallLinks(dir, program string) (created int, _ error) {
 func (e *nodeEnv) build(gpus []int, layers ...slurm.Env) slurm.Env {
 	env := maps.Clone(e.defaults)
 	for _, layer := range append(layers, e.fixed) {
-		maps.Copy(env, layer)
+		maps.Copy(env, withoutDefaultHostID(layer))
 	}
 	env["PATH"] = e.fixed[EnvLinks] + ":" + env["PATH"]
 	for _, name := range deviceListVariables {
@@ -111,6 +111,15 @@ func (e *nodeEnv) build(gpus []int, layers ...slurm.Env) slurm.Env {
 		env[hipVariable] = joinNumbers(firstNumbers(len(gpus)))
 	}
 	return env
+}
+
+// withoutDefaultHostID removes an NCCL host ID that llmos set, because the ID may belong to another
+// node or job. A user's own value stays.
+func withoutDefaultHostID(env slurm.Env) slurm.Env {
+	if !taskconventions.IsDefaultNCCLHostID(env[taskconventions.EnvNCCLHostID]) {
+		return env
+	}
+	return env.Without(func(name string) bool { return name == taskconventions.EnvNCCLHostID })
 }
 
 func selectDevices(devices []string, positions []int) string {

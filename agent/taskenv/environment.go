@@ -75,6 +75,7 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 	group := rankGroupOf(a, localWorld)
 	port := s.setRankEnv(a, group, set)
 	s.setNetworkInterfaceEnv(a, set)
+	s.setTransportEnv(a, localWorld, set)
 	setThreadCountEnv(a, localWorld, set)
 	s.setNodeEnv(set)
 	for _, v := range seen.variables {

@@ -28,6 +28,8 @@ var envVarSources = map[string]string{
 	"HIP_VISIBLE_DEVICES":                        "AMD, HIP, Environment variables: it counts what ROCR_VISIBLE_DEVICES leaves; ray-project/ray, accelerators/amd_gpu.py wants it",
 	"GLOO_SOCKET_IFNAME":                         "PyTorch, torch.distributed, Choosing the network interface to use; pytorch/gloo#223",
 	"NCCL_SOCKET_IFNAME":                         "NVIDIA, NCCL, Environment Variables: a name after = is taken whole",
+	"NCCL_HOSTID":                                "NCCL, src/misc/utils.cc: getHostHash",
+	"UCX_TLS":                                    "UCX, ucx_info -f",
 	"VLLM_HOST_IP":                               "vLLM, vllm/utils/network_utils.py: get_ip",
 	"OMP_NUM_THREADS":                            "OpenMP 5.2, 21.1.2; PyTorch, torchrun sets 1 for several processes; Slurm, srun --cpus-per-task",
 	"NVIDIA_VISIBLE_DEVICES":                     "NVIDIA, Container Toolkit, Environment variables: void leaves the devices to CDI",

@@ -49,6 +49,14 @@ srun -K sh -c '[ $SLURM_PROCID = 3 ] || exec sleep 600; exit 5' 2>/dev/null; ech
 exit 7`)
 		s.want("sbatch -W -Q -o out job.sh || echo $?; cat out", "7 4 busy 0: 0 1: 0 2: 1 3: 1 2 143")
 	})
+	s.subtest("each node has its own NCCL host ID", func(s *shell) {
+		s.write("hostid.sh", `#!/bin/bash
+#SBATCH -N2 -n4
+srun printenv NCCL_HOSTID | sort -u | wc -l
+srun --export=ALL,NCCL_HOSTID=$NCCL_HOSTID printenv NCCL_HOSTID | sort -u | wc -l
+NCCL_HOSTID=mine srun printenv NCCL_HOSTID | sort -u`)
+		s.want("NCCL_HOSTID=llmos:node:parent-1.e1 sbatch -W -Q -o out hostid.sh; cat out", "2 2 mine")
+	})
 	s.subtest("allocations", func(s *shell) {
 		s.want(`echo hi | srun -N2 sh -c 'echo $SLURM_NODEID $(cat); exit 6' | sort; echo ${PIPESTATUS[1]}`, "0 hi 1 hi 6")
 		s.want(`salloc -N2 -G3 sh -c 'srun printenv SLURM_GPUS_ON_NODE | sort'`, "1 2")

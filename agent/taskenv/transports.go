@@ -1,0 +1,58 @@
+package taskenv
+
+import (
+	"net"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// This file keeps NCCL and UCX from choosing a transport that the sandbox blocks. See "Transports
+// between sandboxes" in DESIGN.md.
+
+// Values of UCX_TLS. A leading "^" excludes the listed transports and keeps all others.
+const (
+	ucxWithoutProcessAccess = "^posix,cma"
+	ucxWithoutSharedMemory  = "^sm"
+)
+
+// setTransportEnv sets the defaults for NCCL and UCX.
+func (s Site) setTransportEnv(a *pb.Assignment, localWorld int, set func(name, value string)) {
+	if !mayCopyEnvBetweenHosts(a, localWorld) {
+		// Tasks share a sandbox if they share an attempt directory.
+		hostID := taskconventions.NCCLHostID(s.NodeID, s.attemptDirName(a))
+		set(taskconventions.EnvNCCLHostID, hostID)
+	}
+	if transports := s.ucxTransports(a); transports != "" {
+		set("UCX_TLS", transports)
+	}
+}
+
+// mayCopyEnvBetweenHosts reports whether the job's own launcher may copy the environment of one
+// host to another, as vLLM does on Ray. A copied host ID would make two hosts look like one.
+func mayCopyEnvBetweenHosts(a *pb.Assignment, localWorld int) bool {
+	if !usesRay(a) && !a.GetSlurm() {
+		return false
+	}
+	attempt := a.GetAttempt()
+	if localWorld >= int(attempt.GetWorldSize()) {
+		return false
+	}
+	// Nodes that connect through a loopback address are agents on one host.
+	host := rendezvousHost(attempt.GetRendezvousHost())
+	return !net.ParseIP(host).IsLoopback()
+}
+
+// ucxTransports returns the default for UCX_TLS, or "" if the task needs no default.
+func (s Site) ucxTransports(a *pb.Assignment) string {
+	if RunsInContainer(a) {
+		apptainer, _ := s.apptainerForImage(a.GetRole().GetImage()) // Prepare reports the error
+		if apptainer == "" {
+			return "" // UCX detects the namespaces of a Docker or Podman container
+		}
+	}
+	if a.GetService() != nil || a.GetServices() != nil {
+		return ucxWithoutSharedMemory
+	}
+	return ucxWithoutProcessAccess
+}
