@@ -66,6 +66,7 @@ func simulatedHostEnv(t *testing.T, visibleGPUs string) []string {
 		t.Fatal(err)
 	}
 	return append(os.Environ(), "LLMOS_CHECK_HOST_PID_NAMESPACE="+namespace, "PATH="+here+":"+os.Getenv("PATH"), "GPUS="+visibleGPUs, "LLMOS_DEVICES_SPEC="+script,
+		"LLMOS_CHECK_SHARED_DIR="+dir, "SUDO_USER=",
 		"LLMOS_CHECK_LIBCUDA="+library, "LLMOS_CHECK_INSTALL=no", "LLMOS_CHECK_SECOND=second", "LLMOS_CHECK_SSH="+here+"/ssh")
 }
 
@@ -125,7 +126,7 @@ func TestGPUCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
 		t.Skip("slow test; run make test-all")
 	}
 	t.Parallel()
-	for _, parts := range []string{"host inventory models domain rows tested numbers shares watchdog", "stranger restart roles hosts"} {
+	for _, parts := range []string{"host inventory models domain rows tested numbers shares watchdog", "stranger restart roles services shared hosts"} {
 		t.Run(parts, func(t *testing.T) {
 			t.Parallel()
 			report, ok := runCheckScript(t, simulatedHostEnv(t, firstGPU+" "+secondGPU), strings.Fields(parts)...)

@@ -71,6 +71,25 @@ relay_job() {
   fi
 }
 
+# sandboxed_user PYTHON: prints nobody if jobs can run PYTHON as that user. The sandbox does not
+# restrict root.
+sandboxed_user() {
+  [ "$(id -u)" = 0 ] || return
+  runuser -u nobody -- "$1" -c '' 2>/dev/null || return
+  echo nobody
+}
+# public_python prints the path of a Python, and prefers a Python that the user nobody can run.
+public_python() {
+  local program
+  for program in "$python" /usr/bin/python3; do
+    if sandboxed_user "$program" >/dev/null; then
+      echo "$program"
+      return
+    fi
+  done
+  echo "$python"
+}
+
 # background LOG COMMAND...: starts a process in its own process group, and sets $started to its
 # PID. Ctrl-C then does not end the server before the server has stopped the tasks.
 background() {
@@ -88,7 +107,8 @@ stop_process() {
 # start_agent [SOCKET]: without SOCKET, the agent uses no container runtime.
 start_agent() {
   LLMOS_TOKEN=$token background "$logs/agent" "$llmos" agent --config "$work/agent.yaml" --data-dir "$work/agent" --listen "$address:$((port + 1))" --join "$address:$port" --name first \
-    --port-range "$task_ports" --stranger-memory 1Gi --timing fast --shutdown-deadline off --engine "${1:-$work/none.sock}" --allow-mount "$jobs:ro"
+    --port-range "$task_ports" --stranger-memory 1Gi --timing fast --shutdown-deadline off --engine "${1:-$work/none.sock}" --allow-mount "$jobs:ro" \
+    ${shared_dir:+--shared-dir "$shared_dir"}
   agent=$started
 }
 

@@ -14,7 +14,7 @@ find_torch() {
 
 install_missing() {
   if selected llama && [ -z "${LLMOS_CHECK_LLAMA:-}" ]; then bash "$root/deploy/jobs/engines.sh"; fi # 200 MB
-  if { selected ranks || selected roles; } && [ -z "$(find_torch)" ]; then
+  if { selected ranks || selected roles || selected services; } && [ -z "$(find_torch)" ]; then
     "$python" -m venv "$work/python" && "$work/python/bin/python" -m pip install -q torch # 3 GB
   fi
 }

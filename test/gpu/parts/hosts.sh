@@ -9,7 +9,8 @@ remote() { timeout 300 "${ssh[@]}" "$second" "$@"; }
 # second host, the cluster listens only on the loopback interface.
 find_addresses() {
   local own other
-  [ -n "$second" ] && selected hosts || return 0
+  [ -n "$second" ] || return 0
+  selected hosts || selected shared || return 0
   # shellcheck disable=SC2016 # the second host expands the variable
   read -r own _ other _ < <(remote 'echo "$SSH_CONNECTION"' 2>"$logs/ssh" </dev/null)
   if [ -z "$other" ]; then
@@ -24,25 +25,27 @@ find_addresses() {
 # The second agent reads its token from standard input. When standard input is closed, the agent
 # stops and its directory is deleted. That also happens if the SSH connection breaks.
 start_second_agent() {
-  local dir token # A join token can be used only once.
+  local flags='' dir token # A join token can be used only once.
   token=$(query "x['token']" token create --role agent)
   secret "$token"
   # shellcheck disable=SC2016 # the second host expands the variables
   dir=$(remote 'd=$(mktemp -d /tmp/llmos-check.XXXXXX) && cat >"$d/llmos" && chmod 755 "$d" "$d/llmos" && echo "$d"' <"$llmos") || return
   record "second host" echo "$(remote "uname -srm; nvidia-smi --query-gpu=name,driver_version --format=csv,noheader
     $dir/llmos agent --check --data-dir $dir/agent" 2>&1 </dev/null)"
+  [ -z "$shared_dir" ] || printf -v flags '%q ' --shared-dir "$shared_dir"
+  rm -f "$logs/second-input" "$logs/second" # an earlier part may have started a second agent
   mkfifo "$logs/second-input"
   set -m
   "${ssh[@]}" "$second" "read -r token
     LLMOS_TOKEN=\$token $dir/llmos agent --data-dir $dir/agent --listen '$second_address:$((port + 4))' --join '$address:$port' --name second \
-      --port-range $((${task_ports%-*} + 100))-${task_ports#*-} --timing fast --engine $dir/none.sock </dev/null &
+      --port-range $((${task_ports%-*} + 100))-${task_ports#*-} --timing fast --engine $dir/none.sock $flags </dev/null &
     cat >/dev/null; kill \$!; wait; rm -rf $dir" <"$logs/second-input" >>"$logs/second" 2>&1 &
   second_agent=$!
   set +m
   exec 9>"$logs/second-input"
   echo "$token" >&9
   joined() { [ "$(node "any(d['health'] == 'DEVICE_HEALTH_OK' for d in n['devices'])" second)" = True ]; }
-  settled() { joined || grep -q '^llmos: ' "$logs/second"; }
+  settled() { joined || grep -qs '^llmos: ' "$logs/second"; }
   within 150 settled
   joined || { grep '^llmos: ' "$logs/second" || tail -n 1 "$logs/second"; false; }
 }

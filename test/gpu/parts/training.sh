@@ -10,6 +10,9 @@ part_ranks() {
   local id claim="two ranks on two GPUs run an all-reduce with NCCL"
   needs_gpus 1 "$claim" && needs_torch "$claim" || return
   if needs_gpus 2 "$claim"; then
+    id=$(start --name torchrun --gpus 2 --memory 16Gi -e NCCL_DEBUG=INFO -- "$torch" -m torch.distributed.run "$jobs/ranks.py")
+    check "torchrun runs an all-reduce with NCCL in one task with two GPUs" succeeds "$id" 180
+    record_transports "$id"
     id=$(start --name ranks --tasks 2 --gpus 1 --memory 8Gi -e NCCL_DEBUG=INFO -- "$torch" "$jobs/ranks.py")
   else
     claim="two ranks with half a GPU each run an all-reduce with NCCL"
@@ -24,15 +27,11 @@ part_ranks() {
 }
 
 part_roles() {
-  local gpus trainers id user='' program=$python claim="a torchrun trainer runs beside a role that does not train"
+  local gpus trainers id user program claim="a torchrun trainer runs beside a role that does not train"
   needs_gpus 1 "a job with two roles" || return
   gpus=$(($(gpu_count) > 1))
-  # The sandbox does not restrict root, so the roles run as nobody if possible.
-  if [ "$(id -u)" = 0 ]; then
-    for program in "$python" /usr/bin/python3 "$python"; do
-      if runuser -u nobody -- "$program" -c '' 2>/dev/null; then user=nobody && break; fi
-    done
-  fi
+  program=$(public_python)
+  user=$(sandboxed_user "$program")
   cat >"$work/peers.yaml" <<EOF
 name: peers
 within: node
