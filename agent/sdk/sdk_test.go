@@ -93,7 +93,12 @@ func TestPythonCollectivesRunAcrossLocalRanks(t *testing.T) {
 // whose LOCAL_RANK is 0.
 func TestOldSDKsWorkWithCurrentCollectiveHub(t *testing.T) {
 	for _, r := range releases.All() {
-		t.Run(r.Commit, func(t *testing.T) { testReleasedSDK(t, r.Commit) })
+		t.Run(r.Commit, func(t *testing.T) {
+			if testing.Short() && r.Commit != releases.Latest().Commit {
+				t.Skip("make test-all also tests the earlier releases")
+			}
+			testReleasedSDK(t, r.Commit)
+		})
 	}
 }
 

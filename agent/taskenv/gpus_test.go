@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"text/tabwriter"
 
@@ -24,7 +25,8 @@ func TestMain(m *testing.M) {
 	}
 	if len(os.Args) > 2 && os.Args[1] == "look" {
 		code := gpuProbeMain(os.Args[2])
-		os.Exit(code)
+		// In a race build, os.Exit sleeps for one second, because tasks do not inherit GORACE.
+		syscall.Exit(code)
 	}
 	os.Exit(m.Run())
 }

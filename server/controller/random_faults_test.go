@@ -14,7 +14,7 @@ import (
 func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	seeds := 25
 	if testing.Short() {
-		seeds = 10
+		seeds = 3
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { simulateJobsWithFaults(t, int64(seed)) })

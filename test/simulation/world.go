@@ -11,6 +11,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
@@ -43,6 +44,10 @@ type Suite struct {
 // RunSeeds runs the seeds that the flags select, and returns the number of trace lines of each kind.
 // The result is nil if too few seeds ran to judge their coverage.
 func (s Suite) RunSeeds(t *testing.T) map[string]int {
+	// A simulation has a small heap and allocates quickly, so fewer collections save CPU time.
+	previousPercent := debug.SetGCPercent(400)
+	defer debug.SetGCPercent(previousPercent)
+
 	if *onlySeed >= 0 {
 		t.Log("\n" + strings.Join(s.runSeed(t, *onlySeed).trace, "\n"))
 		return nil

@@ -144,7 +144,12 @@ func reissueCertificates(t *testing.T, dir string) {
 // release. Every object must be present, and the jobs must continue.
 func TestDataDirsOfOldReleasesLoadCompletely(t *testing.T) {
 	for _, r := range releases.All() {
-		t.Run(r.Commit, func(t *testing.T) { checkClusterFromFixtureIsIntact(t, r) })
+		t.Run(r.Commit, func(t *testing.T) {
+			if testing.Short() && r.Commit != releases.Latest().Commit {
+				t.Skip("make test-all also tests the earlier releases")
+			}
+			checkClusterFromFixtureIsIntact(t, r)
+		})
 	}
 }
 

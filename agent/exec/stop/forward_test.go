@@ -18,11 +18,15 @@ func TestForwardedSignalSkipsCommandThatShellIsStarting(t *testing.T) {
 	// The loop prints the PID of the shell that sets the trap, which may be a subshell.
 	const loop = `trap : USR1; read -r pid rest </proc/self/stat; echo $pid; while :; do /bin/true; done`
 	scripts := map[string]string{"shell": loop, "subshell": "trap : USR1; (" + loop + "); exit"}
+	signals := 200
+	if testing.Short() {
+		signals = 20
+	}
 	for _, shell := range []string{"sh", "bash"} {
 		for name, script := range scripts {
 			t.Run(shell+"/"+name, func(t *testing.T) {
 				root, want := startShell(t, shell, script)
-				for i := range 200 {
+				for i := range signals {
 					var got []int
 					ForwardSignal(ListProcessTrees(root, true, nil, unix.SIGUSR1), unix.SIGUSR1, false, func(p *Process, _ unix.Signal) {
 						got = append(got, p.PID)
