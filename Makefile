@@ -112,10 +112,19 @@ test-unprivileged: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## like make t
 E2E_HALF := '^Test[A-K]'
 # These packages also mostly wait. They take the place of the half that finishes first.
 MOSTLY_IDLE := $(addprefix llmos/test/,cluster copies notify serve upgrade usage)
+TEST_GROUPS := --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-mostly-idle
 
 test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv ## run vet and all tests, including the slow tests and a short chaos run
 	go vet ./...
-	@$(MAKE) --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-mostly-idle
+	@$(MAKE) $(TEST_GROUPS)
+
+# Other CI steps run every test of these packages. `make check` runs llmos/test, and `make e2e-frameworks` runs llmos/agent/sdk.
+# `make test` and `make race SHORT=1` run the packages that have no slow tests.
+COVERED_IN_CI = llmos/test llmos/agent/sdk $(filter-out $(BLACK_BOX) $(STATIC_CHECKS),$(shell .ci/fast-packages))
+
+# test-remaining is the part of test-all that no other CI step runs.
+test-remaining: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv
+	@$(MAKE) $(TEST_GROUPS) OMITTED_PACKAGES='$(COVERED_IN_CI)'
 
 test-e2e-1:
 	@$(GO_TEST) -run $(E2E_HALF) ./test/e2e
@@ -124,7 +133,7 @@ test-e2e-2:
 	@$(GO_TEST) -skip $(E2E_HALF) ./test/e2e
 
 test-others:
-	@$(GO_TEST) $(filter-out %/test/e2e %/test/crossbuild $(MOSTLY_IDLE),$(PACKAGES))
+	@$(GO_TEST) $(filter-out %/test/e2e %/test/crossbuild $(MOSTLY_IDLE) $(OMITTED_PACKAGES),$(PACKAGES))
 
 test-mostly-idle:
 	@$(GO_TEST) -p 1 $(MOSTLY_IDLE)
@@ -149,11 +158,11 @@ check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, st
 	$(RUFF)/bin/ruff check --no-cache
 	$(CONSOLE)/build --check
 	test/lint/run $(MYPY)
-	go vet ./...
-	go tool staticcheck ./...
+	$(FAST_BUILD) go vet ./...
+	GOGC=400 GOMEMLIMIT=3GiB go tool staticcheck ./...
 	@test -z "$$(gofmt -l $$(git ls-files '*.go' | grep -v '\.pb\.go$$'))" || { echo "not formatted:"; gofmt -l .; exit 1; }
-	go test -count=1 ./test/crossbuild
-	go test ./test
+	go test -count=1 -vet=off ./test/crossbuild
+	go test -count=1 -vet=off ./test
 
 # These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
 BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos %/test/tenants %/test/crossbuild %/test/gpu %/test/laptop %/test/sbatch %/test/pools %/test/checkpoints
@@ -424,8 +433,10 @@ e2e-serve: programs ## test SmolLM2-135M and services with real clients, a brows
 	@deploy/jobs/engines.sh --clients
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout $(if $(SEQUENCES),2h,15m) ./test/serve
 
+# The skipped tests read stored data and do not depend on BASE. `make test-all` runs them.
 e2e-upgrade: programs ## build the latest release and upgrade a running cluster of it (BASE=COMMIT for an earlier release in test/releases/releases.txt)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_BASE=$(or $(BASE),$(LATEST_RELEASE)) LLMOS_TEST_UPGRADE=1 go test -count=1 -v -timeout 20m ./test/upgrade
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_BASE=$(or $(BASE),$(LATEST_RELEASE)) LLMOS_TEST_UPGRADE=1 go test -count=1 -v -timeout 20m \
+		-skip '^TestDataDirsOfOldReleases|^TestJobResumesFrom.*OfOldRelease$$' ./test/upgrade
 
 e2e-slurm: build ## run llmos slurm cluster as an ordinary user under real Slurm; needs root and the packages that test/slurm/cluster names (TESTS=PATTERN)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/slurm/cluster -run '$(TESTS)' ./test/slurm
@@ -478,4 +489,4 @@ clean: ## remove bin/
 	rm -rf $(BIN)
 
 # Every target with a help line is phony.
-.PHONY: image-tools programs test-e2e-1 test-e2e-2 test-others test-mostly-idle $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
+.PHONY: image-tools programs test-remaining test-e2e-1 test-e2e-2 test-others test-mostly-idle $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
