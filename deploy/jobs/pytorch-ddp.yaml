@@ -1,10 +1,10 @@
-# Runs your own train.py with PyTorch's DistributedDataParallel. You do not need torchrun, because
-# llmos sets RANK, LOCAL_RANK, WORLD_SIZE, LOCAL_WORLD_SIZE, MASTER_ADDR, MASTER_PORT and
-# CUDA_VISIBLE_DEVICES for each task. In your script, call:
+# Runs your own train.py with PyTorch's DistributedDataParallel. The job has one task for each node,
+# and torchrun starts one process for each GPU. torchrun needs no flags. In your script, call:
 #
+#   torch.cuda.set_device(int(os.environ["LOCAL_RANK"]))
 #   torch.distributed.init_process_group("nccl", init_method="env://")
 #
-# CUDA_VISIBLE_DEVICES lists only the task's own GPUs. Each task here has one GPU, so use cuda:0.
+# Set count to the number of nodes, and gpus to the number of GPUs in a node.
 #
 # Save checkpoints only on rank 0. Write each checkpoint to a temporary name in
 # $LLMOS_CHECKPOINT_DIR, and then use os.rename to give it a name that contains the step, such as
@@ -19,9 +19,9 @@ retries: 2
 checkpoint: {every: 10m, keep: 3, ranks: first}
 roles:
   - name: worker
-    count: 8
-    command: [/usr/bin/env, python3, train.py]
+    count: 2
+    command: [torchrun, train.py]
     workdir: .                    # run in the directory of this file, which must contain train.py
     env: {NCCL_DEBUG: WARN}
-    resources: {cpu: 4, memory: 32Gi, gpus: 1, gpu_memory: 40Gi}
+    resources: {cpu: 16, memory: 128Gi, gpus: 4, gpu_memory: 40Gi}
     grace: 30s

@@ -32,7 +32,7 @@ be preempted. If the job would be pending, the command shows the reason and the 
 For a job with uploaded code, the command also shows the files, the dependency file and the Python version.
 
 The command accepts the same job file and job flags as "llmos run".`,
-		Example: "  llmos plan train.yaml\n  llmos plan -n 8 --gpus 1 -- python train.py",
+		Example: "  llmos plan train.yaml\n  llmos plan -n 2 --gpus 8 -- torchrun train.py",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
 				return invalidInputf("llmos plan takes one job file, but got %d arguments", len(args)).Hint("plan one file at a time, as in: llmos plan %s", args[0])

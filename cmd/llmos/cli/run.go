@@ -59,12 +59,12 @@ use "llmos runs".
 
 Example job file:
   name: train                # default: derived from the file name
-  command: [python, train.py]
+  command: [torchrun, train.py]
   count: 4                   # number of tasks, started together; a range such as 2..8 is elastic
   workdir: .                 # relative to the job file
   env: {EPOCHS: 10}
   retries: 2
-  resources: {cpu: 4, memory: 32Gi, gpus: 1}   # per task
+  resources: {cpu: 4, memory: 32Gi, gpus: 8}   # per task
 
 Other job file fields include queue, priority, after, array, sweep, cron, time_limit, expected, deadline,
 preemptible, checkpoint, resume, where, within, spread, near, apart, reservation and may. To run
@@ -83,9 +83,9 @@ func (a *app) runCommand() *cobra.Command {
 			"  llmos run --resume train-1@1200 train.yaml\n" +
 			"  llmos run prepare.yaml train.yaml\n" +
 			"  llmos run --wait -- python train.py\n" +
-			"  llmos run -n 4 --gpus 1 --cpu 2 --memory 16Gi --follow -- python train.py --lr 3e-4\n" +
+			"  llmos run -n 2 --gpus 8 --cpu 8 --memory 64Gi --follow -- torchrun train.py --lr 3e-4\n" +
 			"  llmos run --image vllm/vllm-openai --gpus 1 --mount /models -- --model /models/qwen3\n" +
-			"  llmos run --gpus 2..8 --queue vision --time-limit 6h -- python train.py\n" +
+			"  llmos run -n 2..8 --gpus 8 --queue vision --time-limit 6h -- torchrun train.py\n" +
 			"  llmos run --array 100:10 --after prepare -- python sweep.py\n" +
 			"  llmos run --array 1-5,8,10-20:2%4 --after align:each -- python count.py\n" +
 			"  llmos run --param lr=1e-3,1e-4 --param layers=2,4 -- python train.py --lr '${LLMOS_PARAM_LR}'\n" +
