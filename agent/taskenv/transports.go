@@ -29,9 +29,11 @@ func (s Site) setTransportEnv(a *pb.Assignment, localWorld int, set func(name, v
 }
 
 // mayCopyEnvBetweenHosts reports whether the job's own launcher may copy the environment of one
-// host to another, as vLLM does on Ray. A copied host ID would make two hosts look like one.
+// host to another, as vLLM does on Ray. A copied host ID would make two hosts look like one. Any
+// job can start Ray itself, so only a trainer that needs the ID for its services is exempt.
 func mayCopyEnvBetweenHosts(a *pb.Assignment, localWorld int) bool {
-	if !usesRay(a) && !a.GetSlurm() {
+	ownsServices := a.GetServices() != nil && a.GetService() == nil
+	if ownsServices && !usesRay(a) && !a.GetSlurm() {
 		return false
 	}
 	attempt := a.GetAttempt()

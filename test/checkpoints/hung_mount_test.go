@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/fixture"
 	"llmos/test/rig"
@@ -58,7 +59,7 @@ outputs: [{path: model, artifact: model}]
 	c.WaitForStdout("the file system at "+mount+" does not respond", "nodes")
 	c.MustRun("run", "--wait", "--gpus", "3", "--workdir", local, "--", "true")
 	for _, job := range jobs {
-		c.WaitForJob(job, "the job's end", func(v *pb.JobView) bool { return v.Job.EndedMs != 0 })
+		c.WaitForJob(job, "the job's end", func(v *pb.JobView) bool { return state.IsJobFinished(v.Job.State) })
 	}
 	if why := c.MustRun("why", "program"); strings.Contains(why, "does not respond") {
 		t.Errorf("llmos why for an ended job printed %q, want no blocked path", why)

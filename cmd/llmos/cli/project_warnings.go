@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"llmos/cmd/llmos/project"
 	"llmos/cmd/llmos/submit"
@@ -41,7 +42,7 @@ func (p *jobPreparer) warnAboutUninstalledDependencies(role *pb.RoleSpec) {
 	case local.Setup == "" && jobspec.FindInput(role, pb.InputUse_INPUT_USE_ENVIRONMENT) != nil:
 		return
 	}
-	file := project.DependencyFile(dir)
+	file := dependencyFileIfResponsive(dir)
 	if file == "" || installsDependencies(role, local.Setup, file) {
 		return
 	}
@@ -71,4 +72,19 @@ func installsDependencies(role *pb.RoleSpec, setup, file string) bool {
 		return true
 	}
 	return strings.Contains(setup+" "+strings.Join(role.Command, " "), file)
+}
+
+// dependencyLookupTimeout limits a lookup that only serves a warning.
+const dependencyLookupTimeout = 5 * time.Second
+
+// dependencyFileIfResponsive is like project.DependencyFile, but returns "" for a hung mount.
+func dependencyFileIfResponsive(dir string) string {
+	found := make(chan string, 1)
+	go func() { found <- project.DependencyFile(dir) }()
+	select {
+	case file := <-found:
+		return file
+	case <-time.After(dependencyLookupTimeout):
+		return ""
+	}
 }

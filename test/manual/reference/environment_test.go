@@ -81,7 +81,7 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_PEER_ADDRS_NAME", withListedRole, "The comma-separated `HOST:PORT` addresses of a named port on all tasks of a role, in index order."},
 		{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME", "The job has several tasks, and a network interface has the node's advertised address.",
 			"The network interface through which other ranks reach the node. If the agent's own environment sets the variable, every job with several tasks gets the agent's value instead of the detected interface."},
-		{"NCCL_HOSTID", "Always, except in a Ray or Slurm job on several hosts.",
+		{"NCCL_HOSTID", "The job runs on one host, or has services and does not use Ray.",
 			"An ID that the tasks of one attempt on one node share. NCCL treats [other jobs on the node](frameworks.md#nccl-and-ucx-between-jobs) as separate hosts."},
 		{"UCX_TLS", "The task does not run in Docker or Podman.",
 			"The transports that UCX may use: `^sm` in a service or a job with services, and `^posix,cma` in other jobs."},
