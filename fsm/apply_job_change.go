@@ -67,6 +67,12 @@ func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 			}
 			continue
 		}
+		if text := c.Change.GetSlurm().GetStepError(); text != "" && txn.Supports(stateversion.SlurmStepErrors) {
+			if f := a.recordSlurmStepError(job, text); f != nil {
+				return f
+			}
+			continue
+		}
 		k := &jobChanger{applier: a, txn: txn, change: c.Change, user: c.User, changedSpecs: map[*pb.JobSpec]*pb.JobSpec{}, outputs: outputIndex{}}
 		if f := k.applyToJob(job); f != nil {
 			return f

@@ -143,3 +143,13 @@ func (a *applier) recordSlurmSteps(job *pb.Job, steps []*pb.SlurmStep) *pb.Fault
 	next.SlurmSteps = steps
 	return a.txn.PutJob(next)
 }
+
+// recordSlurmStepError stores why a step of a job failed.
+func (a *applier) recordSlurmStepError(job *pb.Job, text string) *pb.Fault {
+	if job.Spec.Slurm == nil || state.IsParentJob(job) || state.IsJobFinished(job.State) {
+		return fieldConflictError("slurm.step_error", "", "job %s is not an unfinished Slurm job", job.Id)
+	}
+	next := state.CopyJob(job)
+	next.SlurmStepError = truncateText(text)
+	return a.txn.PutJob(next)
+}

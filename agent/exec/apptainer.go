@@ -29,6 +29,10 @@ func newApptainerLaunchConfig(files *taskfs.Dir, dir string, spec Spec) (launchC
 		if wrong := container.DiagnoseImageFile(files, spec.Image, userDisplayName(spec.User), spec.NodeName); wrong != "" {
 			return l, newStartError(ExitCannotStart, "%s", wrong)
 		}
+		var err error
+		if c.Binds, err = container.SquashFSEnvMounts(files, spec.Image, dir); err != nil {
+			return l, newStartError(ExitCannotStart, "cannot prepare image %s on node %s: %v", spec.Image, spec.NodeName, err)
+		}
 	}
 	if c.Workdir == "" {
 		c.Workdir = spec.defaultWorkdir(dir)
@@ -61,25 +65,27 @@ func (s *shim) pullApptainerImage(l launchConfig) (o stopCause, startErr *startE
 	if l.apptainer == nil || taskconventions.IsImageFile(s.spec.Image) {
 		return o, nil
 	}
-	f, k := newApptainerPull(s.dir, s.spec, l.credential), &containerTask{shim: s}
-	return s.runCancelable(func(ctx context.Context) *startError {
-		files, err := taskFileAccess(s.dir, s.spec).Root()
-		if err != nil {
-			return newStartError(ExitCannotStart, "the task was not started on node %s: %v", s.spec.NodeName, err)
-		}
-		defer files.Close()
-		if f.IsCached(files) {
-			return nil
-		}
-		s.logNotice("pulling image " + s.spec.Image)
-		if l.credential == nil {
-			f.RegistryAuth = container.LookupRegistryAuth(ctx, s.spec.Image, s.logNotice)
-		}
-		s.status.update(true, func(st *Status) { st.WaitReason = taskconventions.PullingImage + s.spec.Image })
-		defer s.status.update(true, func(st *Status) { st.WaitReason = "" })
-		if err := k.retryTransient(ctx, func() error { return f.Run(ctx, files) }); err != nil {
-			return newStartError(ExitCannotStart, "image %s is not on node %s and could not be pulled: %v", s.spec.Image, s.spec.NodeName, err)
-		}
+	return s.runCancelable(func(ctx context.Context) *startError { return s.pullIfMissing(ctx, s.spec, l.credential) })
+}
+
+func (s *shim) pullIfMissing(ctx context.Context, spec Spec, credential *syscall.Credential) *startError {
+	f, k := newApptainerPull(s.dir, spec, credential), &containerTask{shim: s}
+	files, err := taskFileAccess(s.dir, spec).Root()
+	if err != nil {
+		return newStartError(ExitCannotStart, "the task was not started on node %s: %v", spec.NodeName, err)
+	}
+	defer files.Close()
+	if f.IsCached(files) {
 		return nil
-	})
+	}
+	s.logNotice("pulling image " + spec.Image)
+	if credential == nil {
+		f.RegistryAuth = container.LookupRegistryAuth(ctx, spec.Image, s.logNotice)
+	}
+	s.status.update(true, func(st *Status) { st.WaitReason = taskconventions.PullingImage + spec.Image })
+	defer s.status.update(true, func(st *Status) { st.WaitReason = "" })
+	if err := k.retryTransient(ctx, func() error { return f.Run(ctx, files) }); err != nil {
+		return newStartError(ExitCannotStart, "image %s is not on node %s and could not be pulled: %v", spec.Image, spec.NodeName, err)
+	}
+	return nil
 }

@@ -35,6 +35,8 @@ type execWireRequest struct {
 	Terminal bool     `json:"terminal"`         // stdin is a terminal and becomes the controlling terminal
 	Signal   int      `json:"signal,omitempty"` // instead of running a command, signal the processes that handle this signal
 	Force    bool     `json:"force,omitempty"`  // deliver Signal even if no process handles the signal
+
+	Container *StepContainer `json:"container,omitempty"` // instead of running a command, start this container
 }
 
 // execWireResponse is a response from the shim. The first response has Started or Error set. After
@@ -131,6 +133,11 @@ func (s *shim) handleExec(c *net.UnixConn) {
 	}
 	if k := s.container.Load(); k != nil {
 		k.handleExec(c, request, files)
+		return
+	}
+	if request.Container != nil {
+		s.hasStepContainers.Store(true)
+		s.handleStepContainer(c, *request.Container)
 		return
 	}
 	spec := s.spec

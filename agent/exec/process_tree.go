@@ -26,9 +26,10 @@ type processTree struct {
 	reaped bool
 	status unix.WaitStatus
 
-	mu    sync.Mutex                     // held while reaping, and while starting or signaling exec commands
-	execs map[int]chan<- unix.WaitStatus // unreaped exec commands, by PID
-	empty bool                           // no children remain, so a new child would never be reaped
+	mu      sync.Mutex                     // held while reaping, and while starting or signaling exec commands
+	execs   map[int]chan<- unix.WaitStatus // unreaped exec commands, by PID
+	members map[int]bool                   // the entries of execs that are stopped and suspended with the task
+	empty   bool                           // no children remain, so a new child would never be reaped
 }
 
 // startExec calls fork to start an exec command. The command's wait status is sent to ended, which
@@ -48,6 +49,19 @@ func (t *processTree) startExec(ended chan<- unix.WaitStatus, fork func() (int, 
 	}
 	t.execs[pid] = ended
 	return pid, nil
+}
+
+// startMember is like startExec for a process that is part of the task.
+func (t *processTree) startMember(ended chan<- unix.WaitStatus, fork func() (int, error)) error {
+	_, err := t.startExec(ended, func() (int, error) {
+		pid, err := fork()
+		if t.members == nil {
+			t.members = map[int]bool{}
+		}
+		t.members[pid] = err == nil
+		return pid, err
+	})
+	return err
 }
 
 // signalExec signals the process group of an exec command, unless the command has been reaped.
@@ -85,6 +99,7 @@ func (t *processTree) reapChildren() (ended, empty bool) {
 		}
 		if exec := t.execs[pid]; exec != nil {
 			delete(t.execs, pid)
+			delete(t.members, pid)
 			exec <- status
 		}
 	}
@@ -95,7 +110,7 @@ func (t *processTree) listProcesses(sig unix.Signal) []*stop.Process {
 	exec := func(pid int) bool {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		return t.execs[pid] != nil
+		return t.execs[pid] != nil && !t.members[pid]
 	}
 	return stop.ListProcessTrees(os.Getpid(), false, exec, sig)
 }

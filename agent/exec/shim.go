@@ -117,6 +117,9 @@ type shim struct {
 	apptainerStderr container.ApptainerStderr // Apptainer's own error output
 	leaveQueueTable func()                    // nil unless the task may have an entry in the host's queue table
 
+	steps             stepThread
+	hasStepContainers atomic.Bool // the shim has a thread and possibly a pull that belong to the task
+
 	lease     atomic.Pointer[leaseKeeper]                   // nil if the task has no lease yet
 	container atomic.Pointer[containerTask]                 // nil unless the task's container has started
 	metrics   atomic.Pointer[taskconventions.MetricSummary] // written only by the goroutine that copies stdout
@@ -161,7 +164,7 @@ func (s *shim) runTask(agent *agentConn, unsynced *deferredSyncer) (code int, fr
 	s.status.close()
 	listener.Close()
 	_ = os.Remove(filepath.Join(s.dir, controlSocketFile))
-	return 0, err == nil && s.spec.Image == "" && s.spec.Secrets.Dir == "" && !s.spec.isBoundToAttempt()
+	return 0, err == nil && s.spec.Image == "" && s.spec.Secrets.Dir == "" && !s.spec.isBoundToAttempt() && !s.hasStepContainers.Load()
 }
 
 func newSelfClaim() shimClaim {

@@ -1,6 +1,7 @@
 package slurmnode
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -22,14 +24,15 @@ import (
 )
 
 const (
-	// killWait is the time between SIGTERM and SIGKILL, as in Slurm's default configuration.
-	killWait = 30 * time.Second
+	// defaultGrace applies if an older server or node sends no grace period.
+	defaultGrace = 30 * time.Second
 
-	ownerTimeout     = time.Minute // an allocation ends if its command is disconnected for this long
-	lookupTimeout    = 5 * time.Second
-	clusterTimeout   = 5 * time.Second // for a request to the servers
-	broadcastTimeout = 15 * time.Second
-	maxBroadcasts    = 128 // concurrent requests to other nodes, and concurrent lookups
+	ownerTimeout      = time.Minute // an allocation ends if its command is disconnected for this long
+	lookupTimeout     = 5 * time.Second
+	clusterTimeout    = 5 * time.Second // for a request to the servers
+	broadcastTimeout  = 15 * time.Second
+	maxStepErrorBytes = 512
+	maxBroadcasts     = 128 // concurrent requests to other nodes, and concurrent lookups
 )
 
 // head is the additional state of rank 0.
@@ -42,6 +45,9 @@ type head struct {
 	siteEnv slurm.Env // defaults for all nodes of the job
 	steps   *stepTable
 	script  *script // nil for an allocation without a script
+
+	stepError       atomic.Pointer[string] // the attempt's first
+	isErrorRecorded atomic.Bool
 
 	owners   chan int  // changes of the number of connected owners
 	released chan exit // from the owner of an allocation
@@ -113,6 +119,10 @@ func forEachConcurrently(n int, do func(i int)) {
 // rank0 returns the value of EnvJob.
 func (h *head) rank0() string { return strconv.FormatUint(h.job.Number, 10) + " " + h.addrs[0] }
 
+func (h *head) grace() time.Duration {
+	return cmp.Or(time.Duration(h.job.GraceMs)*time.Millisecond, defaultGrace)
+}
+
 // run returns the job's exit code after the script or the allocation has ended.
 func (h *head) run(signals <-chan os.Signal) (int, error) {
 	ended := h.released
@@ -121,7 +131,7 @@ func (h *head) run(signals <-chan os.Signal) (int, error) {
 			return exitSetupFailed, err
 		}
 		h.steps.startBatch()
-		go func() { ended <- h.script.wait() }()
+		go func() { ended <- h.script.started().wait() }()
 	} else if !slurm.Values(h.job.Spec.Options).Has("no-shell") {
 		go h.watchOwners()
 	}
@@ -142,17 +152,17 @@ func (h *head) run(signals <-chan os.Signal) (int, error) {
 	}
 }
 
-// stop sends SIGTERM to the script and to the tasks on this node. The other nodes get the signal from
+// stop stops the script and the tasks on this node. The other nodes get the signal from
 // their agents.
 func (h *head) stop(stopping *sync.WaitGroup) {
 	h.steps.close()
-	stopping.Go(func() { h.node.endLaunches(syscall.SIGTERM) })
+	stopping.Go(h.node.stopLaunches)
 	stopping.Go(func() { h.steps.awaitIdle() })
 	if h.script == nil {
 		h.release(exit{})
 		return
 	}
-	h.script.signal(syscall.SIGTERM, true)
+	h.script.started().stop(h.grace())
 	stopping.Go(func() {
 		h.script.printError(fmt.Sprintf("slurmstepd: error: *** JOB %d ON %s CANCELLED AT %s%s ***\n", h.job.Number, h.hosts[0], time.Now().Format(slurm.TimeLayout), h.stopCause()))
 	})
@@ -215,10 +225,11 @@ func (h *head) finish(result exit, stopped bool) int {
 	if !stopped {
 		others.Go(func() { dismissed = h.broadcast(&request{Dismiss: true}) })
 	}
-	h.node.endLaunches(syscall.SIGKILL)
+	h.node.killLaunches()
 	if h.script != nil {
 		h.script.cleanUp()
 	}
+	h.recordStepError()
 	h.recordSteps(result)
 	others.Wait()
 	switch {
@@ -237,12 +248,31 @@ func (h *head) recordSteps(result exit) {
 	if len(steps) == 0 || len(steps) == 1 && steps[0].Id == slurm.BatchStep && result.Signal == 0 && h.job.Restarts == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), clusterTimeout)
-	defer cancel()
-	req := &pb.UpdateJobsRequest{JobIds: []string{os.Getenv("LLMOS_JOB_ID")}, Change: &pb.JobChange{Slurm: &pb.SlurmChange{Steps: steps}}}
-	if _, err := h.cluster().UpdateJobs(ctx, req); err != nil {
+	if err := h.updateJob(&pb.SlurmChange{Steps: steps}); err != nil {
 		fmt.Fprintf(os.Stderr, "llmos: cannot record the job's steps for sacct: %v\n", err)
 	}
+}
+
+// noteStepError records the first step error of the attempt.
+func (h *head) noteStepError(text string) {
+	text = truncate("in attempt "+os.Getenv("LLMOS_EPOCH")+", "+slurm.Printable(text), maxStepErrorBytes)
+	if h.stepError.CompareAndSwap(nil, &text) {
+		h.recordStepError()
+	}
+}
+
+func (h *head) recordStepError() {
+	if text := h.stepError.Load(); text != nil && !h.isErrorRecorded.Load() {
+		err := h.updateJob(&pb.SlurmChange{StepError: *text})
+		h.isErrorRecorded.Store(err == nil)
+	}
+}
+
+func (h *head) updateJob(change *pb.SlurmChange) error {
+	ctx, cancel := context.WithTimeout(context.Background(), clusterTimeout)
+	defer cancel()
+	_, err := h.cluster().UpdateJobs(ctx, &pb.UpdateJobsRequest{JobIds: []string{os.Getenv("LLMOS_JOB_ID")}, Change: &pb.JobChange{Slurm: change}})
+	return err
 }
 
 func (h *head) release(result exit) {
@@ -278,6 +308,9 @@ func (h *head) handle(c *conn, req *request) error {
 			return err
 		}
 		return c.send(&message{Kind: kindDone})
+	case req.StepError != "":
+		h.noteStepError(req.StepError)
+		return c.send(&message{Kind: kindDone})
 	case req.Step != nil:
 		return h.serveStep(c, req.Step)
 	case req.Own && h.script == nil:
@@ -308,7 +341,7 @@ func (h *head) serveStep(c *conn, req *stepRequest) error {
 	if err != nil {
 		return err
 	}
-	g := &grant{ID: step.id, Step: step.layout, Hosts: h.hosts, Addrs: h.addrs, Env: slurm.JobEnv(h.job, h.hosts), SiteEnv: h.siteEnv}
+	g := &grant{ID: step.id, Grace: h.grace(), Step: step.layout, Hosts: h.hosts, Addrs: h.addrs, Env: slurm.JobEnv(h.job, h.hosts), SiteEnv: h.siteEnv}
 	if g.Env[EnvJob] = h.rank0(); h.script != nil {
 		g.Defaults = h.script.defaults
 	}

@@ -2,16 +2,16 @@ package slurmnode
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
-	"os/exec"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
-	"github.com/creack/pty"
 	"golang.org/x/sys/unix"
 
 	"llmos/proto/slurm"
@@ -23,39 +23,50 @@ const flushTimeout = 5 * time.Second
 // launch is the part of a step that runs on this node.
 type launch struct {
 	*launchRequest
-	conn  *conn
-	env   *nodeEnv
-	ranks *mpiRanks // nil unless the launch awaits MPI ranks
+	conn        *conn
+	env         *nodeEnv
+	container   *container // nil for tasks on the host
+	cancelStart context.CancelFunc
+	ranks       *mpiRanks // nil unless the launch awaits MPI ranks
 
 	tasks   sync.WaitGroup // until the processes have exited
 	copiers sync.WaitGroup // until the output is sent
 	pipes   []*outputPipe
 	inputs  []*os.File
-	files   map[string]*os.File // output files, by path
+	created map[string]bool // paths of the output files
 
 	mu         sync.Mutex
-	processes  []*os.Process
+	started    []task
 	terminal   *os.File
-	terminated bool           // the tasks have received SIGTERM
+	terminated bool           // stop was called
 	early      syscall.Signal // SIGTERM or SIGKILL that arrived before the tasks started
 }
 
 // serveLaunch runs the tasks of a request, and returns after the client has their output.
 func (n *node) serveLaunch(c *conn, req *launchRequest) error {
-	l := &launch{launchRequest: req, conn: c, env: n.env, files: map[string]*os.File{}}
-	if info, err := os.Stat(req.Dir); err != nil || !info.IsDir() {
+	l := &launch{launchRequest: req, conn: c, env: n.env, created: map[string]bool{}}
+	if req.Container == nil && !isDir(req.Dir) {
 		return fmt.Errorf("the working directory %s does not exist on node %s; use --chdir with a shared directory", req.Dir, req.Host)
 	}
 	if req.AwaitsMPIRanks {
 		l.ranks = newMPIRanks(len(req.Node.Tasks))
 		defer close(l.ranks.ended)
 	}
+	if req.FromOutside {
+		req.Env = n.env.withoutHostPaths(req.Env)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	l.cancelStart = cancel
 	if err := n.register(l); err != nil {
 		return err
 	}
 	defer n.unregister(l)
 	input, disconnected := make(chan []byte, 1), make(chan struct{})
 	go l.receiveUntilClosed(input, disconnected)
+	if err := l.acquireContainer(ctx, n.containers); err != nil {
+		return err
+	}
 	_ = c.send(&message{Kind: kindAccepted})
 	l.start(l.ranks.await())
 	go l.writeInput(input)
@@ -69,6 +80,25 @@ func (n *node) serveLaunch(c *conn, req *launchRequest) error {
 	return nil
 }
 
+// acquireContainer starts or joins the step's container, if the step has one.
+func (l *launch) acquireContainer(ctx context.Context, containers *containerTable) (err error) {
+	spec := l.Container
+	if spec == nil {
+		return nil
+	}
+	if home := cmp.Or(l.Env["HOME"], l.env.defaults["HOME"]); spec.MountHome {
+		spec.Mounts = slices.Insert(spec.Mounts, 0, slurm.Mount{Source: home, Target: home})
+	}
+	l.container, err = containers.acquire(ctx, spec)
+	if err != nil && ctx.Err() != nil {
+		return errJobEnding
+	}
+	if err != nil && spec.MountHome {
+		return fmt.Errorf("%w (the mounts include --container-mount-home)", err)
+	}
+	return err
+}
+
 // receiveUntilClosed handles the client's messages, and kills the tasks when the client disconnects.
 func (l *launch) receiveUntilClosed(input chan<- []byte, disconnected chan<- struct{}) {
 	defer close(disconnected)
@@ -79,9 +109,7 @@ func (l *launch) receiveUntilClosed(input chan<- []byte, disconnected chan<- str
 			l.mu.Lock()
 			stopping := l.terminated
 			l.mu.Unlock()
-			if stopping { // the tasks keep their grace period
-				time.AfterFunc(killWait, func() { l.signal(syscall.SIGKILL) })
-			} else {
+			if !stopping { // stopped tasks keep their grace period
 				l.signal(syscall.SIGKILL)
 			}
 			return
@@ -90,7 +118,11 @@ func (l *launch) receiveUntilClosed(input chan<- []byte, disconnected chan<- str
 		case kindInput:
 			input <- m.Data // never blocks, because the client waits for kindInputRead
 		case kindSignal:
-			l.signal(syscall.Signal(m.Number))
+			if sig := syscall.Signal(m.Number); sig == syscall.SIGTERM {
+				l.stop()
+			} else {
+				l.signal(sig)
+			}
 		case kindResize:
 			l.resize(m.Size)
 		case kindNoMPI:
@@ -102,20 +134,30 @@ func (l *launch) receiveUntilClosed(input chan<- []byte, disconnected chan<- str
 func (l *launch) signal(sig syscall.Signal) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if sig == syscall.SIGTERM && l.terminated {
-		return
+	if sig == syscall.SIGKILL {
+		l.preventStart(sig)
 	}
-	if sig == syscall.SIGTERM || sig == syscall.SIGKILL {
-		l.terminated, l.early = l.terminated || sig == syscall.SIGTERM, sig
-		l.ranks.giveUp()
+	for _, t := range l.started {
+		t.signal(sig)
 	}
-	var leaders []int
-	for _, p := range l.processes {
-		leaders = append(leaders, p.Pid)
+}
+
+// stop stops the tasks within the job's grace period. Further calls have no effect.
+func (l *launch) stop() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.terminated = true
+	l.preventStart(syscall.SIGTERM)
+	for _, t := range l.started {
+		t.stop(cmp.Or(l.Grace, defaultGrace))
 	}
-	if len(leaders) > 0 {
-		signalTrees(leaders, sig)
-	}
+}
+
+// preventStart makes the tasks that have not started end with sig. l.mu must be held.
+func (l *launch) preventStart(sig syscall.Signal) {
+	l.early = sig
+	l.cancelStart()
+	l.ranks.giveUp()
 }
 
 func (l *launch) resize(size windowSize) {
@@ -140,173 +182,69 @@ func (l *launch) start(mpiEnv map[int]slurm.Env) {
 		if gpus := l.Node.TaskGPUs[local]; len(gpus) > 0 {
 			env["SLURM_STEP_GPUS"] = joinNumbers(gpus)
 		}
-		cmd, early := newCommand(l.Command, l.Dir, env), l.early
-		var err error
-		if early == 0 {
-			withUmask(l.Umask, func() { err = l.startTask(cmd, id, env) })
+		if env[envHelper] == helperForContainer {
+			env["TMPDIR"] = os.TempDir() // the container must reach the files of the PMIx server
 		}
-		if cmd.Process != nil {
-			l.processes = append(l.processes, cmd.Process)
+		ended := &message{Kind: kindExited, Task: id, Exit: exit{Signal: int(l.early)}}
+		if l.early != 0 {
+			l.tasks.Go(func() { _ = l.conn.send(ended) })
+			continue
 		}
+		t, err := l.startTask(id, env)
+		if err != nil {
+			l.tasks.Go(func() { l.reportStartError(id, err) })
+			continue
+		}
+		l.started = append(l.started, t)
 		l.tasks.Go(func() {
-			result := exit{Signal: int(early)}
-			if cmd.Process != nil {
-				result = waitForExit(cmd.Process)
-			} else if err != nil {
-				result = l.reportStartError(id, err)
-			}
-			_ = l.conn.send(&message{Kind: kindExited, Task: id, Exit: result})
+			ended.Exit = t.wait()
+			_ = l.conn.send(ended)
 		})
 	}
 }
 
-// reportStartError sends the error to the client. Like Slurm, it uses errno as the exit code.
-func (l *launch) reportStartError(id int, err error) exit {
-	code, text := syscall.Errno(1), err.Error()
-	if failed := new(os.PathError); errors.As(err, &failed) && errors.As(err, &code) && failed.Op == "fork/exec" {
-		text = fmt.Sprintf("execve(): %s: %s", l.Command[0], capitalize(code.Error()))
+// reportStartError sends the error and the exit to the client. Like Slurm, it uses errno as the exit
+// code.
+func (l *launch) reportStartError(id int, err error) {
+	code := syscall.Errno(1)
+	if failed, ok := errors.AsType[*execError](err); ok {
+		code = failed.Errno
+	} else if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		code = errno
 	}
-	_ = l.conn.send(&message{Kind: kindStderr, Task: id, Data: fmt.Appendf(nil, "slurmstepd: error: %s\n", slurm.Printable(text))})
-	return exit{Code: int(code)}
+	_ = l.conn.send(&message{Kind: kindStderr, Task: id, Data: fmt.Appendf(nil, "slurmstepd: error: %s\n", slurm.Printable(err.Error()))})
+	_ = l.conn.send(&message{Kind: kindExited, Task: id, Exit: exit{Code: int(code)}, Text: err.Error()})
 }
 
 func capitalize(text string) string { return string(bytes.ToUpper([]byte(text[:1]))) + text[1:] }
 
 // startTask connects the streams of a task and starts it.
-func (l *launch) startTask(cmd *exec.Cmd, id int, env slurm.Env) error {
-	if l.Terminal != nil && id == 0 {
-		return l.startInTerminal(cmd)
-	}
-	if l.Terminal != nil {
-		return cmd.Start()
-	}
-	var childEnds []*os.File
-	defer func() {
-		for _, f := range childEnds {
-			_ = f.Close()
-		}
-	}()
-	switch {
-	case l.Input != "":
-		f, err := os.Open(resolvePath(l.Dir, slurm.FileName(l.Input, env)))
-		if err != nil {
-			return err
-		}
-		cmd.Stdin, childEnds = f, append(childEnds, f)
-	case l.InputTask == allTasks || l.InputTask == id:
-		r, w, err := os.Pipe()
-		if err != nil {
-			return err
-		}
-		cmd.Stdin, childEnds, l.inputs = r, append(childEnds, r), append(l.inputs, w)
-	}
-	for _, s := range []struct {
-		pattern string
-		kind    messageKind
-		into    *io.Writer
-	}{{l.Output, kindStdout, &cmd.Stdout}, {l.Error, kindStderr, &cmd.Stderr}} {
-		if s.pattern != "" {
-			f, err := l.openOutput(resolvePath(l.Dir, slurm.FileName(s.pattern, env)))
-			if err != nil {
-				return err
-			}
-			*s.into = f
-			continue
-		}
-		r, w, err := os.Pipe()
-		if err != nil {
-			return err
-		}
-		*s.into, childEnds = w, append(childEnds, w)
-		l.startCopier(r, s.kind, id)
-	}
-	return cmd.Start()
-}
-
-func (l *launch) openOutput(path string) (f *os.File, err error) {
-	if f = l.files[path]; f == nil {
-		if f, err = createOutput(path, l.Append); err == nil {
-			l.files[path] = f
-		}
-	}
-	return f, err
-}
-
-func (l *launch) startInTerminal(cmd *exec.Cmd) error {
-	cmd.SysProcAttr = nil
-	blocking, err := pty.StartWithSize(cmd, &pty.Winsize{Rows: uint16(l.Terminal.Rows), Cols: uint16(l.Terminal.Columns)})
+func (l *launch) startTask(id int, env slurm.Env) (_ task, err error) {
+	spec := taskSpec{Command: l.Command, Dir: l.Dir, Env: env, Umask: l.Umask, Terminal: l.Terminal != nil && id == 0}
+	var streams [3]*os.File
+	withUmask(l.Umask, func() { streams, err = l.openStreams(id, env) })
+	defer closeAll(streams[:])
 	if err != nil {
-		return err
+		return nil, err
 	}
-	defer blocking.Close()
-	// outputPipe needs a file with deadlines.
-	fd, err := unix.FcntlInt(blocking.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-	if err != nil {
-		return err
+	if l.container == nil {
+		return startLocalTask(spec, streams)
 	}
-	_ = unix.SetNonblock(fd, true)
-	l.terminal = os.NewFile(uintptr(fd), "terminal")
-	l.inputs = append(l.inputs, l.terminal)
-	l.startCopier(l.terminal, kindStdout, 0)
-	return nil
-}
-
-// startCopier sends the content of f to the client, in whole lines unless the launch is unbuffered.
-func (l *launch) startCopier(f *os.File, kind messageKind, id int) {
-	pipe := &outputPipe{file: f}
-	l.pipes = append(l.pipes, pipe)
-	l.copiers.Go(func() {
-		defer f.Close()
-		buf, filled := make([]byte, chunkBytes), 0
-		for {
-			n, err := pipe.Read(buf[filled:])
-			filled += n
-			end := bytes.LastIndexByte(buf[:filled], '\n') + 1
-			if l.Unbuffered || err != nil || end == 0 && filled == len(buf) {
-				end = filled
-			}
-			if end > 0 { // without a client, the output is discarded so that the task can finish
-				_ = l.conn.send(&message{Kind: kind, Task: id, Data: buf[:end]})
-			}
-			if filled = copy(buf, buf[end:filled]); err != nil {
-				return
-			}
-		}
-	})
-}
-
-// writeInput copies each chunk from the client to all tasks that read the input.
-func (l *launch) writeInput(input <-chan []byte) {
-	for data := range input {
-		for _, f := range l.inputs {
-			if len(data) > 0 {
-				_, _ = f.Write(data) // fails if the task has exited
-			} else if f != l.terminal {
-				_ = f.Close()
-			} else {
-				_, _ = f.Write([]byte{4}) // Ctrl-D
-			}
-		}
-		_ = l.conn.send(&message{Kind: kindInputRead})
-	}
+	spec.Env = l.env.containerEnv(l.Container, env, l.container.info.Env)
+	return l.container.startTask(containerTaskRequest{Spec: spec, Workdir: l.Container.Workdir}, streams)
 }
 
 // cleanUp ends the processes that the tasks have left behind, and sends the remaining output.
 func (l *launch) cleanUp() {
-	l.mu.Lock()
-	for _, p := range l.processes {
-		killAndReap(p)
+	for _, t := range l.started {
+		t.cleanUp()
 	}
-	l.processes = nil
-	l.mu.Unlock()
+	if l.container != nil {
+		l.container.release()
+	}
 	for _, p := range l.pipes {
 		p.drain()
 	}
 	l.copiers.Wait()
-	for _, f := range l.inputs {
-		_ = f.Close()
-	}
-	for _, f := range l.files {
-		_ = f.Close()
-	}
+	closeAll(l.inputs)
 }

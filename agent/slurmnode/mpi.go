@@ -20,6 +20,8 @@ const (
 	rankArgument = "rank"
 	// envHelper marks the processes below the mpirun that serves a step. Their own steps are hidden.
 	envHelper = "SLURM_STEP_HELPER"
+	// helperForContainer is the value of envHelper for a step in a container.
+	helperForContainer = "container"
 	// hiddenStepID is the ID of mpirun and of its daemons.
 	hiddenStepID = -2
 	// exitNoMPI is the exit code of mpirunScript on a node without Open MPI.
@@ -121,5 +123,10 @@ func mpirunLaunch(first *launchRequest, step *slurm.Step) *launchRequest {
 	// Open MPI reads its hosts from these variables, and starts its daemons with srun.
 	helper.Env[envHelper], helper.Env["SLURM_NODELIST"] = "1", first.Env["SLURM_STEP_NODELIST"]
 	helper.Env["SLURM_TASKS_PER_NODE"] = first.Env["SLURM_STEP_TASKS_PER_NODE"]
+	if helper.Container != nil { // mpirun runs on the host
+		helper.Container = nil
+		helper.Dir = "/"
+		helper.Env[envHelper] = helperForContainer
+	}
 	return &helper
 }

@@ -1,12 +1,15 @@
 package slurmnode
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"os/signal"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -28,9 +31,10 @@ var forwardedSignals = []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQU
 
 // node is the state of slurm.NodeCommand in one task.
 type node struct {
-	env    *nodeEnv
-	client *Client
-	head   *head // nil unless this is rank 0
+	env        *nodeEnv
+	client     *Client
+	containers *containerTable
+	head       *head // nil unless this is rank 0
 
 	dismissed chan struct{}
 	dismiss   func()
@@ -46,6 +50,10 @@ type node struct {
 func Main(args []string, cluster func() pb.ClusterServiceClient) int {
 	code, err := exitSetupFailed, errors.New("this is an internal command; llmos runs it in the tasks of Slurm jobs")
 	switch {
+	case len(args) == 2 && args[0] == slurm.ContainerArgument:
+		code, err = runContainer(args[1])
+	case len(args) > 2 && args[0] == limitsArgument:
+		return execWithLimits(args[1], args[2:])
 	case os.Getenv(envPort) == "":
 	case len(args) == 0:
 		code, err = runNode(cluster)
@@ -69,6 +77,7 @@ func runNode(cluster func() pb.ClusterServiceClient) (_ int, err error) {
 	if n.env, err = newNodeEnv(os.Environ()); err != nil {
 		return exitSetupFailed, err
 	}
+	n.containers = newContainerTable(n.env.tempDir)
 	listener, err := net.Listen("tcp", ":"+os.Getenv(envPort))
 	if err != nil {
 		return exitSetupFailed, fmt.Errorf("cannot listen for steps: %w", err)
@@ -85,11 +94,11 @@ func runNode(cluster func() pb.ClusterServiceClient) (_ int, err error) {
 	for {
 		select {
 		case <-n.dismissed:
-			n.endLaunches(syscall.SIGKILL)
+			n.killLaunches()
 			return 0, nil
 		case sig := <-signals:
 			if sig == syscall.SIGTERM {
-				n.endLaunches(syscall.SIGTERM)
+				n.stopLaunches()
 				return exitStopped, nil
 			} else if sig != syscall.SIGXCPU { // rank 0 distributes the time limit warning
 				n.signalTasks(Signal{Number: int(sig.(syscall.Signal))})
@@ -124,8 +133,8 @@ func (n *node) serve(listener net.Listener) {
 func (n *node) handle(c *conn, req *request) {
 	var err error
 	switch {
-	case req.Launch != nil:
-		err = n.serveLaunch(c, req.Launch)
+	case req.Launch != nil || req.ContainerLaunch != nil:
+		err = n.serveLaunch(c, cmp.Or(req.Launch, req.ContainerLaunch))
 	case req.Rank != nil:
 		n.servePlaceholder(c, req.Rank)
 	case req.SignalTasks != nil:
@@ -187,16 +196,29 @@ func (n *node) signalTasks(s Signal) {
 	}
 }
 
-// endLaunches rejects new launches, signals all tasks and waits for them to exit.
-func (n *node) endLaunches(sig syscall.Signal) {
+// closeLaunches rejects new launches, and returns the running ones.
+func (n *node) closeLaunches() []*launch {
 	n.mu.Lock()
+	defer n.mu.Unlock()
 	n.closed = true
-	n.mu.Unlock()
-	n.signalTasks(Signal{Number: int(sig)})
-	if sig == syscall.SIGKILL { // a client that reads no output must not delay the end of the job
-		for _, l := range n.findLaunches(func(*launch) bool { return true }) {
-			time.AfterFunc(flushTimeout, l.conn.close)
+	return slices.Collect(maps.Keys(n.launches))
+}
+
+// stopLaunches stops all steps and waits for them to end. Hidden steps end with their clients.
+func (n *node) stopLaunches() {
+	for _, l := range n.closeLaunches() {
+		if l.StepID != hiddenStepID {
+			l.stop()
 		}
+	}
+	n.running.Wait()
+}
+
+// killLaunches kills all tasks and waits for them to exit.
+func (n *node) killLaunches() {
+	for _, l := range n.closeLaunches() {
+		l.signal(syscall.SIGKILL)
+		time.AfterFunc(flushTimeout, l.conn.close) // a client that reads no output must not delay the end of the job
 	}
 	n.running.Wait()
 }

@@ -60,15 +60,19 @@ func newNodeEnv(entries []string) (*nodeEnv, error) {
 	if u, err := user.Current(); err == nil && u.HomeDir != "" {
 		e.defaults["HOME"] = u.HomeDir
 	}
-	if own["LLMOS_IMAGE"] != "" { // the submitter's paths are not valid in a container
-		for _, name := range []string{"PATH", "LD_LIBRARY_PATH", "PYTHONPATH"} {
-			e.fixed[name] = own[name]
-		}
-	}
 	if _, err := InstallLinks(e.fixed[EnvLinks], own["LLMOS_PROGRAM"]); err != nil {
 		return nil, err
 	}
 	return e, nil
+}
+
+// withoutHostPaths returns the variables of a process outside the job that are valid inside the job.
+// The search paths of a login host are not valid in the job's image.
+func (e *nodeEnv) withoutHostPaths(env slurm.Env) slurm.Env {
+	if e.fixed["LLMOS_IMAGE"] == "" {
+		return env
+	}
+	return env.Without(func(name string) bool { return name == "PATH" || name == "LD_LIBRARY_PATH" || name == "PYTHONPATH" })
 }
 
 // InstallLinks creates a link to program in dir for each of Slurm's commands, and returns the number

@@ -1,14 +1,11 @@
 package slurmnode
 
 import (
-	"bytes"
 	"errors"
 	"io"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -61,17 +58,22 @@ func resolvePath(dir, path string) string {
 	return filepath.Join(dir, path)
 }
 
-// newCommand returns a command that runs in its own process group.
-func newCommand(argv []string, dir string, env slurm.Env) *exec.Cmd {
-	env["PWD"] = dir
-	return &exec.Cmd{Path: findProgram(argv[0], dir, env), Args: argv, Dir: dir, Env: env.Entries(), SysProcAttr: &syscall.SysProcAttr{Setpgid: true}}
+func isDir(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
+}
+
+func closeAll(files []*os.File) {
+	for _, f := range files {
+		_ = f.Close()
+	}
 }
 
 // waitForExit waits for a process to exit, but does not reap it. Its ID therefore stays valid as the
 // ID of its process group.
-func waitForExit(p *os.Process) exit {
+func waitForExit(pid int) exit {
 	var info unix.Siginfo
-	for unix.Waitid(unix.P_PID, p.Pid, &info, unix.WEXITED|unix.WNOWAIT, nil) == unix.EINTR {
+	for unix.Waitid(unix.P_PID, pid, &info, unix.WEXITED|unix.WNOWAIT, nil) == unix.EINTR {
 	}
 	const (
 		exited       = 1  // CLD_EXITED
@@ -82,45 +84,6 @@ func waitForExit(p *os.Process) exit {
 		return exit{Code: status}
 	}
 	return exit{Signal: status}
-}
-
-// killAndReap kills what is left of the process group of an exited process.
-func killAndReap(p *os.Process) {
-	_ = syscall.Kill(-p.Pid, syscall.SIGKILL)
-	_, _ = p.Wait()
-}
-
-// signalTrees signals the process groups that the given processes lead, and all their descendants.
-func signalTrees(leaders []int, sig syscall.Signal) {
-	children, groups := map[int][]int{}, map[int][]int{}
-	entries, _ := os.ReadDir("/proc")
-	for _, entry := range entries {
-		pid, err := strconv.Atoi(entry.Name())
-		if err != nil {
-			continue
-		}
-		stat, _ := os.ReadFile("/proc/" + entry.Name() + "/stat")
-		if fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])); len(fields) > 2 {
-			parent, _ := strconv.Atoi(fields[1])
-			group, _ := strconv.Atoi(fields[2])
-			children[parent], groups[group] = append(children[parent], pid), append(groups[group], pid)
-		}
-	}
-	inGroup, seen := map[int]bool{}, map[int]bool{}
-	var left []int
-	for _, leader := range leaders {
-		_ = syscall.Kill(-leader, sig)
-		for _, pid := range groups[leader] {
-			inGroup[pid], left = true, append(left, pid)
-		}
-	}
-	for ; len(left) > 0; left = left[1:] {
-		if pid := left[0]; !seen[pid] {
-			if seen[pid], left = true, append(left, children[pid]...); !inGroup[pid] {
-				_ = syscall.Kill(pid, sig)
-			}
-		}
-	}
 }
 
 // createOutput opens an output file, and creates its directory if necessary. Writes always append, so

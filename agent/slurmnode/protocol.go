@@ -46,13 +46,15 @@ type request struct {
 	Describe  bool
 	Step      *stepRequest
 	SignalJob *Signal
-	Own       bool // keeps an allocation without a script alive
+	StepError string // see ReportStepError
+	Own       bool   // keeps an allocation without a script alive
 
 	// Requests to any rank.
-	Launch      *launchRequest
-	SignalTasks *Signal
-	Rank        *rankRequest
-	Dismiss     bool
+	Launch          *launchRequest
+	ContainerLaunch *launchRequest // separate, so that an older node rejects it and does not ignore the container
+	SignalTasks     *Signal
+	Rank            *rankRequest
+	Dismiss         bool
 }
 
 type stepRequest struct {
@@ -65,7 +67,7 @@ type stepRequest struct {
 type Signal struct {
 	Number        int
 	Script, Tasks bool // the recipients
-	Children      bool // also signal the descendants of the script
+	Children      bool // also signal the script's process group
 	OneStep       bool // signal only the tasks of Step
 	Step          int
 }
@@ -80,6 +82,7 @@ type Description struct {
 // grant is the answer of rank 0 to a stepRequest.
 type grant struct {
 	ID       int
+	Grace    time.Duration
 	Step     *slurm.Step
 	Hosts    []string
 	Addrs    []string  // by node of the job
@@ -98,6 +101,9 @@ type launchRequest struct {
 	Env            slurm.Env
 	Dir            string
 	Umask          int
+	Grace          time.Duration
+	Container      *slurm.Container
+	FromOutside    bool   // srun does not run in the job
 	Rank0          string // value of EnvJob
 	Input          string // pattern of a file for each task
 	InputTask      int    // the task that reads srun's input: an ID, allTasks or noTask
@@ -130,6 +136,7 @@ type message struct {
 	Data        []byte
 	Number      int // a signal
 	Exit        exit
+	Grace       time.Duration
 	Size        windowSize
 	Grant       *grant
 	Description *Description
@@ -147,13 +154,17 @@ const (
 	kindExited                           // Exit of Task; from a client, the result of the step or allocation
 	kindInput                            // Data; empty at the end of the input
 	kindInputRead                        // the node is ready for more input
-	kindSignal                           // Number
+	kindSignal                           // Number; from srun, SIGTERM stops the tasks
 	kindResize                           // Size
 	kindNoMPI                            // start the tasks without waiting for placeholders
+	kindStop                             // to a container: stop the task within Grace
 )
 
 // exit is how a process ended.
-type exit struct{ Code, Signal int }
+type exit struct {
+	Code, Signal int
+	OutOfMemory  bool
+}
 
 // shellCode returns the exit code as a shell reports it.
 func (e exit) shellCode() int {
@@ -286,6 +297,25 @@ func (c *Client) Describe(ctx context.Context) (*Description, error) {
 func (c *Client) Signal(ctx context.Context, s Signal) error {
 	_, err := c.call(ctx, 0, c.rank0, &request{SignalJob: &s})
 	return err
+}
+
+// ReportStepError records why srun could not run a step of the enclosing job, so that llmos why shows
+// the cause even if the script continues.
+func ReportStepError(ctx context.Context, cause error) {
+	for _, expected := range []error{slurm.ErrBusy, ErrInterrupted, errJobEnding} {
+		if strings.HasSuffix(cause.Error(), expected.Error()) { // the errors of rank 0 arrive as text
+			return
+		}
+	}
+	if c, err := LocalClient(); err == nil {
+		c.reportStepError(ctx, "a step did not run: "+cause.Error())
+	}
+}
+
+func (c *Client) reportStepError(ctx context.Context, text string) {
+	ctx, cancel := context.WithTimeout(ctx, broadcastTimeout)
+	defer cancel()
+	_, _ = c.call(ctx, 0, c.rank0, &request{StepError: text}) // the job's output also has the error
 }
 
 // Own keeps an allocation without a script alive until ctx is done or release is called. release ends

@@ -66,8 +66,8 @@ type script struct {
 	copiers sync.WaitGroup
 	stderr  io.Writer
 
-	mu      sync.Mutex
-	process *os.Process // nil before the start and after cleanUp
+	mu   sync.Mutex
+	task *localTask // nil before the start
 }
 
 // newScript writes the script to a file and builds its environment.
@@ -84,6 +84,7 @@ func newScript(h *head) (*script, error) {
 	s := &script{argv: slices.Concat(slurm.Interpreter(string(payload.Script)), []string{path}, toStrings(payload.Args)), dir: h.job.Spec.Options["chdir"],
 		umask: int(payload.Umask), options: h.job.Spec.Options, isArray: h.job.ArrayNumber != 0}
 	first, submitted := h.job.Nodes[0], slurm.ParseEnv(toStrings(payload.Env))
+	submitted = h.node.env.withoutHostPaths(submitted)
 	share := slurm.StepNode{CPUs: int(first.Cpus), GPUs: firstNumbers(int(first.Gpus)), Tasks: []int{0}}
 	s.env = h.node.env.build(share.GPUs, h.siteEnv, submitted, slurm.AllocationEnv(h.job, h.hosts), slurm.TaskEnv(h.hosts[0], 0, share, 0), slurm.Env{"ENVIRONMENT": "BATCH", EnvJob: h.rank0()})
 	if first.Gpus > 0 {
@@ -104,42 +105,38 @@ func toStrings(items [][]byte) []string {
 func (s *script) start() (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	withUmask(s.umask, func() { err = s.startLocked() })
-	return err
-}
-
-func (s *script) startLocked() error {
-	cmd := newCommand(s.argv, s.dir, s.env)
-	path := func(pattern string) string { return resolvePath(s.dir, slurm.FileName(pattern, s.env)) }
-	if input := s.options["input"]; input != "" && input != "none" {
-		f, err := os.Open(path(input))
-		if err != nil {
-			return fmt.Errorf("cannot open the job's input: %w", err)
-		}
-		defer f.Close()
-		cmd.Stdin = f
-	}
-	outPattern, errPattern := slurm.OutputPatterns(s.options, s.isArray)
-	stdout, err := s.pipeTo(path(outPattern), os.Stdout)
+	var streams [3]*os.File
+	withUmask(s.umask, func() { streams, err = s.openStreams() })
+	defer closeAll(streams[:])
 	if err != nil {
 		return err
 	}
-	defer stdout.Close()
-	stderr := stdout // one pipe keeps the order of the two streams
-	if path(errPattern) != path(outPattern) {
-		if stderr, err = s.pipeTo(path(errPattern), os.Stderr); err != nil {
-			return err
-		}
-		defer stderr.Close()
-	}
-	cmd.Stdout, cmd.Stderr = stdout, stderr
-	if err := cmd.Start(); err != nil {
-		err = fmt.Errorf("cannot start the script's interpreter %s: %w", s.argv[0], err)
+	if s.task, err = startLocalTask(taskSpec{Command: s.argv, Dir: s.dir, Env: s.env, Umask: s.umask}, streams); err != nil {
+		err = fmt.Errorf("cannot start the script's interpreter: %w", err)
 		s.printError("slurmstepd: error: " + err.Error() + "\n")
-		return err
 	}
-	s.process = cmd.Process
-	return nil
+	return err
+}
+
+// openStreams opens the script's standard streams. The caller must close them, even after an error.
+func (s *script) openStreams() (streams [3]*os.File, err error) {
+	path := func(pattern string) string { return resolvePath(s.dir, slurm.FileName(pattern, s.env)) }
+	input := os.DevNull
+	if pattern := s.options["input"]; pattern != "" && pattern != "none" {
+		input = path(pattern)
+	}
+	if streams[0], err = os.Open(input); err != nil {
+		return streams, fmt.Errorf("cannot open the job's input: %w", err)
+	}
+	outPattern, errPattern := slurm.OutputPatterns(s.options, s.isArray)
+	if streams[1], err = s.pipeTo(path(outPattern), os.Stdout); err != nil {
+		return streams, err
+	}
+	streams[2] = streams[1] // one pipe keeps the order of the two streams
+	if path(errPattern) != path(outPattern) {
+		streams[2], err = s.pipeTo(path(errPattern), os.Stderr)
+	}
+	return streams, err
 }
 
 // pipeTo returns a pipe whose content goes to a file and to the task's log. The last file becomes the
@@ -176,30 +173,27 @@ func (t *teeWriter) Write(b []byte) (int, error) {
 
 func (s *script) printError(line string) { _, _ = io.WriteString(s.stderr, line) }
 
-func (s *script) wait() exit {
-	s.mu.Lock()
-	process := s.process
-	s.mu.Unlock()
-	return waitForExit(process)
-}
-
-// signal signals the script's own process, or with children all of its processes.
-func (s *script) signal(sig syscall.Signal, children bool) {
+// started returns the script's task, or nil before the start.
+func (s *script) started() *localTask {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.process != nil && children {
-		signalTrees([]int{s.process.Pid}, sig)
-	} else if s.process != nil {
-		_ = s.process.Signal(sig)
+	return s.task
+}
+
+// signal signals the script's own process, or with children its process group.
+func (s *script) signal(sig syscall.Signal, children bool) {
+	switch t := s.started(); {
+	case t == nil:
+	case children:
+		t.signalGroup(sig)
+	default:
+		t.signal(sig)
 	}
 }
 
 // cleanUp kills the processes that the script has left behind, and writes the remaining output.
 func (s *script) cleanUp() {
-	s.mu.Lock()
-	killAndReap(s.process)
-	s.process = nil
-	s.mu.Unlock()
+	s.started().cleanUp()
 	for _, p := range s.pipes {
 		p.drain()
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -40,11 +41,14 @@ var ErrInterrupted = errors.New("Cancelled pending job step")
 type stepRun struct {
 	StepConfig
 	*grant
-	name    string // JOB.STEP
-	streams *stepStreams
-	nodes   []*conn // by node of the step
-	events  chan nodeEvent
-	done    chan struct{}
+	name      string // JOB.STEP
+	container *slurm.Container
+	localHost string // the address of srun's host
+	problem   string // why a task did not start or was killed
+	streams   *stepStreams
+	nodes     []*conn // by node of the step
+	events    chan nodeEvent
+	done      chan struct{}
 
 	waitAfterExit, timeLimit time.Duration
 	failures                 []taskFailure // not yet reported
@@ -74,6 +78,11 @@ func (c *Client) RunStep(ctx context.Context, conf StepConfig) (int, error) {
 	}
 	if _, isHelper := conf.Env[envHelper]; isHelper {
 		r.Hidden, r.Options = true, slurm.Merge(r.Options, slurm.Values{"overlap": ""})
+	} else if err := r.readContainer(); err != nil {
+		return 1, err
+	}
+	if err := AddLimits(conf.Env, r.Options); err != nil {
+		return 1, err
 	}
 	head, err := c.open(ctx, 0, c.rank0, &request{Step: &stepRequest{Name: cmp.Or(r.Options["job-name"], filepath.Base(r.Command[0])), Options: r.Options, Hidden: r.Hidden}})
 	if err != nil {
@@ -84,13 +93,36 @@ func (c *Client) RunStep(ctx context.Context, conf StepConfig) (int, error) {
 		//lint:ignore ST1005 Slurm's words
 		return 1, fmt.Errorf("Unable to create step for job %s: %w", conf.Env["SLURM_JOB_ID"], err)
 	}
+	r.localHost = localHostFor(r.Addrs[0])
 	if err = r.run(ctx, c); err != nil {
 		r.result = exit{Code: 1}
+	}
+	if r.problem != "" && !r.Hidden {
+		c.reportStepError(ctx, r.problem)
 	}
 	if head.send(&message{Kind: kindExited, Exit: r.result}) == nil {
 		_, _ = head.receive() // the next step must find the resources free
 	}
 	return r.result.shellCode(), err
+}
+
+// localHostFor returns the address of this host from which it reaches rank 0. It sends no packet.
+func localHostFor(rank0 string) string {
+	host, _, _ := net.SplitHostPort(rank0)
+	route, err := net.Dial("udp", rank0)
+	if err != nil {
+		return host
+	}
+	defer route.Close()
+	return route.LocalAddr().(*net.UDPAddr).IP.String()
+}
+
+func (r *stepRun) readContainer() (err error) {
+	r.container, err = slurm.ParseContainer(r.Options, r.Dir)
+	if err == nil && r.container == nil && r.Options.Has("container-mounts", "container-workdir") {
+		r.notef("Warning: the container options have no effect without --container-image or --container-name")
+	}
+	return err
 }
 
 func (r *stepRun) readLimits() (err error) {
@@ -146,7 +178,7 @@ func (r *stepRun) awaitGrant(head *conn) error {
 		case <-giveUp:
 			return slurm.ErrBusy
 		case sig := <-r.Signals:
-			if sig != syscall.SIGWINCH && sig != syscall.SIGUSR1 && sig != syscall.SIGUSR2 {
+			if interruptsStart(sig) {
 				return ErrInterrupted
 			}
 		}
@@ -167,6 +199,8 @@ func (r *stepRun) taskEnv() slurm.Env {
 	}
 	if !r.Hidden || r.StepConfig.Env[envHelper] != "" { // salloc's shell must not look like a task
 		maps.Copy(env, slurm.StepEnv(max(r.ID, 0), r.Step, r.Hosts, r.Options))
+		env["SLURM_LAUNCH_NODE_IPADDR"] = r.localHost
+		env["SLURM_SRUN_COMM_HOST"] = r.localHost
 	}
 	return env
 }
@@ -178,18 +212,28 @@ func (r *stepRun) run(ctx context.Context, c *Client) (err error) {
 	}
 	r.name = fmt.Sprintf("%s.%d", r.grant.Env["SLURM_JOB_ID"], r.ID)
 	base := launchRequest{StepID: r.ID, Command: r.Command, Env: r.taskEnv(), Dir: r.Dir, Umask: Umask(), Rank0: r.grant.Env[EnvJob], AwaitsMPIRanks: r.usesMPI()}
+	base.Grace = r.Grace
+	base.Container = r.container
+	base.FromOutside = os.Getenv(EnvJob) != base.Rank0
 	if r.streams, err = openStreams(&r.StepConfig, r.Step.Tasks, &base); err != nil {
 		return err
 	}
 	defer r.streams.close()
 	defer close(r.done)
-	requests, errs := make([]*launchRequest, len(r.Step.Nodes)), make([]error, len(r.Step.Nodes))
+	requests := make([]*launchRequest, len(r.Step.Nodes))
 	r.nodes = make([]*conn, len(requests))
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	started := r.cancelOnSignal(cancel)
 	forEachConcurrently(len(requests), func(i int) {
 		req, node := base, r.Step.Nodes[i]
 		req.Host, req.NodeID, req.Node, requests[i] = r.Hosts[node.Index], i, node, &req
-		r.nodes[i], errs[i] = r.launch(ctx, c, i, &req)
+		var err error
+		if r.nodes[i], err = r.launch(ctx, c, i, &req); err != nil {
+			cancel(err)
+		}
 	})
+	started()
 	defer func() {
 		for _, node := range r.nodes {
 			if node != nil {
@@ -197,7 +241,7 @@ func (r *stepRun) run(ctx context.Context, c *Client) (err error) {
 			}
 		}
 	}()
-	if err := cmp.Or(errs...); err != nil {
+	if err := context.Cause(ctx); err != nil {
 		return err
 	}
 	if r.usesMPI() {
@@ -212,12 +256,43 @@ func (r *stepRun) run(ctx context.Context, c *Client) (err error) {
 	return nil
 }
 
+// cancelOnSignal cancels the start of a step's containers if srun is interrupted, because a pull can
+// take many minutes. It watches the signals until started is called.
+func (r *stepRun) cancelOnSignal(cancel context.CancelCauseFunc) (started func()) {
+	if r.container == nil {
+		return func() {}
+	}
+	done := make(chan struct{})
+	go func() {
+		for {
+			select {
+			case <-done:
+				return
+			case sig := <-r.Signals:
+				if interruptsStart(sig) {
+					cancel(ErrInterrupted)
+				}
+			}
+		}
+	}()
+	return func() { done <- struct{}{} }
+}
+
+func interruptsStart(sig os.Signal) bool {
+	return sig != syscall.SIGWINCH && sig != syscall.SIGUSR1 && sig != syscall.SIGUSR2
+}
+
 // launch starts tasks on a node, and passes on the node's messages.
 func (r *stepRun) launch(ctx context.Context, c *Client, node int, req *launchRequest) (*conn, error) {
-	conn, err := c.open(ctx, req.Node.Index, r.Addrs[req.Node.Index], &request{Launch: req})
+	first := &request{Launch: req}
+	if req.Container != nil {
+		first = &request{ContainerLaunch: req}
+	}
+	conn, err := c.open(ctx, req.Node.Index, r.Addrs[req.Node.Index], first)
 	if err != nil {
 		return nil, err
 	}
+	defer context.AfterFunc(ctx, conn.close)()
 	if _, err := receiveAnswer(conn); err != nil {
 		conn.close()
 		return nil, err
@@ -262,7 +337,7 @@ func (r *stepRun) supervise() {
 	}
 	signal := func(sig syscall.Signal) {
 		if r.broadcast(&message{Kind: kindSignal, Number: int(sig)}); sig == syscall.SIGTERM && kill == nil {
-			kill = time.After(killWait)
+			kill = time.After(cmp.Or(r.Grace, defaultGrace))
 		}
 	}
 	var helperOutput []byte
@@ -304,6 +379,9 @@ func (r *stepRun) handleHelper(e nodeEvent, output []byte, tasksStarted bool) []
 	if e.Kind == kindExited && e.Exit.shellCode() != 0 && e.Exit.Code != exitNoMPI && !tasksStarted {
 		r.notef("Warning: mpirun, which provides PMIx, exited with code %d:\n%s", e.Exit.shellCode(), output)
 	}
+	if e.Kind == kindExited && e.Exit.Code == exitNoMPI && r.container != nil {
+		r.notef("Warning: --mpi=%s has no effect, because the nodes have no Open MPI outside the container", r.Options["mpi"])
+	}
 	if e.Kind == kindExited || e.err != nil {
 		r.broadcast(&message{Kind: kindNoMPI})
 	}
@@ -312,8 +390,17 @@ func (r *stepRun) handleHelper(e nodeEvent, output []byte, tasksStarted bool) []
 
 // recordExit reports whether a task failed.
 func (r *stepRun) recordExit(e nodeEvent) bool {
+	outOfMemory := r.result.OutOfMemory || e.Exit.OutOfMemory
 	if e.Exit.shellCode() > r.result.shellCode() {
 		r.result = e.Exit
+	}
+	r.result.OutOfMemory = outOfMemory
+	switch host := r.Hosts[r.Step.Nodes[e.node].Index]; {
+	case r.problem != "":
+	case e.Exit.OutOfMemory:
+		r.problem = fmt.Sprintf("step %d ran out of memory on node %s; raise --mem", r.ID, host)
+	case e.Text != "":
+		r.problem = fmt.Sprintf("step %d did not start on node %s: %s", r.ID, host, e.Text)
 	}
 	if e.Exit.shellCode() != 0 {
 		r.failures = append(r.failures, taskFailure{e.node, e.Task, e.Exit})
@@ -342,7 +429,9 @@ func (r *stepRun) reportFailures(node int) {
 		if len(tasks) > 1 {
 			noun = "tasks"
 		}
-		if first.Signal != 0 {
+		if first.OutOfMemory {
+			how = "Out Of Memory"
+		} else if first.Signal != 0 {
 			how = capitalize(syscall.Signal(first.Signal).String())
 		}
 		r.streams.restoreTerminal()

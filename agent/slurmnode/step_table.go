@@ -132,6 +132,9 @@ func (t *stepTable) release(s *runningStep, result exit) {
 }
 
 func endRecord(r *pb.SlurmStep, result exit) {
+	if result.OutOfMemory && r.GetId() != slurm.BatchStep {
+		result = exit{Signal: slurm.OutOfMemorySignal}
+	}
 	if r != nil && r.EndedMs == 0 {
 		r.EndedMs, r.ExitCode, r.Signal = time.Now().UnixMilli(), int32(result.Code), int32(result.Signal)
 	}

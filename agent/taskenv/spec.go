@@ -144,6 +144,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	if err := s.configureSandbox(a, localWorld, &spec); err != nil {
 		return spec, err
 	}
+	s.configureStepContainers(a, &spec)
 	s.configureStableWorkdir(a, &spec)
 	s.configureForwards(a, &spec)
 	return spec, s.configureAPISocket(a, &spec)

@@ -335,6 +335,7 @@ func CopyJob(m *pb.Job) *pb.Job {
 		Number:            m.Number,
 		SealedPayload:     m.SealedPayload,
 		SlurmSteps:        m.SlurmSteps,
+		SlurmStepError:    m.SlurmStepError,
 		LastRejection:     m.LastRejection,
 		EvaluationMetrics: m.EvaluationMetrics,
 		WrittenRanks:      m.WrittenRanks,

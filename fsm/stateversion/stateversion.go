@@ -141,5 +141,6 @@ const (
 	PoolTrials           = 9 // a pool's host fails if it does not start its work, and failing pools send notifications
 	SavedModels          = 9 // CheckpointSpec.model, and the models in a CheckpointTree
 	ServiceKeyRevocation = 9 // RemoveAccessKey also revokes the key of a job's services
+	SlurmStepErrors      = 9 // Job.slurm_step_error
 	WeightsNames         = 9 // a service reserves the name of its weights artifact
 )

@@ -61,10 +61,16 @@ func (e Env) Export(option string) (Env, error) {
 	if err != nil {
 		return nil, err
 	}
-	all := slices.ContainsFunc(items, func(item string) bool { return strings.EqualFold(item, "ALL") })
+	all := ExportsAll(option)
 	exported := e.Without(func(name string) bool { return !all && !strings.HasPrefix(name, "SLURM_") })
 	maps.Copy(exported, e.selectNamed(items))
 	return exported, nil
+}
+
+// ExportsAll reports whether a valid --export selects all variables.
+func ExportsAll(option string) bool {
+	items, _ := splitExport(cmp.Or(option, "ALL"))
+	return slices.ContainsFunc(items, func(item string) bool { return strings.EqualFold(item, "ALL") })
 }
 
 // ExportNamed returns only the variables that --export lists by name. ALL selects no variable.
@@ -120,8 +126,8 @@ var optionVariables = [][2]string{
 // in. A job that the process submits does not inherit such variables.
 func IsAllocationVariable(name string) bool {
 	rest, ok := strings.CutPrefix(name, "SLURM")
-	return ok && slices.ContainsFunc([]string{"D_", "_ARRAY_", "_CPUS_", "_DISTRIBUTION", "_EXPORT_ENV", "_GPU", "_GTIDS", "_JOB", "_LABELIO", "_LOCALID", "_MEM_PER_", "_NNODES", "_NODE",
-		"_NPROCS", "_NTASKS", "_OVERCOMMIT", "_PROCID", "_RESTART_COUNT", "_STEP", "_SUBMIT_", "_TASK"}, func(prefix string) bool { return strings.HasPrefix(rest, prefix) })
+	return ok && slices.ContainsFunc([]string{"D_", "_ARRAY_", "_CPUS_", "_DISTRIBUTION", "_EXPORT_ENV", "_GPU", "_GTIDS", "_JOB", "_LABELIO", "_LAUNCH_NODE_", "_LOCALID", "_MEM_PER_", "_NNODES", "_NODE",
+		"_NPROCS", "_NTASKS", "_OPEN_MODE", "_OVERCOMMIT", "_PROCID", "_RESTART_COUNT", "_SRUN_", "_STEP", "_SUBMIT_", "_TASK"}, func(prefix string) bool { return strings.HasPrefix(rest, prefix) })
 }
 
 // Partition returns the partition of a job with the given options in a queue.
@@ -184,6 +190,9 @@ func AllocationEnv(job *pb.SlurmAllocation, hosts []string) Env {
 			env.setNumber(int(mib), pair[1])
 		}
 	}
+	if mode := options["open-mode"]; mode != "" {
+		env["SLURM_OPEN_MODE"] = mode[:1]
+	}
 	if r.Overcommit {
 		env["SLURM_OVERCOMMIT"] = "1"
 	}
@@ -219,6 +228,9 @@ func StepEnv(id int, step *Step, hosts []string, v Values) Env {
 		env["SLURM_TASKS_PER_NODE"] = foldCounts(tasks)
 		env.setNumber(len(names), "SLURM_NNODES")
 		env.setNumber(step.Tasks, "SLURM_NTASKS", "SLURM_NPROCS")
+	}
+	if perNode, err := strconv.Atoi(v["ntasks-per-node"]); err == nil && slices.Max(tasks) <= perNode {
+		env.setNumber(perNode, "SLURM_NTASKS_PER_NODE")
 	}
 	if v.Has("cpus-per-task") {
 		env["SLURM_CPUS_PER_TASK"] = v["cpus-per-task"]

@@ -57,7 +57,8 @@ func (r *numberReader) count(name string) int {
 }
 
 // exclusiveOptions lists groups of options of which a submission has at most one.
-var exclusiveOptions = [][]string{{"mem", "mem-per-cpu", "mem-per-gpu"}, {"requeue", "no-requeue"}}
+var exclusiveOptions = [][]string{{"mem", "mem-per-cpu", "mem-per-gpu"}, {"requeue", "no-requeue"},
+	{"container-mount-home", "no-container-mount-home"}, {"container-writable", "container-readonly"}}
 
 // Merge combines layers of options, such as directives, variables and flags. A later layer wins.
 func Merge(layers ...Values) Values {
@@ -133,6 +134,11 @@ func findLong(command Command, name string) (*Option, error) {
 			continue
 		}
 		names := append(strings.Fields(o.Aliases), o.Name)
+		if name != o.Name && o.Support == Rejected && slices.Contains(names, name) {
+			alias := *o // the message names the option that the user wrote
+			alias.Name = name
+			return &alias, nil
+		}
 		if slices.Contains(names, name) {
 			return o, nil
 		}
@@ -179,7 +185,7 @@ func Collect(settings []Setting) (Values, error) {
 			return nil, fmt.Errorf("llmos does not support --%s. %s", s.Name, s.Note)
 		case s.Accumulates && v[s.Name] != "":
 			v[s.Name] += "," + s.Value
-		case s.Name == "requeue" || s.Name == "no-requeue":
+		case s.Argument == NoArgument: // may cancel its opposite
 			v = Merge(v, Values{s.Name: ""})
 		default:
 			v[s.Name] = s.Value

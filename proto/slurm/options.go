@@ -81,6 +81,8 @@ func (o *Option) Variable(command Command) string {
 		return "SRUN_CPUS_PER_TASK"
 	case o.Env == "":
 		return ""
+	case strings.HasPrefix(o.Env, "CONTAINER_"):
+		return "PYXIS_" + o.Env
 	case command != Srun:
 		return strings.ToUpper(command.String()) + "_" + o.Env
 	case o.Name == "export":
@@ -108,7 +110,19 @@ var Options = []Option{
 	{Name: "comment", Argument: Required, Commands: Submitting},
 	{Name: "constraint", Short: 'C', Argument: Required, Commands: Submitting, Env: "CONSTRAINT", Note: "A feature is a node label's value, KEY=VALUE or a GPU model. Features combine with & and the vertical bar."},
 	{Name: "container", Argument: Required, Commands: Submitting, Support: Rejected, Note: "To run the whole job in a container, use #LLMOS image."},
-	{Name: "container-image", Argument: Required, Commands: Submitting, Support: Rejected, Aliases: "container-mounts container-workdir container-name container-env container-writable container-save container-mount-home no-container-mount-home container-remap-root no-container-remap-root container-entrypoint no-container-entrypoint", Note: "Steps cannot have their own containers. To run the whole job in one, use #LLMOS image and #LLMOS mounts."},
+	{Name: "container-entrypoint", Commands: Srun, Support: Rejected, Aliases: "container-entrypoint-log", Note: "Put the entrypoint before the command."},
+	{Name: "container-env", Argument: Required, Commands: Srun, Accumulates: true, Env: "CONTAINER_ENV"},
+	{Name: "container-image", Argument: Required, Commands: Srun, Env: "CONTAINER_IMAGE", Note: "A .sqsh or .sif file, or REGISTRY#NAME. The nodes need Apptainer."},
+	{Name: "container-image", Argument: Required, Commands: Sbatch | Salloc, Support: Rejected, Aliases: "container-mounts container-workdir container-name container-env container-writable container-readonly container-save container-mount-home no-container-mount-home container-remap-root no-container-remap-root container-entrypoint no-container-entrypoint", Note: "Pass the option to srun. To run the whole script in a container, use #LLMOS image and #LLMOS mounts."},
+	{Name: "container-mount-home", Commands: Srun, Env: "CONTAINER_MOUNT_HOME"},
+	{Name: "container-mounts", Argument: Required, Commands: Srun, Accumulates: true, Env: "CONTAINER_MOUNTS", Note: "The node must allow each source with --allow-mount."},
+	{Name: "container-name", Argument: Required, Commands: Srun, Env: "CONTAINER_NAME", Note: "A named container lasts until the job ends or is requeued."},
+	{Name: "container-readonly", Commands: Srun, Env: "CONTAINER_READONLY", Note: "The default."},
+	{Name: "container-remap-root", Commands: Srun, Support: Rejected, Env: "CONTAINER_REMAP_ROOT", Note: "Tasks run as your user. To change the image's files, use --container-writable."},
+	{Name: "container-save", Argument: Required, Commands: Srun, Support: Rejected, Env: "CONTAINER_SAVE", Note: "Build the image with enroot or apptainer."},
+	{Name: "container-unshare", Argument: Required, Commands: Srun, Support: Rejected, Env: "CONTAINER_UNSHARE", Note: "To separate teams, use an isolated queue."},
+	{Name: "container-workdir", Argument: Required, Commands: Srun, Env: "CONTAINER_WORKDIR"},
+	{Name: "container-writable", Commands: Srun, Env: "CONTAINER_WRITABLE", Note: "The changes are stored on the node's disk."},
 	{Name: "contiguous", Commands: Submitting, Support: Rejected, Note: "To keep the nodes close, use #LLMOS within: rack."},
 	{Name: "core-spec", Short: 'S', Argument: Required, Commands: Submitting, Support: Ignored},
 	{Name: "cores-per-socket", Argument: Required, Commands: Submitting, Support: Ignored},
@@ -165,7 +179,11 @@ var Options = []Option{
 	{Name: "network", Argument: Required, Commands: Submitting, Support: Ignored},
 	{Name: "nice", Argument: Optional, Commands: Submitting, Note: "Every 100 lowers the job's priority by 1."},
 	{Name: "no-bell", Commands: Salloc, Support: Ignored},
-	{Name: "no-kill", Short: 'k', Argument: Optional, Commands: Submitting, Support: Rejected, Note: "A job starts again when it loses a node. To keep the other processes, use a job file with on_failure: replace."},
+	{Name: "no-container-entrypoint", Commands: Srun, Note: "The default."},
+	{Name: "no-container-mount-home", Commands: Srun, Note: "The default."},
+	{Name: "no-container-remap-root", Commands: Srun, Note: "The default."},
+	{Name: "no-kill", Short: 'k', Argument: Optional, Commands: Srun, Support: Ignored, Note: "The job still ends or starts again when it loses a node, as a Slurm job without --no-kill does."},
+	{Name: "no-kill", Short: 'k', Argument: Optional, Commands: Sbatch | Salloc, Support: Rejected, Note: "A job starts again when it loses a node. To keep the other processes, use a job file with on_failure: replace."},
 	{Name: "no-requeue", Commands: Sbatch, Env: "NO_REQUEUE"},
 	{Name: "no-shell", Commands: Salloc},
 	{Name: "nodefile", Short: 'F', Argument: Required, Commands: Sbatch | Salloc, Support: Rejected, Note: "Use --nodelist."},
@@ -188,7 +206,7 @@ var Options = []Option{
 	{Name: "preserve-env", Short: 'E', Commands: Srun},
 	{Name: "priority", Argument: Required, Commands: Submitting, Support: Rejected, Note: "Use #LLMOS priority, which is from 0 to 100."},
 	{Name: "profile", Argument: Required, Commands: Submitting, Support: Ignored},
-	{Name: "propagate", Argument: Optional, Commands: Sbatch | Srun, Support: Ignored, Note: "Tasks have the resource limits of the node's agent."},
+	{Name: "propagate", Argument: Optional, Commands: Sbatch | Srun, Note: "By default, a step gets all soft limits of the script. From a login host, only STACK and a NOFILE other than 1024 apply."},
 	{Name: "pty", Commands: Srun},
 	{Name: "qos", Short: 'q', Argument: Required, Commands: Submitting, Support: Ignored, Env: "QOS", Note: "Recorded."},
 	{Name: "quiet", Short: 'Q', Commands: Submitting | Scancel | Scontrol},

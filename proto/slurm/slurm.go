@@ -33,6 +33,8 @@ const (
 	MaxTasksPerNode = 512
 	// BatchStep is the step ID of the batch script.
 	BatchStep = -1
+	// OutOfMemorySignal takes the place of the signal in the record of a step that ran out of memory.
+	OutOfMemorySignal = 125
 )
 
 // StepPort returns the port on which a task accepts steps.

@@ -67,6 +67,9 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	}
 	explainHookHold(job, x)
 	explainMissingBestRun(job, x)
+	if job.SlurmStepError != "" {
+		x.Reason += "; " + job.SlurmStepError
+	}
 	if job.LastRejection != "" {
 		x.Reason += "; " + job.LastRejection
 	}

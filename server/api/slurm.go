@@ -69,7 +69,7 @@ func slurmTaskFiles(st *state.State, keys *keyring.Manager, job *pb.Job) ([]*pb.
 
 func describeSlurmAllocation(st *state.State, job *pb.Job) *pb.SlurmAllocation {
 	a := &pb.SlurmAllocation{Spec: job.Spec.Slurm, Number: job.Number, Queue: state.JobQueue(job.Spec), Cluster: st.Cluster().GetName(),
-		Restarts: st.RestartCount(job), TimeLimitMs: job.Spec.TimeLimitMs}
+		Restarts: st.RestartCount(job), TimeLimitMs: job.Spec.TimeLimitMs, GraceMs: job.Spec.Roles[0].GraceMs}
 	if parent := st.Job(job.Parent); parent.GetSpec().GetArray() != nil {
 		a.ArrayNumber, a.ArrayIndex, a.ArrayIndices = parent.Number, job.ArrayIndex, indices.Of(parent.Spec.Array).String()
 	}

@@ -32,6 +32,7 @@ type ApptainerCommand struct {
 	Workdir       string   // working directory inside the container
 	Home          string   // host directory to mount at $HOME
 	Temp          string   // host directory to mount at /tmp, unless Home is below /tmp or /var/tmp
+	Overlay       string   // optional host directory that makes the image writable
 	Binds         []BindMount
 	NVIDIA        bool // mount the NVIDIA driver libraries
 	AMD           bool // mount the AMD ROCm libraries
@@ -48,6 +49,9 @@ func (c ApptainerCommand) Argv() []string {
 		binds, without = c.Binds, "hostfs"
 	}
 	line = append(line, "--userns", "--no-eval", "--no-mount", without, "--pwd", c.Workdir, "--home", c.Home+":"+c.homeInContainer())
+	if c.Overlay != "" {
+		line = append(line, "--overlay", c.Overlay)
+	}
 	if c.NVIDIA {
 		line = append(line, "--nv")
 	}

@@ -15,7 +15,9 @@ import (
 const imageHeaderBytes = 64
 
 // imageMagics are the magic numbers of the supported image formats, SIF and squashfs.
-var imageMagics = [][]byte{[]byte("SIF_MAGIC"), []byte("hsqs")}
+var imageMagics = [][]byte{[]byte("SIF_MAGIC"), []byte(squashFSMagic)}
+
+const squashFSMagic = "hsqs"
 
 // DiagnoseImageFile checks that path is an image file that the task can read in files. It returns
 // a user-facing description of the problem, or "" if no problem is found. The user and node

@@ -37,3 +37,16 @@ func (s *ApptainerStderr) FatalError(code int) string {
 	}
 	return s.tail.lastLine()
 }
+
+// Write implements io.Writer with Capture.
+func (s *ApptainerStderr) Write(piece []byte) (int, error) {
+	s.Capture(piece)
+	return len(piece), nil
+}
+
+// LastLine returns the last line of stderr.
+func (s *ApptainerStderr) LastLine() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.tail.lastLine()
+}

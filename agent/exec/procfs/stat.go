@@ -48,6 +48,7 @@ func listPIDsIn(proc string) []int {
 // Stat holds the fields of /proc/PID/stat that identify a process.
 type Stat struct {
 	PPID       int
+	Group      int    // process group
 	StartTicks uint64 // start time, in clock ticks since boot
 	State      byte
 	BeforeExec bool // the process was forked and has not called exec
@@ -77,7 +78,7 @@ func ReadStat(pid int) (Stat, error) {
 		return Stat{}, fmt.Errorf("the stat file of process %d has no command name", pid)
 	}
 	fields := strings.Fields(string(data[end+1:]))
-	const stateField, ppidField, flagsField, startField = 0, 1, 6, 19
+	const stateField, ppidField, groupField, flagsField, startField = 0, 1, 2, 6, 19
 	if len(fields) <= startField {
 		return Stat{}, fmt.Errorf("the stat file of process %d has only %d fields", pid, len(fields))
 	}
@@ -93,5 +94,6 @@ func ReadStat(pid int) (Stat, error) {
 	if err != nil {
 		return Stat{}, fmt.Errorf("process %d: %w", pid, err)
 	}
-	return Stat{PPID: ppid, StartTicks: startTicks, State: fields[stateField][0], BeforeExec: flags&flagForkNoExec != 0}, nil
+	group, _ := strconv.Atoi(fields[groupField])
+	return Stat{PPID: ppid, Group: group, StartTicks: startTicks, State: fields[stateField][0], BeforeExec: flags&flagForkNoExec != 0}, nil
 }

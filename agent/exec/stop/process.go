@@ -18,9 +18,11 @@ type Process struct {
 	PID        int
 	StartTicks uint64 // start time; distinguishes processes that reuse a PID
 	state      byte
+	group      int
 	children   []*Process
 
 	program           string // base name of the executable
+	command           string // name under which the program was started
 	threads           int
 	caughtSignals     uint64 // mask of all signals that have a handler
 	catches           bool   // has a handler for the stop signal
@@ -54,21 +56,30 @@ const maxTableReads = 5
 // which skip returns true. If includeRoot is true, it returns the single tree rooted at root
 // instead. Trees with no live process are omitted. sig is the stop signal.
 func ListProcessTrees(root int, includeRoot bool, skip func(pid int) bool, sig unix.Signal) []*Process {
+	var roots []*Process
+	if p := readConsistentTable()[root]; includeRoot && p != nil {
+		roots = []*Process{p}
+	} else if p != nil {
+		roots = slices.DeleteFunc(p.children, func(c *Process) bool { return skip(c.PID) })
+	}
+	return loadLiveTrees(roots, sig)
+}
+
+// loadLiveTrees loads the status of all processes, and returns the trees that have a live process.
+func loadLiveTrees(roots []*Process, sig unix.Signal) []*Process {
+	for _, p := range roots {
+		p.walk(func(p *Process) { p.loadStatus(sig) })
+	}
+	return slices.DeleteFunc(roots, func(p *Process) bool { return !p.anyInTree((*Process).isAlive) })
+}
+
+// readConsistentTable repeats readProcessTable if a parent exits during the scan, because its children
+// would be missing from their tree.
+func readConsistentTable() map[int]*Process {
 	for try := 1; ; try++ {
-		all, consistent := readProcessTable()
-		if !consistent && try < maxTableReads {
-			continue // a parent exited during the scan, so the children would be missing from the tree
+		if all, consistent := readProcessTable(); consistent || try == maxTableReads {
+			return all
 		}
-		var roots []*Process
-		if p := all[root]; includeRoot && p != nil {
-			roots = []*Process{p}
-		} else if p != nil {
-			roots = slices.DeleteFunc(p.children, func(c *Process) bool { return skip(c.PID) })
-		}
-		for _, p := range roots {
-			p.walk(func(p *Process) { p.loadStatus(sig) })
-		}
-		return slices.DeleteFunc(roots, func(p *Process) bool { return !p.anyInTree((*Process).isAlive) })
 	}
 }
 
@@ -81,7 +92,7 @@ func readProcessTable() (all map[int]*Process, consistent bool) {
 	slices.Sort(pids)
 	for _, pid := range pids {
 		if stat, err := procfs.ReadStat(pid); err == nil {
-			all[pid] = &Process{PID: pid, StartTicks: stat.StartTicks, state: stat.State}
+			all[pid] = &Process{PID: pid, StartTicks: stat.StartTicks, state: stat.State, group: stat.Group}
 			parents[pid] = stat.PPID
 		}
 	}
@@ -123,6 +134,7 @@ func (p *Process) parseStatus(status []byte, sig unix.Signal) {
 		switch name {
 		case "Name":
 			p.program = value
+			p.command = value
 		case "Threads":
 			p.threads, _ = strconv.Atoi(value)
 		case "NSpid":

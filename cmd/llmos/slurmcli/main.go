@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"llmos/agent/slurmnode"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/slurm"
@@ -67,6 +68,9 @@ func Main(kind slurm.Command, args []string, connect func(context.Context) (*Clu
 		return int(code)
 	}
 	c.printError(err)
+	if c.kind == slurm.Srun && c.env[slurmnode.EnvJob] != "" {
+		slurmnode.ReportStepError(ctx, err)
+	}
 	return 1
 }
 

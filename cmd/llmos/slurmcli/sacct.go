@@ -303,8 +303,8 @@ func stepState(j *job, s *pb.SlurmStep) string {
 	switch jobState := j.state(); {
 	case s.EndedMs == 0:
 		return "RUNNING"
-	case s.Id == slurm.BatchStep && jobState == "OUT_OF_MEMORY":
-		return jobState
+	case s.Signal == slurm.OutOfMemorySignal, s.Id == slurm.BatchStep && jobState == "OUT_OF_MEMORY":
+		return "OUT_OF_MEMORY"
 	case s.Signal != 0 || s.Id == slurm.BatchStep && jobState != "COMPLETED" && jobState != "FAILED":
 		return "CANCELLED"
 	case s.ExitCode != 0:

@@ -110,8 +110,11 @@ func (c *command) buildPayload(script string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if strings.EqualFold(export, "NONE") {
-		env["SLURM_EXPORT_ENV"] = "NONE"
+	if !slurm.ExportsAll(export) {
+		env["SLURM_EXPORT_ENV"] = export
+	}
+	if err := slurmnode.AddLimits(env, c.options); err != nil {
+		return nil, err
 	}
 	env[slurmnode.EnvLogin] = c.cluster.Login
 	p := &pb.SlurmPayload{Script: []byte(script), Umask: uint32(slurmnode.Umask())}

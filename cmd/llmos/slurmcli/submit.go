@@ -108,6 +108,9 @@ func (c *command) buildSpec(ctx context.Context, v slurm.Values, fields string) 
 	if err != nil {
 		return nil, err
 	}
+	if err := mountResultDirs(spec.Roles[0], v, selection.nodes); err != nil {
+		return nil, err
+	}
 	spec.Queue = cmp.Or(queue, spec.Queue, c.cluster.ContextQueue)
 	shares, models, err := layOut(r, selection)
 	if err != nil {

@@ -334,7 +334,8 @@ type SlurmChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          *string                `protobuf:"bytes,1,opt,name=name,proto3,oneof" json:"name,omitempty"`
 	Comment       *string                `protobuf:"bytes,2,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
-	Steps         []*SlurmStep           `protobuf:"bytes,3,rep,name=steps,proto3" json:"steps,omitempty"` // If not empty, replaces Job.slurm_steps.
+	Steps         []*SlurmStep           `protobuf:"bytes,3,rep,name=steps,proto3" json:"steps,omitempty"`                          // If not empty, replaces Job.slurm_steps.
+	StepError     string                 `protobuf:"bytes,4,opt,name=step_error,json=stepError,proto3" json:"step_error,omitempty"` // If not empty, replaces Job.slurm_step_error.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -390,6 +391,13 @@ func (x *SlurmChange) GetSteps() []*SlurmStep {
 	return nil
 }
 
+func (x *SlurmChange) GetStepError() string {
+	if x != nil {
+		return x.StepError
+	}
+	return ""
+}
+
 // SlurmAllocation describes an attempt to its task of rank 0.
 type SlurmAllocation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -403,6 +411,7 @@ type SlurmAllocation struct {
 	ArrayIndex    int32                  `protobuf:"varint,8,opt,name=array_index,json=arrayIndex,proto3" json:"array_index,omitempty"`
 	ArrayIndices  string                 `protobuf:"bytes,9,opt,name=array_indices,json=arrayIndices,proto3" json:"array_indices,omitempty"` // All indices of the array, as in ArraySpec.indices.
 	TimeLimitMs   int64                  `protobuf:"varint,10,opt,name=time_limit_ms,json=timeLimitMs,proto3" json:"time_limit_ms,omitempty"`
+	GraceMs       int64                  `protobuf:"varint,20,opt,name=grace_ms,json=graceMs,proto3" json:"grace_ms,omitempty"` // Time between SIGTERM and SIGKILL. 0 from a server that predates state version 9.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -507,6 +516,13 @@ func (x *SlurmAllocation) GetTimeLimitMs() int64 {
 	return 0
 }
 
+func (x *SlurmAllocation) GetGraceMs() int64 {
+	if x != nil {
+		return x.GraceMs
+	}
+	return 0
+}
+
 // SlurmNode is one node of a SlurmAllocation.
 type SlurmNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -596,7 +612,7 @@ var File_llmos_v1_slurm_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_slurm_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/slurm.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\"\xc8\x02\n" +
+	"\x14llmos/v1/slurm.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\"\xc8\x02\n" +
 	"\tSlurmSpec\x12:\n" +
 	"\aoptions\x18\x01 \x03(\v2 .llmos.v1.SlurmSpec.OptionsEntryR\aoptions\x12\x14\n" +
 	"\x05batch\x18\x02 \x01(\bR\x05batch\x12\x16\n" +
@@ -632,14 +648,16 @@ const file_llmos_v1_slurm_proto_rawDesc = "" +
 	"\bended_ms\x18\t \x01(\x03R\aendedMs\x12\x1b\n" +
 	"\texit_code\x18\n" +
 	" \x01(\x05R\bexitCode\x12\x16\n" +
-	"\x06signal\x18\v \x01(\x05R\x06signal\"\x85\x01\n" +
+	"\x06signal\x18\v \x01(\x05R\x06signal\"\xaa\x01\n" +
 	"\vSlurmChange\x12\x17\n" +
 	"\x04name\x18\x01 \x01(\tH\x00R\x04name\x88\x01\x01\x12\x1d\n" +
 	"\acomment\x18\x02 \x01(\tH\x01R\acomment\x88\x01\x01\x12)\n" +
-	"\x05steps\x18\x03 \x03(\v2\x13.llmos.v1.SlurmStepR\x05stepsB\a\n" +
+	"\x05steps\x18\x03 \x03(\v2\x13.llmos.v1.SlurmStepR\x05steps\x12#\n" +
+	"\n" +
+	"step_error\x18\x04 \x01(\tB\x04\xc0\xf3\x18\tR\tstepErrorB\a\n" +
 	"\x05_nameB\n" +
 	"\n" +
-	"\b_comment\"\xd6\x02\n" +
+	"\b_comment\"\xf1\x02\n" +
 	"\x0fSlurmAllocation\x12'\n" +
 	"\x04spec\x18\x01 \x01(\v2\x13.llmos.v1.SlurmSpecR\x04spec\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x14\n" +
@@ -652,7 +670,8 @@ const file_llmos_v1_slurm_proto_rawDesc = "" +
 	"arrayIndex\x12#\n" +
 	"\rarray_indices\x18\t \x01(\tR\farrayIndices\x12\"\n" +
 	"\rtime_limit_ms\x18\n" +
-	" \x01(\x03R\vtimeLimitMs\"\x85\x01\n" +
+	" \x01(\x03R\vtimeLimitMs\x12\x19\n" +
+	"\bgrace_ms\x18\x14 \x01(\x03R\agraceMs\"\x85\x01\n" +
 	"\tSlurmNode\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
@@ -701,6 +720,7 @@ func file_llmos_v1_slurm_proto_init() {
 		return
 	}
 	file_llmos_v1_sensitive_proto_init()
+	file_llmos_v1_since_proto_init()
 	file_llmos_v1_slurm_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -3398,6 +3398,8 @@ type Job struct {
 	SealedPayload []byte `protobuf:"bytes,1801,opt,name=sealed_payload,json=sealedPayload,proto3" json:"sealed_payload,omitempty"`
 	// The steps of a Slurm job's last attempt, recorded when the attempt ends.
 	SlurmSteps []*SlurmStep `protobuf:"bytes,1802,rep,name=slurm_steps,json=slurmSteps,proto3" json:"slurm_steps,omitempty"`
+	// Why a step could not start or was killed, from the latest attempt that had such a step.
+	SlurmStepError string `protobuf:"bytes,2410,opt,name=slurm_step_error,json=slurmStepError,proto3" json:"slurm_step_error,omitempty"`
 	// Why the job last failed to create an evaluation, a spare or a cron run. The next run of a cron job
 	// clears the field.
 	LastRejection string `protobuf:"bytes,2100,opt,name=last_rejection,json=lastRejection,proto3" json:"last_rejection,omitempty"`
@@ -3824,6 +3826,13 @@ func (x *Job) GetSlurmSteps() []*SlurmStep {
 		return x.SlurmSteps
 	}
 	return nil
+}
+
+func (x *Job) GetSlurmStepError() string {
+	if x != nil {
+		return x.SlurmStepError
+	}
+	return ""
 }
 
 func (x *Job) GetLastRejection() string {
@@ -9936,7 +9945,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xa3\x13\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xd4\x13\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -10002,7 +10011,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06number\x18\x88\x0e \x01(\x04B\x04\xc0\xf3\x18\bR\x06number\x120\n" +
 	"\x0esealed_payload\x18\x89\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\x12;\n" +
 	"\vslurm_steps\x18\x8a\x0e \x03(\v2\x13.llmos.v1.SlurmStepB\x04\xc0\xf3\x18\bR\n" +
-	"slurmSteps\x12,\n" +
+	"slurmSteps\x12/\n" +
+	"\x10slurm_step_error\x18\xea\x12 \x01(\tB\x04\xc0\xf3\x18\tR\x0eslurmStepError\x12,\n" +
 	"\x0elast_rejection\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\rlastRejection\x12P\n" +
 	"\x12evaluation_metrics\x18\xfc\x11 \x03(\v2\x1a.llmos.v1.EvaluationMetricB\x04\xc0\xf3\x18\tR\x11evaluationMetrics\x12*\n" +
 	"\rwritten_ranks\x18\xb8\x12 \x01(\x05B\x04\xc0\xf3\x18\tR\fwrittenRanks\x12(\n" +

@@ -1,0 +1,63 @@
+package taskenv
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/agent/exec"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/slurm"
+)
+
+// stepRuntime returns the path of the Apptainer binary for the containers of the task's steps, or "".
+func (s Site) stepRuntime(a *pb.Assignment) string {
+	if !a.GetSlurm() || RunsInContainer(a) || s.Node == nil {
+		return ""
+	}
+	return s.Node().GetEngine().GetFileRunner()
+}
+
+// configureStepContainers lets a later container mount its image with FUSE.
+func (s Site) configureStepContainers(a *pb.Assignment, spec *exec.Spec) {
+	if s.stepRuntime(a) != "" {
+		spec.AllowedDevices = append(slices.Clip(spec.AllowedDevices), "/dev/fuse")
+	}
+}
+
+// StepContainer checks a task's request for a container by the rules for a container job.
+func (s Site) StepContainer(a *pb.Assignment, req slurm.ContainerRequest) (c exec.StepContainer, err error) {
+	if !a.GetSlurm() || RunsInContainer(a) {
+		return c, errors.New("--container-image: only a Slurm job without #LLMOS image can start containers")
+	}
+	c = exec.StepContainer{ApptainerPath: s.stepRuntime(a), Image: req.Image, Args: []string{slurm.NodeCommand, slurm.ContainerArgument, req.Socket}}
+	if c.ApptainerPath == "" {
+		return c, fmt.Errorf("--container-image: node %s has no Apptainer; ask an administrator to install it, or use #LLMOS image", s.NodeName)
+	}
+	if req.Image == "" {
+		return c, errors.New("--container-image: the image is empty")
+	}
+	if req.Layer > 0 {
+		c.Layer = slurm.LayerDirName(req.Layer)
+	}
+	job := proto.CloneOf(a)
+	job.Role.Image = req.Image
+	job.Role.Mounts = nil
+	for _, m := range req.Mounts {
+		if !filepath.IsAbs(m.Source) || !filepath.IsAbs(m.Target) || filepath.Clean(m.Target) == "/" {
+			return c, fmt.Errorf("--container-mounts: cannot mount %q at %q; use absolute paths, and a target other than /", m.Source, m.Target)
+		}
+		job.Role.Mounts = append(job.Role.Mounts, &pb.MountSpec{Source: m.Source, Target: m.Target, ReadOnly: m.ReadOnly})
+	}
+	if err := s.checkImageFile(job); err != nil {
+		return c, fmt.Errorf("--container-image: %w", err)
+	}
+	if c.Mounts, err = s.resolveMounts(job); err != nil {
+		return c, fmt.Errorf("--container-mounts: %w", err)
+	}
+	c.Mounts = s.withNodeMounts(c.Mounts)
+	return c, nil
+}
