@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"syscall"
 	"time"
 
+	"llmos/agent/childproc"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/oomscore"
 )
@@ -83,7 +83,7 @@ func SubprocessRunner(program string) func(ctx context.Context, part, gpu string
 	return func(ctx context.Context, part, gpu string, bytes int64, lowPriority bool) CheckResult {
 		cmd := exec.Command(program, Subcommand, part, strconv.FormatInt(bytes, 10), strconv.FormatBool(lowPriority))
 		cmd.Env = []string{"CUDA_VISIBLE_DEVICES=" + gpu, "CUDA_CACHE_DISABLE=1", "LD_LIBRARY_PATH=" + os.Getenv("LD_LIBRARY_PATH")}
-		cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+		cmd.Dir = "/"
 		return runCheckProcess(ctx, cmd)
 	}
 }
@@ -94,7 +94,7 @@ func SubprocessRunner(program string) func(ctx context.Context, part, gpu string
 func runCheckProcess(ctx context.Context, cmd *exec.Cmd) (o CheckResult) {
 	out, err := cmd.StdoutPipe()
 	if err == nil {
-		oomscore.StartKillable(childOOMScore, func() { err = cmd.Start() })
+		oomscore.StartKillable(childOOMScore, func() { err = childproc.Start(cmd) })
 	}
 	if err != nil {
 		return CheckResult{SkipReason: fmt.Sprintf("cannot start the test process: %v", err)}

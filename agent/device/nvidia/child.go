@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"llmos/agent/childproc"
 )
 
 // childWaitDelay is how long to wait for an exited child's stderr to close. Another process may
@@ -46,7 +48,6 @@ func startChild(command, env []string) (*nvmlChild, error) {
 	text := &stderrCapture{}
 	cmd.Stderr = text
 	cmd.WaitDelay = childWaitDelay
-	isolateChildProcess(cmd)
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the NVML helper process: %w", err)
@@ -58,7 +59,7 @@ func startChild(command, env []string) (*nvmlChild, error) {
 		return nil, fmt.Errorf("cannot start the NVML helper process: %w", err)
 	}
 	cmd.Stdout = childEnd
-	err = cmd.Start()
+	err = childproc.Start(cmd)
 	childEnd.Close()
 	if err != nil {
 		in.Close()

@@ -11,13 +11,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"llmos/agent/childproc"
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/taskfs"
@@ -97,11 +97,9 @@ func (p ApptainerPull) pull(ctx context.Context, into string) error {
 	cmd.Dir = p.TempDir
 	output := &outputTail{}
 	cmd.Stdout, cmd.Stderr = output, output
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: p.User, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: p.User}
 	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
-	runtime.LockOSThread() // Pdeathsig fires when the forking thread exits
-	defer runtime.UnlockOSThread()
-	err := cmd.Start()
+	err := childproc.Start(cmd)
 	if err == nil {
 		go p.watchProgress(ctx, cmd.Process.Pid, watchdog)
 		err = cmd.Wait()
