@@ -25,17 +25,15 @@ const (
 // driver (Linux: drivers/gpu/drm/amd/amdkfd/kfd_topology.c). A partitioned GPU, such as an MI300X
 // in CPX mode, has one KFD node per partition. Each partition is listed as a device.
 type AMDProber struct {
-	fs rootFS
-	// visible holds the entries of the agent's own ROCR_VISIBLE_DEVICES, with which Slurm assigns AMD
-	// GPUs. It is nil if the variable is not set.
-	visible []string
+	fs      rootFS
+	visible *amdVisibleSet
 }
 
 // NewAMDProber returns a prober that reads the file tree under root, which is "/" except in tests.
 func NewAMDProber(root string) *AMDProber {
 	a := &AMDProber{fs: rootFS(root)}
-	if value, ok := os.LookupEnv("ROCR_VISIBLE_DEVICES"); ok {
-		a.visible = strings.Split(strings.ReplaceAll(value, " ", ""), ",")
+	if value, ok := os.LookupEnv(AMDVisibleDevicesEnvVar); ok {
+		a.visible = &amdVisibleSet{value: value}
 	}
 	return a
 }
@@ -92,12 +90,7 @@ func (a *AMDProber) listGPUs() ([]amdGPU, error) {
 	}
 	a.assignXGMIIslands(gpus)
 	a.labelPartitions(gpus)
-	return slices.DeleteFunc(gpus, a.isHidden), nil
-}
-
-// isHidden reports whether the agent's ROCR_VISIBLE_DEVICES omits both the index and the UUID of g.
-func (a *AMDProber) isHidden(g amdGPU) bool {
-	return a.visible != nil && !slices.Contains(a.visible, strconv.Itoa(int(g.device.Index))) && !slices.Contains(a.visible, g.device.Id)
+	return a.visible.filter(gpus), nil
 }
 
 // labelPartitions gives each partition of a GPU its own ID and memory size. KFD reports the same

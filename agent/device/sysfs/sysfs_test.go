@@ -165,13 +165,37 @@ func TestAMDProbeFailsWithoutKFDProperties(t *testing.T) {
 	}
 }
 
+func TestAMDProberDoesNotReplaceLostVisibleGPU(t *testing.T) {
+	t.Setenv("ROCR_VISIBLE_DEVICES", "0")
+	root := newFakeRootFS(t, "amd-mi300x")
+	prober := NewAMDProber(root)
+	if devices, err := prober.Probe(t.Context()); err != nil || len(devices) != 1 {
+		t.Fatalf("Probe() = %v, %v, want one GPU", devices, err)
+	}
+	if err := os.RemoveAll(filepath.Join(root, kfdNodes, "1")); err != nil {
+		t.Fatal(err)
+	}
+	if devices, err := prober.Probe(t.Context()); err != nil || len(devices) != 0 {
+		t.Errorf("after the loss of GPU 0, Probe() = %v, %v, want no GPUs", devices, err)
+	}
+}
+
 func TestAMDProberOffersOnlyVisibleGPUs(t *testing.T) {
 	root := newFakeRootFS(t, "amd-mi300x")
 	all, err := NewAMDProber(root).Probe(context.Background())
 	if err != nil || len(all) < 2 {
 		t.Fatalf("Probe() = %v, %v, want several GPUs", all, err)
 	}
-	for value, want := range map[string][]string{"": nil, "1": {all[1].Id}, all[0].Id + ", 1": {all[0].Id, all[1].Id}} {
+	for value, want := range map[string][]string{
+		"":                 nil,
+		"1":                {all[1].Id},
+		all[0].Id + ", 1":  {all[0].Id, all[1].Id},
+		"GPU-123456789ABC": {all[0].Id},
+		"GPU-":             nil,
+		"-1,0":             nil,
+		"1,99,0":           {all[1].Id},
+		"1,1,0":            {all[1].Id},
+	} {
 		t.Setenv("ROCR_VISIBLE_DEVICES", value)
 		devices, _ := NewAMDProber(root).Probe(context.Background())
 		var got []string

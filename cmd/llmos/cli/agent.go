@@ -86,10 +86,7 @@ func (a *app) agentCommand() *cobra.Command {
 			"  sudo llmos agent --join 10.0.0.1:7300 --token-file agent.token --user train\n" +
 			"  llmos agent --join 10.0.0.1:7300 --token-file agent.token --devices 4xH100-80GB   # simulate four GPUs\n" +
 			"  llmos agent --check",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if ran, err := runAsInitIfNeeded(); ran {
-				return err
-			}
+		RunE: withInit(func(cmd *cobra.Command, _ []string) error {
 			file, err := o.loadSettingsFile(a, cmd, "agent")
 			if err != nil {
 				return err
@@ -115,7 +112,7 @@ func (a *app) agentCommand() *cobra.Command {
 				daemonutil.SetGCPercent(agentGCPercent)
 			}
 			return daemonconfig.AddErrorLocation(cmd.Flags(), a.runAgent(cmd.Context(), cfg, shutdown, func() { file.PersistFlags(o.save, cfg.Log) }))
-		},
+		}),
 	}
 	o.addFlags(cmd)
 	o.format.addFlag(cmd)

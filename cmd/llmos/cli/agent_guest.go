@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"os"
 	"slices"
 	"time"
 
@@ -112,16 +111,4 @@ func (d drainingAgent) drain(ctx context.Context) {
 	if err != nil && !errors.Is(err, context.Canceled) {
 		d.log.Warn("stopping before the node is drained", "error", err)
 	}
-}
-
-// runAsInitIfNeeded returns the result of the agent's process if this process is process 1.
-func runAsInitIfNeeded() (ran bool, err error) {
-	if os.Getpid() != 1 {
-		return false, nil
-	}
-	code, err := daemonutil.RunAsInit()
-	if err == nil && code != 0 {
-		err = exitStatus(code)
-	}
-	return true, err
 }

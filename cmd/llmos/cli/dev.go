@@ -81,10 +81,10 @@ func (a *app) devCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "dev", Short: "Run a single-machine cluster for development", Long: devLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos dev\n  llmos dev --devices 8xA100-40GB",
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		RunE: withInit(func(cmd *cobra.Command, _ []string) error {
 			o.gatewayIfFree = !cmd.Flags().Changed("gateway")
 			return a.runDev(cmd.Context(), o)
-		},
+		}),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.dataDir, "data-dir", "", "store the cluster's state and log in `DIR` (default: ~/.local/share/llmos/dev)")

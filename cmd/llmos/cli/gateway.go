@@ -81,7 +81,7 @@ func (a *app) gatewayCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "gateway", Short: "Run a standalone gateway that routes requests to services", Long: gatewayLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos gateway --listen 0.0.0.0:80\n  llmos gateway --listen :443 --gateway-cert chain.pem --gateway-key key.pem",
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		RunE: withInit(func(cmd *cobra.Command, _ []string) error {
 			log, err := p.newLogger(a.errOut)
 			if err != nil {
 				return err
@@ -91,7 +91,7 @@ func (a *app) gatewayCommand() *cobra.Command {
 				return err
 			}
 			return a.runGateway(cmd.Context(), c, cfg)
-		},
+		}),
 	}
 	c.addFlags(cmd)
 	o.addFlags(cmd, "listen", ":"+defaultGatewayPort, "")

@@ -57,7 +57,7 @@ func (a *app) serverCommand() *cobra.Command {
 		Use: "server", Short: "Run a control plane server", Long: serverLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos server --bootstrap --listen 10.0.0.1:7300\n" +
 			"  llmos server --listen 10.0.0.2:7300 --join 10.0.0.1:7300 --token-file server.token",
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		RunE: withInit(func(cmd *cobra.Command, _ []string) error {
 			file, err := o.loadSettingsFile(a, cmd, "server")
 			if err != nil {
 				return err
@@ -73,7 +73,7 @@ func (a *app) serverCommand() *cobra.Command {
 			// Only an explicit --gateway address is required to work.
 			cfg.GatewayOptional = !cmd.Flags().Changed("gateway")
 			return daemonconfig.AddErrorLocation(cmd.Flags(), a.runServer(cmd.Context(), cfg, func() { file.PersistFlags(o.save, cfg.Log) }))
-		},
+		}),
 	}
 	o.addFlags(cmd)
 	shown := &serverFlags{}

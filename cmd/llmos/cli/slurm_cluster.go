@@ -60,7 +60,9 @@ func (a *app) slurmClusterCommand() *cobra.Command {
 		Use: "cluster --state-dir DIR [FILE...]", Short: "Run a personal cluster in a Slurm allocation", Long: slurmClusterLong, Args: cobra.ArbitraryArgs,
 		Example: "  llmos slurm cluster --state-dir /scratch/me/llmos --requeue 10 train.yaml\n" +
 			"  llmos slurm cluster --state-dir /scratch/me/llmos --stay",
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runSlurmCluster(cmd.Context(), o, args) },
+		RunE: withInit(func(cmd *cobra.Command, args []string) error {
+			return a.runSlurmCluster(cmd.Context(), o, args)
+		}),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.stateDir, "state-dir", "", "store the cluster's state in `DIR`, which must be on a filesystem that all nodes share (required)")

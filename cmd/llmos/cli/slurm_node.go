@@ -18,6 +18,8 @@ import (
 
 	"llmos/agent"
 	"llmos/agent/departure"
+	"llmos/agent/device/nvidia"
+	"llmos/agent/device/sysfs"
 	"llmos/agent/nodestatus"
 	"llmos/cmd/llmos/slurm"
 	pb "llmos/proto/llmos/v1"
@@ -57,7 +59,7 @@ func (a *app) slurmNodeCommand() *cobra.Command {
 		Use: "node STATE_DIR [SLOT]", Short: "Run one agent for llmos slurm cluster", Hidden: true,
 		Long:    "Run the agent of this Slurm node. With SLOT, run an agent that only serves that slot's data.",
 		Example: "  llmos slurm node /scratch/me/llmos", Args: requireArgCount(1, 2, "a state directory and an optional slot"),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		RunE: withInit(func(cmd *cobra.Command, args []string) error {
 			ignoreRepeatedSIGTERM(cmd.Context())
 			if err := a.runSlurmNode(cmd.Context(), slurmStateDir(args[0]), args[1:]); err != nil {
 				a.printData("%s\n", slurmNodeFailed)
@@ -65,7 +67,7 @@ func (a *app) slurmNodeCommand() *cobra.Command {
 			}
 			a.printData("%s\n", slurmNodeStopped)
 			return nil
-		},
+		}),
 	}
 }
 
@@ -136,12 +138,18 @@ func (a *app) applySlurmGrant(cfg *agent.Config) (slot int, err error) {
 	if grant.GPUs == 0 {
 		return grant.NodeIndex, nil
 	}
-	// The agent selects only NVIDIA GPUs by their visibility. It would offer all AMD GPUs of the host.
-	if _, err := os.Stat("/dev/kfd"); err == nil || a.getenv("CUDA_VISIBLE_DEVICES") == "" {
-		a.eprintf("warning: slot %d offers no GPUs, because llmos can identify only NVIDIA GPUs that Slurm lists in CUDA_VISIBLE_DEVICES\n", grant.NodeIndex)
-	} else {
-		cfg.Devices = ""
+	if a.getenv(nvidia.VisibleDevicesEnvVar) == "" && a.getenv(sysfs.AMDVisibleDevicesEnvVar) == "" {
+		a.eprintf("warning: slot %d offers no GPUs, because Slurm set neither CUDA_VISIBLE_DEVICES nor ROCR_VISIBLE_DEVICES\n", grant.NodeIndex)
+		return grant.NodeIndex, nil
 	}
+	// Without a vendor's variable, the agent would offer all of that vendor's GPUs. An empty value
+	// selects no GPUs.
+	for _, name := range []string{nvidia.VisibleDevicesEnvVar, sysfs.AMDVisibleDevicesEnvVar} {
+		if err := os.Setenv(name, a.getenv(name)); err != nil {
+			return 0, err
+		}
+	}
+	cfg.Devices = ""
 	return grant.NodeIndex, nil
 }
 

@@ -14,6 +14,17 @@ import (
 // initChildEnvVar is set in the environment of the process that RunAsInit starts.
 const initChildEnvVar = "LLMOS_INIT_CHILD"
 
+// isInitChild is true if RunAsInit started this process.
+var isInitChild = takeInitChildEnvVar()
+
+// takeInitChildEnvVar reports whether initChildEnvVar is set. It removes the variable, so that the
+// daemon's own children do not inherit the variable.
+func takeInitChildEnvVar() bool {
+	isSet := os.Getenv(initChildEnvVar) != ""
+	_ = os.Unsetenv(initChildEnvVar) // fails only for an invalid name
+	return isSet
+}
+
 // singleChildInits are the init programs that end their container when their child exits.
 var singleChildInits = []string{"tini", "tini-static", "docker-init", "podman-init", "catatonit", "dumb-init"}
 
@@ -52,10 +63,8 @@ func RunAsInit() (int, error) {
 }
 
 // IsMainProcessOfContainer reports whether every other process of the container is killed when this
-// process exits. Call it once, because it removes a variable from the environment.
+// process exits.
 func IsMainProcessOfContainer() bool {
-	isInitChild := os.Getenv(initChildEnvVar) != ""
-	_ = os.Unsetenv(initChildEnvVar) // fails only for an invalid name
 	if os.Getppid() != 1 {
 		return false
 	}

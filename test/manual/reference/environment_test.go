@@ -237,7 +237,7 @@ var programVariables = []envRow{
 	{"NOTIFY_SOCKET", "server, agent", "The socket on which the process reports readiness to systemd. systemd sets this variable."},
 	{"SLURM_JOB_ID PBS_JOBID LSB_JOBID", "agent", "If one of these variables is set, the agent [drains its node](nodes.md#agents-in-containers-and-slurm-jobs) before it exits. Slurm, PBS and LSF set these variables."},
 	{"SLURM_CLUSTER_NAME SLURM_RESTART_COUNT SLURM_JOB_NUM_NODES SLURM_NODEID SLURMD_NODENAME SLURM_CPUS_ON_NODE SLURM_GPUS_ON_NODE SLURM_JOB_GPUS SLURM_GPUS_PER_TASK SLURM_MEM_PER_NODE SLURM_MEM_PER_CPU SLURM_MEM_PER_GPU", "CLI", "The allocation in which [`llmos slurm cluster`](../get-started/slurm-allocation.md) runs. Slurm sets these variables."},
-	{"LLMOS_INIT_CHILD", "agent", "The agent sets this variable for itself when it runs as process 1."},
+	{"LLMOS_INIT_CHILD", "server, agent, gateway", "A daemon sets this variable for itself when it runs as process 1."},
 	{"container KUBERNETES_SERVICE_HOST", "server, agent", "If either variable is set, the process assumes that it runs in a container when it checks whether its data directory was copied."},
 	{"HF_ENDPOINT", "CLI, agent", "The [Hugging Face hub](../jobs/data.md#use-a-mirror) from which nodes import `hf://` URLs."},
 }
