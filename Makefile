@@ -445,8 +445,14 @@ e2e-sbatch: build ## test Slurm's commands, including Lightning's requeue; insta
 	LIGHTNING=1 deploy/jobs/frameworks.sh $(FRAMEWORKS)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_LIGHTNING_PYTHON=$(CURDIR)/$(BIN)/frameworks/lightning/bin/python go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/isolate ./test/sbatch
 
+EMULATED_TEST = ACCEL=$(ACCEL) go test -count=1 -v -p 1 -timeout 30m -exec $(CURDIR)/test/unified/run
+# Container runtimes take minutes under emulation, so their tests run only if TESTS selects them.
+CGROUP2_TESTS = Memory|Limit|OOM|ForkBomb|Device|Weight|RanksShareShm|DaemonizedChildren|ReusedShim|IdleShim|BaseCgroup
 e2e-cgroup2: ## test task limits on an emulated kernel that has only cgroup v2 (TESTS=PATTERN ACCEL=kvm)
-	@TESTS='$(TESTS)' ACCEL=$(ACCEL) test/unified/run
+	$(EMULATED_TEST) -run '$(or $(TESTS),$(CGROUP2_TESTS))' $(if $(TESTS),,-skip '/(docker|podman)') ./agent/exec ./agent/exec/cgroup
+
+e2e-nfs: build ## test jobs, checkpoints and an outage on an emulated host with real NFS (TESTS=PATTERN ACCEL=kvm)
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) $(EMULATED_TEST) -run '$(TESTS)' ./test/unified
 
 e2e-packages: ## install the .deb and the wheel into empty root file systems, run jobs there, and upgrade during a job
 	rm -rf $(BIN)/packages
