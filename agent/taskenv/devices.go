@@ -135,13 +135,25 @@ func enumerateGPUFiles(node *pb.Node, vendor string) (files, uncertain []string)
 		}
 		return cmp.Compare(a.GetIndex(), b.GetIndex())
 	})
+	indexes := map[int32]bool{}
 	for _, d := range found {
-		files = append(files, d.GetPath())
+		indexes[d.GetIndex()] = true
+	}
+	for _, d := range found {
+		// A guest agent omits other users' GPUs, but the library numbers those GPUs unless the task's
+		// device access is restricted. An empty path stands for such a GPU.
+		for i := d.GetIndex() - 1; i >= 0 && !indexes[i]; i-- {
+			indexes[i] = true
+			files = append(files, "")
+		}
+		if !slices.Contains(files, d.GetPath()) {
+			files = append(files, d.GetPath())
+		}
 		if isMIGSlice(d) || d.GetHealth() == pb.DeviceHealth_DEVICE_HEALTH_FAILED {
 			uncertain = append(uncertain, d.GetPath())
 		}
 	}
-	return slices.Compact(files), slices.Compact(uncertain)
+	return files, slices.Compact(uncertain)
 }
 
 // threadAffinityEnvVars are the variables with which a job controls its own thread placement. If

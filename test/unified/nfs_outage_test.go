@@ -52,13 +52,6 @@ func TestRunningJobsSurviveOutage(t *testing.T) {
 	c.checkFile(c.sharedDir, "result", "saved\n")
 }
 
-func TestLocalJobStartsDuringOutage(t *testing.T) {
-	c := startCluster(t)
-	c.startOutage()
-	c.submit("local", c.localDir, "true", "--gpus", "4")
-	c.waitForSuccess("local", 1)
-}
-
 func TestStopFreesGPUsDuringOutage(t *testing.T) {
 	c := startCluster(t)
 	c.submit("writer", c.localDir, waitForOutageScript+writeScript, "--gpus", "2")

@@ -69,7 +69,7 @@ func Main(kind slurm.Command, args []string, connect func(context.Context) (*Clu
 	}
 	c.printError(err)
 	if c.kind == slurm.Srun && c.env[slurmnode.EnvJob] != "" {
-		slurmnode.ReportStepError(ctx, err)
+		slurmnode.ReportStepError(context.Background(), err)
 	}
 	return 1
 }
