@@ -445,6 +445,13 @@ e2e-sbatch: build ## test Slurm's commands, including Lightning's requeue; insta
 	LIGHTNING=1 deploy/jobs/frameworks.sh $(FRAMEWORKS)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_LIGHTNING_PYTHON=$(CURDIR)/$(BIN)/frameworks/lightning/bin/python go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/isolate ./test/sbatch
 
+# The tasks run as the user nobody, so Apptainer cannot be in root's home directory.
+APPTAINER ?= /opt/llmos-test/apptainer
+
+e2e-pyxis: programs frameworks ## run Slurm steps with PyTorch and MPI in real Apptainer containers; needs root, micromamba and mpicc
+	[ -x $(APPTAINER)/bin/apptainer ] || micromamba create -y -q -p $(APPTAINER) -c conda-forge apptainer squashfs-tools squashfuse
+	LLMOS_TEST_APPTAINER=$(APPTAINER)/bin $(GO_TEST) -v -p 1 -run 'TestContainerSteps|TestTeamsCannotAccessEachOthersData/container_steps' ./test/sbatch ./test/tenants
+
 EMULATED_TEST = ACCEL=$(ACCEL) go test -count=1 -v -p 1 -timeout 30m -exec $(CURDIR)/test/unified/run
 # Container runtimes take minutes under emulation, so their tests run only if TESTS selects them.
 CGROUP2_TESTS = Memory|Limit|OOM|ForkBomb|Device|Weight|RanksShareShm|DaemonizedChildren|ReusedShim|IdleShim|BaseCgroup

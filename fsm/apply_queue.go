@@ -119,6 +119,9 @@ func (a *applier) writeQueues(c *pb.SetQueues, tree *queueTree) {
 		if !a.txn.Supports(stateversion.IdleGPUs) {
 			next.IdleGpus = nil
 		}
+		if !a.txn.Supports(stateversion.NestedContainers) {
+			next.NestedContainers = false
+		}
 		old := a.txn.Queue(name)
 		next.ModifyIndex = old.GetModifyIndex()
 		if old == nil && tree.commandPosition[name] == 0 || proto.Equal(next, old) {

@@ -136,6 +136,8 @@ type Spec struct {
 	// Device files that grant access to the task's own MIG slices.
 	CapabilityFiles []string `json:"capability_files,omitempty"`
 
+	NestsContainers bool `json:"nests_containers,omitempty"` // the task may start Apptainer itself
+	HidesFUSE       bool `json:"hides_fuse,omitempty"`       // the cgroup allows /dev/fuse only for the task's step containers
 	// The shared directory without symbolic links, if the container must not reach other jobs there.
 	RealSharedDir string `json:"real_shared_dir,omitempty"`
 	// Directories that a confined container cannot mount, in the format of taskfs.NewAccess.

@@ -2,6 +2,7 @@ package exec
 
 import (
 	"errors"
+	"os"
 	"syscall"
 
 	"llmos/agent/exec/sandbox"
@@ -22,7 +23,7 @@ type taskSandbox struct {
 
 // newTaskSandbox returns the sandbox of the task in dir.
 func newTaskSandbox(dir string, spec Spec) taskSandbox {
-	mounts := spec.ApptainerPath != ""
+	mounts := spec.ApptainerPath != "" || spec.NestsContainers
 	b := taskSandbox{inheritsView: spec.InheritsView, inheritsDomain: spec.InAttemptDomain, confined: spec.Confined,
 		allowNamespaces: mounts || spec.HiddenDir == "", nodeName: spec.NodeName}
 	if spec.isSandboxed() {
@@ -34,6 +35,9 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 	}
 	if spec.Isolation.Tag != 0 {
 		b.view.Replaced = map[string]string{"/tmp": spec.AttemptTempDir, "/dev/shm": spec.Isolation.SharedMemDir}
+		if spec.HidesFUSE && !mounts { // an administrator's task has no seccomp filter
+			b.view.Replaced["/dev/fuse"] = os.DevNull
+		}
 	}
 	if spec.HasStableWorkdir && spec.ApptainerPath == "" { // Apptainer mounts the directory itself
 		b.view.Alias = sandbox.Alias{Source: dir, Target: StableTaskDir}

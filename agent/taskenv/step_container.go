@@ -23,7 +23,9 @@ func (s Site) stepRuntime(a *pb.Assignment) string {
 
 // configureStepContainers lets a later container mount its image with FUSE.
 func (s Site) configureStepContainers(a *pb.Assignment, spec *exec.Spec) {
-	if s.stepRuntime(a) != "" {
+	spec.NestsContainers = a.GetStanding().GetNestedContainers() && !RunsInContainer(a)
+	if spec.NestsContainers || s.stepRuntime(a) != "" {
+		spec.HidesFUSE = !spec.NestsContainers && !slices.Contains(spec.AllowedDevices, "/dev/fuse")
 		spec.AllowedDevices = append(slices.Clip(spec.AllowedDevices), "/dev/fuse")
 	}
 }

@@ -64,7 +64,7 @@ func TestPartOfTPUHostGetsTopologyBounds(t *testing.T) {
 }
 
 func TestGPUsOfOtherUsersKeepTheirIndexes(t *testing.T) {
-	gpu := &pb.Device{Kind: pb.DeviceKind_DEVICE_KIND_GPU, Vendor: vendorAMD, Index: 2, Path: "/dev/dri/renderD130"}
+	gpu := &pb.Device{Vendor: vendorAMD, Index: 2, Path: "/dev/dri/renderD130"}
 	files, _ := enumerateGPUFiles(&pb.Node{Devices: []*pb.Device{gpu}}, vendorAMD)
 	if len(files) != 3 || files[2] != gpu.Path {
 		t.Errorf("enumerateGPUFiles() = %q, want the guest agent's GPU at index 2", files)

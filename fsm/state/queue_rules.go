@@ -36,6 +36,8 @@ type QueueRules struct {
 	Store       string // location of the nearest store; empty if there is none
 	IdleGPUs    IdleGPULimits
 
+	NestedContainers bool // tasks may start containers themselves; never set for an isolated queue
+
 	// MultiTeam is true if security.multi_team is on. The fields that end in ByDefault are true if
 	// the restriction comes from that setting, which applies to top-level queues.
 	MultiTeam                               bool
@@ -85,6 +87,7 @@ func (r QueueRules) ForChild(q *pb.Queue) QueueRules {
 	if q.Isolated {
 		r.Isolated, r.IsolatedByDefault = q.Name, false
 	}
+	r.NestedContainers = (r.NestedContainers || q.NestedContainers) && r.Isolated == ""
 	return r
 }
 

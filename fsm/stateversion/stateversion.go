@@ -135,6 +135,7 @@ const (
 	LateParts            = 9 // the late parts of a rank do not displace newer incomplete recovery points
 	NamedPrunes          = 9 // PruneCheckpoints.steps also limits the pruning of checkpoints on disk
 	HiddenArtifacts      = 9 // an artifact that the actor may not list is reported as missing
+	NestedContainers     = 9 // Queue.nested_containers
 	OwnJobNames          = 9 // a job name in a spec prefers the submitter's own job
 	PersonalSecrets      = 9 // secrets that only the jobs of one user receive
 	PoolHostCommands     = 9 // a pool's host keeps the commands that the pool had when it requested the host

@@ -99,6 +99,9 @@ func findWidenings(tree state.QueueReader, table *access.Table, q, old *pb.Queue
 	if q.Store != "" && q.Store != above.Store {
 		all = append(all, widening{"store " + q.Store, "the nodes write to a store with their own credentials", false, q.Store == old.GetStore()})
 	}
+	if q.NestedContainers && !above.NestedContainers {
+		all = append(all, widening{"nested_containers", "the setting weakens the task sandbox", false, old.GetNestedContainers()})
+	}
 	if above.PriorityMax > 0 && q.PriorityMax > above.PriorityMax {
 		cause := fmt.Sprintf("queue %s has priority_max %d", above.PriorityMaxFrom, above.PriorityMax)
 		if above.PriorityMaxByDefault {

@@ -98,6 +98,7 @@ func (q *queueDecoder) decodeQueue(n *yamlNode, at, parent string, depth int) {
 		{"account", q.stringReader(&record.Account)},
 		{"store", q.stringReader(&record.Store)},
 		{"isolated", q.boolReader(&record.Isolated)},
+		{"nested_containers", q.boolReader(&record.NestedContainers)},
 		{"network", q.enumReader(&network, "all", "cluster", "none")},
 		{"idle_gpus", func(n *yamlNode, field string) { q.decodeIdleGPUs(n, field, record) }},
 		{"logs", func(n *yamlNode, field string) {

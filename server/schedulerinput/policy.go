@@ -71,7 +71,11 @@ func unsatisfiable(description, remedy string) scheduler.NodeExpr {
 func (e *PolicyEnforcer) TaskPrivileges(st *state.State, j *pb.Job, role *pb.RoleSpec, node *pb.Node) *pb.Standing {
 	table := e.accessTable(st)
 	runAs := RunAsPolicyFor(st, table, table.JobActor(j), state.JobQueue(j.GetSpec()))
-	return &pb.Standing{Confined: !runAs.User.CanManageNodes(), AtHome: runAs.usesOwnHome(role, node)}
+	standing := &pb.Standing{Confined: !runAs.User.CanManageNodes(), AtHome: runAs.usesOwnHome(role, node)}
+	rules := state.RulesForQueue(st, state.JobQueue(j.GetSpec()))
+	isAdminScript := !standing.Confined && j.GetSpec().GetSlurm() != nil
+	standing.NestedContainers = rules.NestedContainers || isAdminScript && rules.Isolated == ""
+	return standing
 }
 
 // UserName returns the name of the user with the given ID, or "" if no such user exists.

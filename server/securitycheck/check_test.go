@@ -44,6 +44,7 @@ func TestEachWeaknessProducesItsFinding(t *testing.T) {
 		{"", func() { f.Queues[0].Rules.Account, f.Queues[0].Rules.RunAs = "red", []string{"red", "0"} }},
 		{"note multi-team-off []", func() { f.MultiTeam = false }},
 		{"gap queue-not-isolated [red]", func() { f.Queues[0].Rules.Isolated = "" }},
+		{"gap queue-nests-containers [red]", func() { f.Queues[0].Rules.NestedContainers = true }},
 		{"gap queue-no-priority-limit [red]", func() { f.Queues[0].Rules.PriorityMax = 0 }},
 		{"note queue-high-priority [red]", func() { f.Queues[0].Rules.PriorityMax = 51 }},
 		{"gap queue-no-network-policy [blue]", func() { f.Queues[1].HasNetworkPolicy = false }},

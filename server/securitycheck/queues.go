@@ -19,6 +19,10 @@ func (r *report) checkQueues(f Facts) {
 	r.add(rule{"queue-no-priority-limit", gap, "Queues have no priority limit, so any member can preempt other teams' jobs.", multiTeamFix},
 		"queue", teamsWhere(f, func(q Queue) bool { return q.Rules.PriorityMax == 0 }), multiTeamCommand)
 
+	r.add(rule{"queue-nests-containers", gap, "Queues let tasks create user namespaces and mounts, which exposes more of the kernel to those tasks.",
+		"Remove nested_containers from the queue file. Scripts can use srun --container-image instead."},
+		"queue", teamsWhere(f, func(q Queue) bool { return q.Rules.NestedContainers }), "llmos queue apply FILE")
+
 	open := teamsWhere(f, func(q Queue) bool { return !q.HasNetworkPolicy })
 	r.add(rule{"queue-no-network-policy", gap, "Queues have no network policy, so their tasks can connect to any address.",
 		"Set a policy, and add it to your queue file. The policy cluster blocks the internet. To accept the risk, use --network all."},

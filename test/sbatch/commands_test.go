@@ -57,6 +57,34 @@ srun --export=ALL,NCCL_HOSTID=$NCCL_HOSTID printenv NCCL_HOSTID | sort -u | wc -
 NCCL_HOSTID=mine srun printenv NCCL_HOSTID | sort -u`)
 		s.want("NCCL_HOSTID=llmos:node:parent-1.e1 sbatch -W -Q -o out hostid.sh; cat out", "2 2 mine")
 	})
+	s.subtest("steps inherit from the script", func(s *shell) { // the output is that of Slurm 22.05
+		s.write("job.sh", `#!/bin/bash
+ulimit -n; ulimit -Sn 500
+srun /bin/sh -c 'ulimit -n'
+srun --propagate=STACK /bin/sh -c '[ $(ulimit -n) != 500 ] && echo unchanged'
+echo first >log; srun --no-kill -o log /bin/echo second; cat log
+D=d srun /bin/sh -c 'echo $A/$B/$C/$D'
+srun -n2 -c1 --ntasks-per-node=2 /bin/sh -c 'echo $SLURM_NTASKS_PER_NODE ${SLURM_LAUNCH_NODE_IPADDR:+address}'`)
+		s.want("ulimit -Sn 700; A=a B=b sbatch -W -Q -o out -n1 -c2 --open-mode=append --export=A,C=c job.sh; cat out",
+			"700 500 unchanged first second a//c/ 2 address 2 address")
+	})
+	s.subtest("signals spare a task's helpers", func(s *shell) {
+		s.write("task.sh", `sleep 600 & helper=$!
+trap 'kill $helper; wait $helper; echo helper $?; touch warned' USR1
+trap 'echo saved; exit' TERM
+touch up; while :; do sleep 0.05; done`)
+		s.write("job.sh", "#!/bin/bash\nsrun bash task.sh | cat\necho next")
+		job := s.run("sbatch --parsable -o out -e err job.sh")
+		s.waitFor("ls up", "up")
+		s.run("scancel --signal=USR1 " + job)
+		s.waitFor("ls warned", "warned")
+		s.run("scancel " + job)
+		s.waitFor("squeue -h -o %i | grep -x "+job+"; cat out", "helper 143 saved")
+	})
+	s.subtest("why names a rejected step", func(s *shell) {
+		job := s.run("sbatch --parsable -W -o out --wrap 'srun --task-prolog=x true; true'")
+		s.want("llmos why -o json "+job+" | grep -c 'a step did not run: llmos does not support --task-prolog'", "1")
+	})
 	s.subtest("allocations", func(s *shell) {
 		s.want(`echo hi | srun -N2 sh -c 'echo $SLURM_NODEID $(cat); exit 6' | sort; echo ${PIPESTATUS[1]}`, "0 hi 1 hi 6")
 		s.want(`salloc -N2 -G3 sh -c 'srun printenv SLURM_GPUS_ON_NODE | sort'`, "1 2")

@@ -28,6 +28,7 @@ func TestTeamsCannotAccessEachOthersData(t *testing.T) {
 	skipUnlessSlowAndRoot(t)
 	t.Run("processes", func(t *testing.T) { testIsolation(t, clusterOptions{}) })
 	t.Run("without Landlock", func(t *testing.T) { testIsolation(t, clusterOptions{agentPrefix: noLandlockPrefix()}) })
+	t.Run("container steps", testContainerStepIsolation)
 	t.Run("docker", func(t *testing.T) {
 		if why := rig.EngineSkipReason("docker"); why != "" {
 			t.Skip(why)

@@ -2424,9 +2424,11 @@ type Standing struct {
 	// allowlist.
 	Confined bool `protobuf:"varint,1,opt,name=confined,proto3" json:"confined,omitempty"`
 	// True if the task's Unix account, including the home directory, belongs to the job's owner.
-	AtHome        bool `protobuf:"varint,2,opt,name=at_home,json=atHome,proto3" json:"at_home,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AtHome bool `protobuf:"varint,2,opt,name=at_home,json=atHome,proto3" json:"at_home,omitempty"`
+	// True if the task may create namespaces and mount images.
+	NestedContainers bool `protobuf:"varint,3,opt,name=nested_containers,json=nestedContainers,proto3" json:"nested_containers,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Standing) Reset() {
@@ -2469,6 +2471,13 @@ func (x *Standing) GetConfined() bool {
 func (x *Standing) GetAtHome() bool {
 	if x != nil {
 		return x.AtHome
+	}
+	return false
+}
+
+func (x *Standing) GetNestedContainers() bool {
+	if x != nil {
+		return x.NestedContainers
 	}
 	return false
 }
@@ -4241,10 +4250,11 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"port_names\x18\x03 \x03(\tR\tportNames\x12\x14\n" +
 	"\x05ports\x18\x04 \x03(\x05R\x05ports\x12\x1c\n" +
-	"\ttruncated\x18\x05 \x01(\bR\ttruncated\"?\n" +
+	"\ttruncated\x18\x05 \x01(\bR\ttruncated\"l\n" +
 	"\bStanding\x12\x1a\n" +
 	"\bconfined\x18\x01 \x01(\bR\bconfined\x12\x17\n" +
-	"\aat_home\x18\x02 \x01(\bR\x06atHome\"\xb5\x01\n" +
+	"\aat_home\x18\x02 \x01(\bR\x06atHome\x12+\n" +
+	"\x11nested_containers\x18\x03 \x01(\bR\x10nestedContainers\"\xb5\x01\n" +
 	"\rAssignedInput\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12+\n" +

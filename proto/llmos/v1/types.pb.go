@@ -7458,6 +7458,9 @@ type Queue struct {
 	// If true, the tasks of this queue and of descendant queues get a private /tmp and /dev/shm, and
 	// cannot exchange connections with the tasks of other queues on the same host.
 	Isolated bool `protobuf:"varint,930,opt,name=isolated,proto3" json:"isolated,omitempty"`
+	// Lets the tasks of this queue and its descendants start Apptainer themselves, unless their queue is
+	// isolated.
+	NestedContainers bool `protobuf:"varint,2410,opt,name=nested_containers,json=nestedContainers,proto3" json:"nested_containers,omitempty"`
 	// The Unix account that runs all tasks of this queue and of descendant queues. Empty means that
 	// the queue forces no account.
 	Account string `protobuf:"bytes,931,opt,name=account,proto3" json:"account,omitempty"`
@@ -7609,6 +7612,13 @@ func (x *Queue) GetHeld() bool {
 func (x *Queue) GetIsolated() bool {
 	if x != nil {
 		return x.Isolated
+	}
+	return false
+}
+
+func (x *Queue) GetNestedContainers() bool {
+	if x != nil {
+		return x.NestedContainers
 	}
 	return false
 }
@@ -10406,7 +10416,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"disk_bytes\x18\v \x01(\x03R\tdiskBytes\x12,\n" +
 	"\x12gpus_blocked_milli\x18\f \x01(\x03R\x10gpusBlockedMilli\x12L\n" +
 	"\x11charged_gpu_meter\x18\x9e\x0f \x01(\v2\x19.llmos.v1.ChargedGpuMeterB\x04\xc0\xf3\x18\bR\x0fchargedGpuMeter\x12*\n" +
-	"\rbilling_ended\x18\xb4\x10 \x01(\bB\x04\xc0\xf3\x18\tR\fbillingEnded\"\xc2\x05\n" +
+	"\rbilling_ended\x18\xb4\x10 \x01(\bB\x04\xc0\xf3\x18\tR\fbillingEnded\"\xf6\x05\n" +
 	"\x05Queue\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x16\n" +
@@ -10426,7 +10436,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06run_as\x18\xa4\x03 \x03(\tB\x04\xc0\xf3\x18\x06R\x05runAs\x127\n" +
 	"\anetwork\x18\x89\x04 \x01(\x0e2\x16.llmos.v1.NetworkReachB\x04\xc0\xf3\x18\x06R\anetwork\x12\x19\n" +
 	"\x04held\x18\xd8\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\x04held\x12!\n" +
-	"\bisolated\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\bisolated\x12\x1f\n" +
+	"\bisolated\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\bisolated\x122\n" +
+	"\x11nested_containers\x18\xea\x12 \x01(\bB\x04\xc0\xf3\x18\tR\x10nestedContainers\x12\x1f\n" +
 	"\aaccount\x18\xa3\a \x01(\tB\x04\xc0\xf3\x18\aR\aaccount\x12\x1b\n" +
 	"\x05store\x18\xd4\a \x01(\tB\x04\xc0\xf3\x18\aR\x05store\x12;\n" +
 	"\tidle_gpus\x18\x9e\x0f \x01(\v2\x17.llmos.v1.IdleGpuPolicyB\x04\xc0\xf3\x18\bR\bidleGpus\"C\n" +

@@ -21,6 +21,8 @@ var Queue = []Field{
 	{"account", scalar, "inherited from the parent queue, otherwise none", "vision", "The Unix account that runs every task of this queue and its child queues."},
 	{"isolated", boolean, "`false`", "true",
 		"Gives each job a private `/tmp` and `/dev/shm`, and blocks connections between this queue's tasks and other queues' tasks on the same host. The setting includes child queues. If `security.multi_team` is on, every queue is isolated."},
+	{"nested_containers", boolean, "`false`", "true",
+		"Lets tasks run `apptainer exec` themselves, by allowing user namespaces, mounts and `/dev/fuse`. The setting includes child queues, and has no effect in an isolated queue. Only a cluster operator can set this field."},
 	{"network", enum("all", "cluster", "none"), "inherited from the parent queue, otherwise `all`", "cluster",
 		"The hosts that tasks can connect to: any host (`all`), the nodes of the cluster (`cluster`), or only the other tasks of the same job (`none`). A child queue can only be stricter than its parent."},
 	{"store", scalar, "inherited from the parent queue, otherwise none", "s3://runs/llmos",
