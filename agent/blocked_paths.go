@@ -70,10 +70,7 @@ func (s *taskStart) waitForPaths(ctx context.Context) error {
 		err := errors.New("too many file operations of earlier tasks are blocked; to list the file systems that do not respond, run: llmos nodes")
 		return starterror.Wrap(starterror.Node, false, err)
 	}
-	paths := s.site.StartPaths(s.assignment)
-	for s.paths.Check(ctx, paths, mountwatch.BlockedAfter) != "" {
-		_ = ctxtime.Sleep(ctx, pathRetryDelay)
-	}
+	s.paths.Wait(ctx, s.site.StartPaths(s.assignment))
 	return ctx.Err()
 }
 
@@ -137,7 +134,9 @@ func (r taskRunner) waitUntilBlocked(ctx context.Context, paths []string, needsP
 		if r.wait.isStopped.Load() {
 			patience = stoppedResultPatience
 		}
-		if r.now().Sub(r.wait.blockedSince) >= patience {
+		// A busy server is late for every probe, but no single probe lasts long.
+		waited := min(r.now().Sub(r.wait.blockedSince), r.paths.PendingFor(path))
+		if waited >= patience {
 			return fmt.Errorf("the file system at %s did not respond on node %s", path, r.site.NodeName)
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -241,6 +240,9 @@ func newTaskSite(cfg Config, h *dataDir, node *nodestatus.NodeRecord) taskenv.Si
 	s.Device = node.Device
 	s.HasVendor = node.HasVendor
 	s.Node = node.Current
+	if cfg.SharedDir != "" {
+		s.RealSharedDir = resolveSharedDir(cfg.SharedDir, h.Path(realSharedDirFile), taskfs.ResolveTrusted)
+	}
 	if !cfg.NoLandlock && os.Geteuid() == 0 {
 		s.TmpfsDirs = ensureTmpfsDirs(cfg)
 	}
@@ -252,7 +254,6 @@ func newBaseSite(cfg Config, nodeID, dataDir string) taskenv.Site {
 	s := taskenv.Site{NodeID: nodeID, NodeName: cfg.Name, Host: cfg.listenHost(), TasksDir: filepath.Join(dataDir, tasksDirName),
 		SharedDir: cfg.SharedDir, TaskUser: cfg.TaskUser, Executable: cfg.Executable, AllowedDevices: cfg.AllowDevices,
 		Env: cfg.TaskEnv, Mounts: cfg.TaskMounts, RuntimeSocket: cfg.RuntimeSocket}
-	s.RealSharedDir = sync.OnceValue(func() string { return taskfs.ResolveTrusted(cfg.SharedDir) })
 	s.PrivatePaths = slices.Concat([]string{dataDir}, exec.SecretsRootPatterns(), checkpoint.TmpfsRootPatterns(cfg.MemoryDir))
 	s.Attempts = &taskenv.AttemptDirs{Dir: filepath.Join(dataDir, attemptsDirName)}
 	if !cfg.NoLandlock {

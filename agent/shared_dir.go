@@ -3,14 +3,48 @@ package agent
 import (
 	"context"
 	"os"
+	"strings"
+	"time"
 
 	"llmos/agent/mountwatch"
 	"llmos/proto/ctxtime"
+	"llmos/transport"
 )
 
 // jobDirsRecordedFile exists in the data directory once the jobs of earlier releases are recorded in
 // the shared directory.
 const jobDirsRecordedFile = "job-dirs-recorded"
+
+// realSharedDirFile in the data directory has two lines: the shared directory, and its real path.
+const realSharedDirFile = "real-shared-dir"
+
+// resolveSharedDir starts to resolve the symbolic links in dir, and returns a function that returns
+// the result. While dir does not respond, that function returns the result that an earlier agent
+// process saved in file. The agent needs the real path to read the local files of adopted tasks.
+func resolveSharedDir(dir, file string, resolve func(string) string) func() string {
+	content, _ := os.ReadFile(file) // the file is missing at the first start
+	saved, hasSaved := strings.CutPrefix(string(content), dir+"\n")
+	deadline := time.Now().Add(mountwatch.BlockedAfter)
+	resolved, finish := context.WithCancel(context.Background())
+	var real string
+	go func() {
+		defer finish()
+		real = resolve(dir)
+		if real != saved {
+			_ = transport.WriteFileAtomic(file, []byte(dir+"\n"+real), 0o600) // the next start tries again
+		}
+	}()
+	return func() string {
+		if hasSaved && resolved.Err() == nil {
+			_ = ctxtime.Sleep(resolved, time.Until(deadline))
+			if resolved.Err() == nil {
+				return saved
+			}
+		}
+		<-resolved.Done()
+		return real
+	}
+}
 
 // setUpSharedDir starts to prepare the shared directory, and logs an error if tasks cannot use it.
 // The agent runs regardless, because it must adopt its tasks. Call it before any task starts.
@@ -32,16 +66,15 @@ func (c *components) setUpSharedDir(ctx context.Context) (finish func()) {
 }
 
 func (c *components) prepareSharedDir(ctx context.Context, earlierTasks []string) (ok bool) {
-	for tries := 0; c.supervisor.paths.Check(ctx, []string{c.cfg.SharedDir}, mountwatch.BlockedAfter) != ""; tries++ {
-		if tries == 0 {
-			c.cfg.Log.Error("new tasks wait, because the shared directory does not respond", "directory", c.cfg.SharedDir)
-		}
-		_ = ctxtime.Sleep(ctx, pathRetryDelay)
+	paths := []string{c.cfg.SharedDir}
+	if c.supervisor.paths.Check(ctx, paths, mountwatch.BlockedAfter) != "" {
+		c.cfg.Log.Error("new tasks wait, because the shared directory does not respond", "directory", c.cfg.SharedDir)
+		c.supervisor.paths.Wait(ctx, paths)
 	}
 	if ctx.Err() != nil {
 		return false
 	}
-	c.site.RealSharedDir() // an adopted task needs the result even during an outage
+	c.site.RealSharedDir() // the agent must not stop while it saves the path
 	err := c.site.CheckSharedDir()
 	if err != nil {
 		c.cfg.Log.Error("tasks cannot use the shared directory", "directory", c.cfg.SharedDir, "error", err)

@@ -77,12 +77,33 @@ func (l *execLimiter) release() {
 	l.wg.Done()
 }
 
-// closeAndWait rejects new commands and waits for running commands to finish.
+// execDrainTimeout limits the wait for the exec sessions of a task that has no processes. A session
+// can block on a hung mount while it looks up its command.
+const execDrainTimeout = 10 * time.Second
+
+// closeAndWait rejects new commands and waits up to execDrainTimeout for running commands to finish.
 func (l *execLimiter) closeAndWait() {
 	l.mu.Lock()
 	l.closing = true
 	l.mu.Unlock()
-	l.wg.Wait()
+	if l.isIdle() {
+		return
+	}
+	drained := make(chan struct{})
+	go func() {
+		defer close(drained)
+		l.wg.Wait()
+	}()
+	select {
+	case <-drained:
+	case <-time.After(execDrainTimeout):
+	}
+}
+
+func (l *execLimiter) isIdle() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.count == 0
 }
 
 // serveExec accepts exec requests until l is closed.
@@ -168,7 +189,7 @@ func (s *shim) handleExec(c *net.UnixConn) {
 // directories.
 func (s *shim) prepareExecLaunch(spec Spec) (l launchConfig, startErr *startError) {
 	if spec.Isolation.Tag == 0 && !spec.HasStableWorkdir && spec.Environment.Dir == "" || spec.ApptainerPath != "" {
-		return newLaunchConfig(s.dir, spec, taskFileAccess(s.dir, spec), false)
+		return newLaunchConfig(s.dir, spec, s.fileAccess(), false)
 	}
 	startErr = newStartError(ExitCannotStart, "%v", ErrNoTask)
 	s.forkThread.call(func() { l, startErr = newLaunchConfig(s.dir, spec, accessInSandbox(spec), false) })

@@ -37,3 +37,12 @@ func containerFileAccess(spec Spec, user *syscall.Credential, own ...string) *ta
 	}
 	return access
 }
+
+// fileAccess returns the task's file access. It reuses the access from the task's start, because
+// taskFileAccess blocks while the shared directory does not respond.
+func (s *shim) fileAccess() *taskfs.Access {
+	if s.launchAccess != nil {
+		return s.launchAccess
+	}
+	return taskFileAccess(s.dir, s.spec)
+}

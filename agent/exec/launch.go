@@ -54,6 +54,8 @@ type launchConfig struct {
 	apptainer *container.ApptainerCommand // nil unless the task runs in Apptainer
 	// If set, path is unknown until the fork thread has entered the sandbox and called this function.
 	findProgram func(*launchConfig) *startError
+
+	access *taskfs.Access // set only by prepareLaunch
 }
 
 // prepareLaunch creates the task's directories and validates the spec against the node.
@@ -69,7 +71,10 @@ func prepareLaunch(dir string, spec Spec) (launchConfig, *startError) {
 	if startErr := createPrivateDirs(private, spec, credential); startErr != nil {
 		return launchConfig{}, startErr
 	}
-	return newLaunchConfig(dir, spec, taskFileAccess(dir, spec), spec.Environment.Dir != "")
+	access := taskFileAccess(dir, spec)
+	l, startErr := newLaunchConfig(dir, spec, access, spec.Environment.Dir != "")
+	l.access = access
+	return l, startErr
 }
 
 // accessInSandbox returns the task's file access for the fork thread, whose mount namespace hides the
@@ -176,9 +181,11 @@ func checkWorkdir(files *taskfs.Dir, dir string, view sandbox.View, spec Spec) *
 	workdir := spec.Workdir
 	real, info, err := files.Resolve(workdir)
 	isHidden := errors.Is(err, taskfs.ErrHidden)
-	isOwn := !isHidden && (isWithinDir(real, dir) || spec.JobDir != "" && isWithinDir(real, spec.JobDir))
+	isOwn := func() bool { // can block on the shared directory
+		return !isHidden && (isWithinDir(real, dir) || spec.JobDir != "" && isWithinDir(real, spec.JobDir))
+	}
 	switch {
-	case !isOwn && spec.HiddenDir != "" && isWithinDir(real, spec.HiddenDir):
+	case spec.HiddenDir != "" && isWithinDir(real, spec.HiddenDir) && !isOwn():
 		return newStartError(ExitCannotStart, "working directory %s resolves to %s on node %s, which is private to the agent", workdir, real, spec.NodeName)
 	case isHidden && view.Conceals(real) != "":
 		return newStartError(ExitCannotStart, "working directory %s is not available on node %s, because the task sandbox hides that part of %s; choose another working directory", workdir, spec.NodeName, view.Conceals(real))

@@ -23,6 +23,7 @@ import (
 	"llmos/agent/exec/starterror"
 	"llmos/agent/exec/stop"
 	"llmos/agent/exec/tasklog"
+	"llmos/agent/taskfs"
 	"llmos/proto/taskconventions"
 	"llmos/transport/oomscore"
 )
@@ -113,6 +114,7 @@ type shim struct {
 	peerFailed      atomic.Bool // stopped because another rank of the gang failed
 	hung            atomic.Bool // stopped because the attempt hangs
 	execs           execLimiter
+	launchAccess    *taskfs.Access // set before the task's process starts; nil for Docker and Podman
 	secrets         loadedSecrets
 	apptainerStderr container.ApptainerStderr // Apptainer's own error output
 	leaveQueueTable func()                    // nil unless the task may have an entry in the host's queue table
@@ -164,7 +166,7 @@ func (s *shim) runTask(agent *agentConn, unsynced *deferredSyncer) (code int, fr
 	s.status.close()
 	listener.Close()
 	_ = os.Remove(filepath.Join(s.dir, controlSocketFile))
-	return 0, err == nil && s.spec.Image == "" && s.spec.Secrets.Dir == "" && !s.spec.isBoundToAttempt() && !s.hasStepContainers.Load()
+	return 0, err == nil && s.execs.isIdle() && s.spec.Image == "" && s.spec.Secrets.Dir == "" && !s.spec.isBoundToAttempt() && !s.hasStepContainers.Load()
 }
 
 func newSelfClaim() shimClaim {
@@ -296,6 +298,7 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 	if startErr != nil {
 		return o, startErr
 	}
+	s.launchAccess = l.access
 	if o, startErr = s.pullApptainerImage(l); startErr != nil {
 		return o, startErr
 	}

@@ -182,7 +182,7 @@ func (s *shim) startGracefulStop(done <-chan struct{}, list func(unix.Signal) []
 		if s.spec.HasStableWorkdir {
 			path = StablePathToHost(s.dir, path)
 		}
-		access := sync.OnceValue(func() *taskfs.Access { return taskFileAccess(s.dir, s.spec) })
+		access := sync.OnceValue(s.fileAccess)
 		o.OpenCheckpointDir = func() (*taskfs.Dir, error) { return access().Open(path) }
 	}
 	if s.hung.Load() {

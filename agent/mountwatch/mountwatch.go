@@ -9,6 +9,7 @@ package mountwatch
 import (
 	"context"
 	"maps"
+	"math"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -64,6 +65,22 @@ func (w *Watcher) Check(ctx context.Context, paths []string, patience time.Durat
 		}
 	}
 	return ""
+}
+
+// Wait returns when the file systems of all paths have responded, however slowly, or when ctx is
+// canceled.
+func (w *Watcher) Wait(ctx context.Context, paths []string) {
+	w.Check(ctx, paths, math.MaxInt64)
+}
+
+// PendingFor returns how long the current probe of a prefix has run, or 0 if there is no such probe.
+func (w *Watcher) PendingFor(prefix string) time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if p := w.running[prefix]; p != nil {
+		return time.Since(p.started)
+	}
+	return 0
 }
 
 func (w *Watcher) checkPath(ctx context.Context, path string, patience time.Duration) (blocked string) {

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
 func TestPathsOnOneHungMountShareOneProbe(t *testing.T) {
@@ -50,6 +51,24 @@ func TestBlockedProbesAreLimited(t *testing.T) {
 		}
 		if got := len(w.Blocked()); got != maxRunning {
 			t.Errorf("%d probes are blocked, want %d", got, maxRunning)
+		}
+	})
+}
+
+func TestSlowServerIsNotHung(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWatcher(func(string) error {
+			<-time.After(2 * BlockedAfter)
+			return nil
+		})
+		paths := []string{"/nfs/home/ann/project"}
+		prefix := w.Check(t.Context(), paths, BlockedAfter)
+		if got := w.PendingFor(prefix); got != BlockedAfter {
+			t.Errorf("PendingFor(%q) = %s, want %s", prefix, got, BlockedAfter)
+		}
+		w.Wait(t.Context(), paths)
+		if got := w.PendingFor(prefix); got != 0 {
+			t.Errorf("after Wait, PendingFor(%q) = %s, want 0", prefix, got)
 		}
 	})
 }

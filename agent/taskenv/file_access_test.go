@@ -102,7 +102,7 @@ func TestCreatingJobDirDoesNotTakeOverExistingDirectory(t *testing.T) {
 	if err := os.WriteFile(dir+"/data", nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if ours, err := makeJobDir(dir); ours || err != nil {
-		t.Errorf("makeJobDir() on an existing directory = %t, %v; want false, nil", ours, err)
+	if awaitsTransfer(dir) {
+		t.Error("awaitsTransfer() = true for a directory with content, want false")
 	}
 }

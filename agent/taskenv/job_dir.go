@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
 )
@@ -62,16 +64,29 @@ func (s Site) prepareJobDir(a *pb.Assignment) (needsChown bool, err error) {
 	}
 	isNested := false
 	err = taskfs.AsUserOrAgent(user, func() (err error) {
-		isNested, needsChown, err = s.placeJobDir(a)
+		isNested, err = s.placeJobDir(a)
 		return err
 	})
 	if err != nil {
 		return false, s.jobDirError(a, err)
 	}
 	if isNested {
-		err = os.WriteFile(s.nestedMarker(a), nil, 0o600)
+		s.linkJobDir(a, user)
+		if err := os.WriteFile(s.nestedMarker(a), nil, 0o600); err != nil {
+			return false, err
+		}
 	}
-	return needsChown, err
+	return awaitsTransfer(s.sharedJobDir(a)), nil
+}
+
+// linkJobDir makes a nested job directory available directly in the shared directory, if possible.
+func (s Site) linkJobDir(a *pb.Assignment, user *syscall.Credential) {
+	if a.GetIsolatedQueue() != "" { // the link would show the job's name to other queues
+		return
+	}
+	target := filepath.Join(taskfs.JobsDirName, jobDirName(a))
+	link := filepath.Join(s.SharedDir, jobDirName(a))
+	_ = taskfs.AsUserOrAgent(user, func() error { return os.Symlink(target, link) }) // the name may be taken
 }
 
 func (s Site) jobDirError(a *pb.Assignment, err error) error {
@@ -117,7 +132,7 @@ func isWritableOnlyByRoot(dir fs.FileInfo) bool {
 
 // placeJobDir finds or creates the job's directory. The first node that creates the job's entry in
 // taskfs.JobsDirName decides the location for all nodes and attempts.
-func (s Site) placeJobDir(a *pb.Assignment) (isNested, needsChown bool, err error) {
+func (s Site) placeJobDir(a *pb.Assignment) (isNested bool, err error) {
 	name := jobDirName(a)
 	entry := filepath.Join(s.jobsDir(), name)
 	topLevel := filepath.Join(s.SharedDir, name)
@@ -127,18 +142,13 @@ func (s Site) placeJobDir(a *pb.Assignment) (isNested, needsChown bool, err erro
 		err = os.Symlink("../"+name, entry)
 	}
 	if errors.Is(err, syscall.EACCES) {
-		return false, false, err
+		return false, err
 	}
 	info, statErr := os.Lstat(entry)
 	if statErr != nil || !info.IsDir() { // the entry is missing on a file system without links
-		needsChown, err = makeJobDir(topLevel)
-		return false, needsChown, err
+		return false, makeJobDir(topLevel)
 	}
-	if a.GetIsolatedQueue() == "" { // the link would show the job's name to other queues
-		_ = os.Symlink(filepath.Join(taskfs.JobsDirName, name), topLevel) // a user's file may have the name
-	}
-	needsChown, err = makeJobDir(entry)
-	return true, needsChown, err
+	return true, nil
 }
 
 // prefersNestedJobDir reports where a job without an entry in taskfs.JobsDirName gets its directory.
@@ -151,21 +161,25 @@ func (s Site) prefersNestedJobDir(a *pb.Assignment, topLevel string) bool {
 		_, notDir := lstatDir(topLevel)
 		return notDir != nil || a.GetTask().GetEpoch() <= 1 && a.GetSpareOf() == ""
 	}
-	return s.hidesJobDirs(a)
+	// An export may allow writes only to taskfs.JobsDirName.
+	return s.hidesJobDirs(a) || unix.Access(s.SharedDir, unix.W_OK) != nil
 }
 
-// makeJobDir creates the job's directory if necessary. ours is true if the agent's user owns the
-// directory and the directory is empty, meaning that no node has transferred it to the task's user
-// yet. A directory with content may be an administrator's, and only share its name with the job.
-func makeJobDir(path string) (ours bool, err error) {
+// makeJobDir creates the job's directory if necessary.
+func makeJobDir(path string) error {
 	if err := os.Mkdir(path, 0o770); err != nil && !errors.Is(err, fs.ErrExist) {
-		return false, err
+		return err
 	}
+	_, err := lstatDir(path)
+	return err
+}
+
+// awaitsTransfer reports whether a job's directory is empty and belongs to the agent's user, meaning
+// that no node has transferred it to the task's user yet. A directory with content may be an
+// administrator's. Call it as the agent, because the task's user cannot read such a directory.
+func awaitsTransfer(path string) bool {
 	info, err := lstatDir(path)
-	if err != nil {
-		return false, err
-	}
-	return taskfs.Owner(info) == os.Geteuid() && isEmptyDir(path), nil
+	return err == nil && taskfs.Owner(info) == os.Geteuid() && isEmptyDir(path)
 }
 
 func lstatDir(path string) (fs.FileInfo, error) {

@@ -119,3 +119,38 @@ func TestOnlyUnpublishedJobDirsAreHidden(t *testing.T) {
 		}
 	}
 }
+
+func TestEveryRankTransfersJobDirThatRootCreated(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can run tasks as another user")
+	}
+	s := newSharedSite(t)
+	if err := os.Chmod(s.SharedDir, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	for _, id := range []string{"j-1.e1.r0", "j-1.e1.r1", "j-1.e2.r0"} {
+		_, spec := prepareInSharedDir(t, s, id, true)
+		if !slices.Contains(spec.OwnedPaths, spec.JobDir) {
+			t.Errorf("OwnedPaths of %s = %q, want the job directory", id, spec.OwnedPaths)
+		}
+	}
+}
+
+func TestSharedDirInWhichOnlyJobsDirIsWritable(t *testing.T) {
+	s := newSharedSite(t)
+	isRoot := os.Geteuid() == 0
+	if !isRoot {
+		s.TaskUser = ""
+	}
+	if err := errors.Join(s.makeJobsDir(nil), os.Chmod(s.SharedDir, 0o555)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.Chmod(s.SharedDir, 0o755) })
+	_, spec := prepareInSharedDir(t, s, "j-1.e1.r0", true)
+	if want := s.jobsDir() + "/j-1"; spec.JobDir != want {
+		t.Errorf("JobDir = %s, want %s", spec.JobDir, want)
+	}
+	if _, err := os.Readlink(s.SharedDir + "/j-1"); isRoot && err != nil {
+		t.Errorf("the job directory has no link: %v", err)
+	}
+}

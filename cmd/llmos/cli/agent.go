@@ -276,6 +276,7 @@ func (a *app) checkHost(ctx context.Context, cfg agent.Config, asJSON bool) erro
 	if a.outTTY {
 		width = min(a.terminalWidth(), maxOutputWidth)
 	}
+	syscall.Umask(daemonUmask) // for the trial task
 	list := agent.CheckHost(ctx, cfg)
 	if err := hostcheck.WriteReport(a.out, list, asJSON, width, bool(a.stdoutColorizer())); err != nil || hostcheck.IsReady(list) {
 		return err
