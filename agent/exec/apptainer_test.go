@@ -64,7 +64,7 @@ func taskDirOutsideTmp(t *testing.T, d *Driver) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := errors.Join(d.cleanUpDeadShim(dir), os.RemoveAll(dir)); err != nil {
+		if err := errors.Join(d.cleanUpDeadShim(dir, 0), os.RemoveAll(dir)); err != nil {
 			t.Error(err)
 		}
 	})

@@ -64,7 +64,7 @@ func newTaskDir(t *testing.T, d *Driver) string {
 				procfs.KillIf(c.PID, func() bool { s, err := procfs.ReadStat(c.PID); return err == nil && s.StartTicks == c.StartTicks })
 			}
 		}
-		if err := d.cleanUpDeadShim(dir); err != nil {
+		if err := d.cleanUpDeadShim(dir, 0); err != nil {
 			t.Error(err)
 		}
 	})

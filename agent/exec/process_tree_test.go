@@ -316,7 +316,7 @@ func TestTaskIdentityDetectsReusedPID(t *testing.T) {
 		t.Error("isProcessAlive() = true for a PID with another start time, want false")
 	}
 	// The mismatched identity must not cause any process to be killed, including this test.
-	if !killOrphanProcesses(t.TempDir(), &other, &cgroup.Group{}, testDeadline()) {
+	if !killOrphanProcesses(t.TempDir(), &other, &cgroup.Group{}, 0, testDeadline()) {
 		t.Error("killOrphanProcesses() = false for a task without processes, want true")
 	}
 }
