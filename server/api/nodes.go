@@ -86,6 +86,8 @@ func (s *clusterService) buildNodeView(ctx context.Context, st *state.State, n *
 	}
 	if detail {
 		v.Sample = s.b.NodeSample(n.Id)
+	} else if paths := s.b.NodeSample(n.Id).GetBlockedPaths(); len(paths) > 0 {
+		v.Sample = &pb.NodeSample{BlockedPaths: paths}
 	}
 	return v
 }
