@@ -282,6 +282,9 @@ func (sup *supervisor) handleShimStatus(n shimStatusEvent) {
 		t.printedMetrics = s.Metrics
 		sup.handleTaskProgress(t, *s.Progress)
 	}
+	if s.Trainer != nil {
+		sup.handleTrainerProgress(t, s.Trainer)
+	}
 	if s.Exit != nil {
 		sup.handleTaskExit(n.id, *s.Exit)
 	}
@@ -290,15 +293,18 @@ func (sup *supervisor) handleShimStatus(n shimStatusEvent) {
 // handleTaskProgress forwards progress to the servers. Progress arrives from both the task's output
 // and its API socket, so older updates are ignored.
 func (sup *supervisor) handleTaskProgress(t *task, p exec.Progress) {
-	if p.TimeMS < t.progress.GetTimeMs() {
+	isFirstStep := p.Step > 0 && !t.reportsSteps // replaces a newer automatic step
+	if p.TimeMS < t.progress.GetTimeMs() && !isFirstStep {
 		return
 	}
+	t.reportsSteps = t.reportsSteps || isFirstStep
 	sup.updateProgress(t, func(progress *pb.Progress) {
 		progress.Pause, progress.TimeMs = p.Pause, p.TimeMS
 		progress.Metrics = t.metrics()
 		// A pause without a step must not clear the steps reported through the socket.
 		if p.Pause == "" || p.Step > 0 {
 			progress.Step, progress.Steps, progress.Values = p.Step, p.Steps, p.Values
+			progress.Advisory = false
 		}
 	})
 }
@@ -342,6 +348,7 @@ func (sup *supervisor) finalizeTaskExit(t *task, e exec.Exit) {
 	}
 	t.exit, t.handle = &e, nil
 	t.printedMetrics = cmp.Or(e.Metrics, t.printedMetrics)
+	t.trainer = cmp.Or(e.Trainer, t.trainer)
 	sup.setPhaseAndStopProbes(t, reconcile.Ended)
 	sup.setPhase(t, reconcile.Ended)
 	sup.logs.FlushTaskLogs(id)

@@ -55,6 +55,8 @@ type task struct {
 
 	// A task reports metrics in its output, through its API socket, or both.
 	printedMetrics, socketMetrics *taskconventions.MetricSummary
+	trainer                       *exec.TrainerProgress // nil unless the task prints like a Hugging Face Trainer
+	reportsSteps                  bool                  // the task itself has reported a step
 }
 
 // metrics returns the summary of all metrics that the task has reported, or nil.
@@ -64,7 +66,7 @@ func (t *task) metrics() *pb.MetricSummary {
 	if earlier.GetStep() > later.GetStep() {
 		earlier, later = later, earlier
 	}
-	return runmetrics.Merge(earlier, later)
+	return runmetrics.WithAutomatic(runmetrics.Merge(earlier, later), t.autoMetrics())
 }
 
 func (t *task) id() string { return t.assignment.GetTask().GetId() }

@@ -41,6 +41,9 @@ func newApptainerLaunchConfig(files *taskfs.Dir, dir string, spec Spec) (launchC
 		isSet := func(name string) bool { return processsetup.Getenv(spec.Env, name) != "" }
 		c.DefaultEnv = processsetup.CacheEnv(spec.CacheDir, processsetup.Getenv(spec.Env, "HOME"), processsetup.Getenv(spec.Env, "HOME"), isSet)
 	}
+	if spec.PythonDir != "" {
+		c.DefaultEnv = append(c.DefaultEnv, "PYTHONPATH="+spec.PythonDir)
+	}
 	for _, m := range containerMounts(dir, spec) {
 		c.Binds = append(c.Binds, container.BindMount{Source: m.Source, Target: m.Target, ReadOnly: m.ReadOnly})
 	}

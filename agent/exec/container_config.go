@@ -162,6 +162,9 @@ func setContainerEnv(c *docker.ContainerConfig, image []string, spec Spec) {
 			c.Env[i] = "PATH=" + taskconventions.ExpandPathVar(own, cmp.Or(processsetup.Getenv(image, "PATH"), taskconventions.DefaultPath))
 		}
 	}
+	if spec.PythonDir != "" && processsetup.Getenv(spec.Env, "PYTHONPATH") == "" {
+		c.Env = append(c.Env, "PYTHONPATH="+taskconventions.AppendToPathList(processsetup.Getenv(image, "PYTHONPATH"), spec.PythonDir))
+	}
 	if spec.CacheDir == "" {
 		return
 	}
@@ -197,6 +200,9 @@ func containerMounts(dir string, spec Spec) []docker.Mount {
 		if dir != "" && !slices.ContainsFunc(spec.Mounts, func(m Mount) bool { return m.Target == dir }) {
 			mounts = append(mounts, docker.BindMount(dir, dir, false))
 		}
+	}
+	if spec.PythonDir != "" {
+		mounts = append(mounts, docker.BindMount(spec.PythonDir, spec.PythonDir, true))
 	}
 	if spec.WeightsDir != "" {
 		mounts = append(mounts, docker.BindMount(spec.WeightsDir, spec.WeightsDir, true))

@@ -116,6 +116,7 @@ type shim struct {
 	execs           execLimiter
 	launchAccess    *taskfs.Access // set before the task's process starts; nil for Docker and Podman
 	secrets         loadedSecrets
+	trainer         trainerWatcher
 	apptainerStderr container.ApptainerStderr // Apptainer's own error output
 	leaveQueueTable func()                    // nil unless the task may have an entry in the host's queue table
 
@@ -362,12 +363,16 @@ func (s *shim) openPipes() (stdout, stderr *os.File, startErr *startError) {
 // copyOutput starts copying the task's output from the pipes to the log.
 func (s *shim) copyOutput() {
 	scanner := &progressScanner{onProgress: s.publishProgress, onCheckpoint: s.publishCheckpoint}
-	s.log.CopyFrom(s.secrets.redactReader(s.pipes[0]), false, scanner.scan)
-	var onStderr func([]byte)
-	if s.spec.ApptainerPath != "" {
-		onStderr = s.apptainerStderr.Capture
-	}
-	s.log.CopyFrom(s.secrets.redactReader(s.pipes[1]), true, onStderr)
+	s.log.CopyFrom(s.secrets.redactReader(s.pipes[0]), false, func(chunk []byte) {
+		scanner.scan(chunk)
+		s.watchTrainer(chunk, false)
+	})
+	s.log.CopyFrom(s.secrets.redactReader(s.pipes[1]), true, func(chunk []byte) {
+		if s.spec.ApptainerPath != "" {
+			s.apptainerStderr.Capture(chunk)
+		}
+		s.watchTrainer(chunk, true)
+	})
 }
 
 func (s *shim) publishProgress(p Progress) {

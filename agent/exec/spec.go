@@ -136,8 +136,10 @@ type Spec struct {
 	// Device files that grant access to the task's own MIG slices.
 	CapabilityFiles []string `json:"capability_files,omitempty"`
 
-	NestsContainers bool `json:"nests_containers,omitempty"` // the task may start Apptainer itself
-	HidesFUSE       bool `json:"hides_fuse,omitempty"`       // the cgroup allows /dev/fuse only for the task's step containers
+	NestsContainers    bool   `json:"nests_containers,omitempty"` // the task may start Apptainer itself
+	HidesFUSE          bool   `json:"hides_fuse,omitempty"`       // the cgroup allows /dev/fuse only for the task's step containers
+	ReadsTrainerOutput bool   `json:"reads_trainer_output,omitempty"`
+	PythonDir          string `json:"python_dir,omitempty"` // a container gets this directory in PYTHONPATH
 	// The shared directory without symbolic links, if the container must not reach other jobs there.
 	RealSharedDir string `json:"real_shared_dir,omitempty"`
 	// Directories that a confined container cannot mount, in the format of taskfs.NewAccess.
@@ -269,6 +271,8 @@ type Exit struct {
 	FilesNotice   string `json:"files_notice,omitempty"`   // which written files are only on this node
 
 	ShimTerminated bool `json:"shim_terminated,omitempty"` // the shim received SIGTERM shortly before the task ended
+
+	Trainer *TrainerProgress `json:"trainer,omitempty"`
 }
 
 // AmendReason replaces the reason with one that explains more than the exit status.
@@ -326,6 +330,8 @@ type Status struct {
 	Checkpoints []CheckpointNotice             `json:"told,omitempty"`    // the latest maxCheckpointNotices, oldest first
 	Exit        *Exit                          `json:"exit,omitempty"`
 	LogDropped  int64                          `json:"log_dropped_bytes,omitempty"`
+
+	Trainer *TrainerProgress `json:"trainer,omitempty"`
 }
 
 // ErrNotStarted means that no shim has started the task and no shim ever will.

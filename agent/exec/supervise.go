@@ -235,6 +235,7 @@ func (s *shim) finalizeExit(id TaskIdentity, o stopCause, end exitInfo) Exit {
 	s.closeLog()
 	e.LogDropped, e.LogEnd = s.log.DroppedBytes(), s.log.End()
 	e.Metrics = s.metrics.Load()
+	e.Trainer = s.trainer.result()
 	e.ShimTerminated = o.failReason == "" && s.wasTerminated()
 	switch {
 	case o.stopRequested:

@@ -174,19 +174,31 @@ func withProgressFilter(req *pb.ReadLogsRequest, send func(*pb.LogChunk) error) 
 		return send
 	}
 	var lines taskconventions.ProgressScanner
+	var trainer taskconventions.TrainerScanner
+	sentUntil := max(0, req.GetOffset())
 	return func(c *pb.LogChunk) error {
-		if c.Stderr {
-			return nil
-		}
 		var found []byte
 		last := 0
-		lines.Scan(c.Data, func(line string, end int) {
-			found, last = append(append(found, line...), '\n'), end
+		add := func(line string, end int) {
+			found = append(append(found, line...), '\n')
+			last = max(last, end)
+		}
+		if !c.Stderr {
+			lines.Scan(c.Data, add)
+		}
+		trainer.Scan(c.Data, c.Stderr, func(line string, end int) {
+			// A derived line is almost always shorter than its source. Chunks must not overlap.
+			if int64(len(found)+len(line)) < c.Offset+int64(max(last, end))-sentUntil {
+				add(line, end)
+			}
 		})
 		if len(found) == 0 {
 			return nil
 		}
-		c.Offset, c.Data = c.Offset+int64(last-len(found)), found
+		sentUntil = c.Offset + int64(last)
+		c.Offset = sentUntil - int64(len(found))
+		c.Data = found
+		c.Stderr = false
 		return send(c)
 	}
 }

@@ -1,5 +1,3 @@
-// Package sdk contains the Python SDK that tasks import to communicate with llmos. The Go tests run
-// the SDK's own test suite, which needs only Python.
 package sdk
 
 import (

@@ -30,11 +30,12 @@ func (e *nodeEnv) containerEnv(spec *slurm.Container, host, image slurm.Env) slu
 		delete(image, "LD_LIBRARY_PATH")
 	}
 	env := spec.Env(host, image)
+	e.addPythonDir(env)
 	if !slices.Contains(filepath.SplitList(env["LD_LIBRARY_PATH"]), driverLibraries) {
 		env["LD_LIBRARY_PATH"] = strings.TrimPrefix(env["LD_LIBRARY_PATH"]+":"+driverLibraries, ":")
 	}
 	if links := e.fixed[EnvLinks]; !slices.Contains(filepath.SplitList(env["PATH"]), links) {
-		env["PATH"] += ":" + links
+		env["PATH"] = links + ":" + env["PATH"]
 	}
 	return env
 }

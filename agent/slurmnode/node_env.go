@@ -75,6 +75,13 @@ func (e *nodeEnv) withoutHostPaths(env slurm.Env) slurm.Env {
 	return env.Without(func(name string) bool { return name == "PATH" || name == "LD_LIBRARY_PATH" || name == "PYTHONPATH" })
 }
 
+// addPythonDir keeps the SDK importable. The agent has put its directory last in the task's PYTHONPATH.
+func (e *nodeEnv) addPythonDir(env slurm.Env) {
+	if dirs := filepath.SplitList(e.defaults["PYTHONPATH"]); len(dirs) > 0 {
+		env["PYTHONPATH"] = taskconventions.AppendToPathList(env["PYTHONPATH"], dirs[len(dirs)-1])
+	}
+}
+
 // InstallLinks creates a link to program in dir for each of Slurm's commands, and returns the number
 // of new links. It creates none if a file is in the way.
 func InstallLinks(dir, program string) (created int, _ error) {
@@ -106,6 +113,7 @@ func (e *nodeEnv) build(gpus []int, layers ...slurm.Env) slurm.Env {
 		maps.Copy(env, withoutDefaultHostID(layer))
 	}
 	env["PATH"] = e.fixed[EnvLinks] + ":" + env["PATH"]
+	e.addPythonDir(env)
 	for _, name := range deviceListVariables {
 		if list := e.fixed[name]; list != "" {
 			env[name] = selectDevices(strings.Split(list, ","), gpus)

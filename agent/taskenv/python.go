@@ -1,18 +1,20 @@
 package taskenv
 
 import (
-	"cmp"
 	"crypto/rand"
 	_ "embed"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
+	"llmos/agent/exec/processsetup"
+	"llmos/agent/sdk"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // siteCustomizeSource is the module that a task's Python imports at startup. The file explains its
@@ -25,82 +27,89 @@ const (
 	pythonPathEnvVar  = "PYTHONPATH"
 	pythonDirName     = "python" // subdirectory of the task directory
 	siteCustomizeFile = "sitecustomize.py"
+	sdkDirName        = "llmos-sdk" // next to siteCustomizeFile, and not importable
 )
 
-// siteCustomizeDir returns the directory that provides sitecustomize.py, or "" if the job specifies
-// a framework other than JAX. A container gets the file only if the job specifies JAX, because
-// setting PYTHONPATH would replace the image's value.
-func (s Site) siteCustomizeDir(a *pb.Assignment) string {
-	switch a.GetFramework() {
-	case pb.Framework_FRAMEWORK_JAX:
-	case pb.Framework_FRAMEWORK_UNSPECIFIED:
-		if RunsInContainer(a) {
-			return ""
+// forEachPythonFile calls visit with the relative path and the content of each file of pythonDir.
+// siteCustomizeFile is last, so its presence shows that the directory is complete.
+func forEachPythonFile(visit func(name string, content []byte) error) error {
+	sources := sdk.Sources()
+	names, _ := fs.Glob(sources, "llmos/*") // fails only for an invalid pattern
+	for _, name := range names {
+		content, err := fs.ReadFile(sources, name)
+		if err != nil {
+			return err
 		}
-	default:
-		return ""
+		if err := visit(filepath.Join(sdkDirName, name), content); err != nil {
+			return err
+		}
 	}
-	// if this fails, for example on a full /run, the task gets its own copy.
-	if s.ShortLinkDir != "" && !RunsInContainer(a) && s.installSharedSiteCustomize() == nil {
-		return s.sharedSiteCustomizeDir()
-	}
-	return filepath.Join(s.TaskDir(a.GetTask().GetId()), pythonDirName)
+	return visit(siteCustomizeFile, siteCustomizeSource)
 }
 
-// sharedSiteCustomizeDir returns the directory shared by all tasks outside containers. Its name
-// includes a checksum of the content, because agents of different releases share the parent
-// directory and their tasks outlive them.
-func (s Site) sharedSiteCustomizeDir() string {
-	return filepath.Join(s.ShortLinkDir, sharedSiteCustomizeDirName)
-}
-
-var sharedSiteCustomizeDirName = fmt.Sprintf("%s-%08x", pythonDirName, crc32.ChecksumIEEE(siteCustomizeSource))
-
-// installSharedSiteCustomize installs the shared file, or updates its access time so that temporary
-// file cleaners keep it.
-func (s Site) installSharedSiteCustomize() error {
-	dir, now := s.sharedSiteCustomizeDir(), time.Now()
-	file := filepath.Join(dir, siteCustomizeFile)
-	if os.Chtimes(file, now, time.Time{}) == nil {
-		return nil
-	}
-	_ = os.Mkdir(dir, 0o755) // the directory may already exist
-	if err := os.Chmod(dir, 0o755); err != nil {
+// sharedPythonDirName includes a checksum of the content, because agents of different releases share the
+// parent directory and their tasks outlive them.
+var sharedPythonDirName = sync.OnceValue(func() string {
+	sum := crc32.NewIEEE()
+	_ = forEachPythonFile(func(_ string, content []byte) error {
+		_, err := sum.Write(content)
 		return err
+	})
+	return fmt.Sprintf("%s-%08x", pythonDirName, sum.Sum32())
+})
+
+func (s Site) sharedPythonDir() string { return filepath.Join(s.ShortLinkDir, sharedPythonDirName()) }
+
+// pythonDir returns the directory that provides sitecustomize.py and the SDK to a task. Tasks outside
+// containers share one directory, unless that fails, for example on a full /run.
+func (s Site) pythonDir(a *pb.Assignment) (dir string, isShared bool) {
+	if s.ShortLinkDir != "" && !RunsInContainer(a) {
+		dir = s.sharedPythonDir()
+		isComplete := os.Chtimes(filepath.Join(dir, siteCustomizeFile), time.Now(), time.Time{}) == nil
+		if isComplete || installPythonFiles(dir) == nil {
+			return dir, true
+		}
 	}
-	// Write and rename, so that Python never imports a partial file.
-	tmpPath := file + "." + rand.Text()
-	defer os.Remove(tmpPath)
-	if err := cmp.Or(os.WriteFile(tmpPath, siteCustomizeSource, 0o644), os.Chmod(tmpPath, 0o644)); err != nil {
-		return err
-	}
-	return os.Rename(tmpPath, file)
+	return filepath.Join(s.TaskDir(a.GetTask().GetId()), pythonDirName), false
 }
 
-// setPythonPathEnv appends siteCustomizeDir to the role's PYTHONPATH.
+// installPythonFiles writes the missing files, and updates the access time of the others so that
+// temporary file cleaners keep them.
+func installPythonFiles(dir string) error {
+	for _, sub := range []string{dir, filepath.Join(dir, sdkDirName), filepath.Join(dir, sdkDirName, "llmos")} {
+		_ = os.Mkdir(sub, 0o755) // the directory may already exist
+		if err := os.Chmod(sub, 0o755); err != nil {
+			return err
+		}
+	}
+	return forEachPythonFile(func(name string, content []byte) error {
+		path := filepath.Join(dir, name)
+		if os.Chtimes(path, time.Now(), time.Time{}) == nil {
+			return nil
+		}
+		// Write and rename, so that Python never imports a partial file.
+		partial := path + "." + rand.Text()
+		defer os.Remove(partial)
+		if err := os.WriteFile(partial, content, 0o644); err != nil {
+			return err
+		}
+		if err := os.Chmod(partial, 0o644); err != nil {
+			return err
+		}
+		return os.Rename(partial, path)
+	})
+}
+
+// setPythonPathEnv appends pythonDir to the task's PYTHONPATH. If that would replace the value of an
+// image, the shim appends the directory instead.
 func (s Site) setPythonPathEnv(a *pb.Assignment, set func(name, value string)) {
-	dir := s.siteCustomizeDir(a)
-	if dir == "" {
+	own, isSet := a.GetRole().GetEnv()[pythonPathEnvVar]
+	if !isSet {
+		own = processsetup.Getenv(s.Env, pythonPathEnvVar)
+	}
+	if own == "" && !isSet && RunsInContainer(a) && a.GetFramework() != pb.Framework_FRAMEWORK_JAX {
 		return
 	}
-	if own := a.GetRole().GetEnv()[pythonPathEnvVar]; own != "" {
-		dir = own + string(filepath.ListSeparator) + dir
-	}
-	set(pythonPathEnvVar, dir)
-}
-
-// installTaskSiteCustomize writes a private sitecustomize.py for the task and returns its
-// directory. It returns "" if the task needs no private copy.
-func (s Site) installTaskSiteCustomize(a *pb.Assignment) (string, error) {
-	dir := s.siteCustomizeDir(a)
-	if dir == "" || dir == s.sharedSiteCustomizeDir() {
-		return "", nil
-	}
-	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
-		return "", fmt.Errorf("cannot create the directory for sitecustomize.py: %w", err)
-	}
-	if err := os.WriteFile(filepath.Join(dir, siteCustomizeFile), siteCustomizeSource, 0o644); err != nil {
-		return "", fmt.Errorf("cannot write sitecustomize.py: %w", err)
-	}
-	return dir, nil
+	dir, _ := s.pythonDir(a)
+	set(pythonPathEnvVar, taskconventions.AppendToPathList(own, dir))
 }

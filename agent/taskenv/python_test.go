@@ -79,8 +79,8 @@ func TestImagePythonPathIsOverriddenOnlyForJAX(t *testing.T) {
 		{pb.Framework_FRAMEWORK_UNSPECIFIED, "", "PYTHONPATH=/tasks/j-1.e1.r0/python"},
 		{pb.Framework_FRAMEWORK_UNSPECIFIED, "python:3.12", ""},
 		{pb.Framework_FRAMEWORK_JAX, "python:3.12", "PYTHONPATH=/tasks/j-1.e1.r0/python"},
-		{pb.Framework_FRAMEWORK_PYTORCH, "", ""},
-		{pb.Framework_FRAMEWORK_NONE, "", ""},
+		{pb.Framework_FRAMEWORK_PYTORCH, "", "PYTHONPATH=/tasks/j-1.e1.r0/python"},
+		{pb.Framework_FRAMEWORK_NONE, "", "PYTHONPATH=/tasks/j-1.e1.r0/python"},
 	} {
 		a, got := jobShape{1, 1}.lastTaskAssignment(c.framework), ""
 		a.Role.Image = c.image

@@ -104,7 +104,7 @@ func (s Site) RefreshShortLinks() {
 			s.ensureShortLink(shared)
 		}
 	}
-	_ = s.installSharedSiteCustomize()
+	_ = installPythonFiles(s.sharedPythonDir())
 	links, _ := os.ReadDir(s.ShortLinkDir)
 	for _, l := range links {
 		path := filepath.Join(s.ShortLinkDir, l.Name())

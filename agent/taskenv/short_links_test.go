@@ -97,7 +97,7 @@ func TestTaskDirSymlinkExistsWhileTaskRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.RefreshShortLinks()
-	if entries, err := os.ReadDir(s.ShortLinkDir); err != nil || len(entries) != 2 || entries[0].Name() != sharedSiteCustomizeDirName || entries[1].Name() != "stranger" {
+	if entries, err := os.ReadDir(s.ShortLinkDir); err != nil || len(entries) != 2 || entries[0].Name() != sharedPythonDirName() || entries[1].Name() != "stranger" {
 		t.Errorf("the short link directory has %v (error %v) after the task ended, want only the Python directory and the other agent's link",
 			entries, err)
 	}
@@ -119,7 +119,7 @@ func TestSharedPythonDirIsRecreatedIfDeleted(t *testing.T) {
 			t.Fatal(err)
 		}
 		dirPath := processsetup.Getenv(spec.Env, pythonPathEnvVar)
-		if text, err := os.ReadFile(filepath.Join(dirPath, siteCustomizeFile)); string(text) != string(siteCustomizeSource) || dirPath != s.sharedSiteCustomizeDir() {
+		if text, err := os.ReadFile(filepath.Join(dirPath, siteCustomizeFile)); string(text) != string(siteCustomizeSource) || dirPath != s.sharedPythonDir() {
 			t.Errorf("task %s imports a sitecustomize file of %d bytes from %s (error %v), want the shared copy",
 				id, len(text), dirPath, err)
 		}

@@ -102,10 +102,11 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 		}
 		owned = append(owned, token)
 	}
-	if python, err := s.installTaskSiteCustomize(a); err != nil {
-		return exec.Spec{}, err
-	} else if python != "" {
-		owned = append(owned, python)
+	pythonDir, isShared := s.pythonDir(a)
+	if !isShared {
+		if err := installPythonFiles(pythonDir); err != nil {
+			return exec.Spec{}, fmt.Errorf("cannot write the Python SDK for the task: %w", err)
+		}
 	}
 	if s.SharedDir != "" {
 		needsChown, err := s.prepareJobDir(a)
@@ -131,6 +132,9 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 		AllowedDevices: s.AllowedDevices, HiddenDir: s.HiddenDir, NodeID: s.NodeID, Confined: a.GetStanding().GetConfined(), AllowedHosts: s.allowedNetworkHosts(a),
 		CacheDir: attachedCacheDir(dir), ShortDir: s.shortPathIfLinked(dir), RecordDir: record, Leased: a.GetLease() != pb.LeaseMode_LEASE_MODE_UNSPECIFIED || a.GetSpareOf() != "",
 	}
+	spec.PythonDir = pythonDir
+	// Reused processes would carry the metrics of one task into the next.
+	spec.ReadsTrainerOutput = a.GetAutoMetrics() != pb.AutoMetrics_AUTO_METRICS_UNSPECIFIED && record == ""
 	if RunsInContainer(a) {
 		if err := s.configureContainer(a, &spec); err != nil {
 			return spec, err

@@ -103,6 +103,7 @@ const (
 const (
 	Admission   = 9 // the rights rules of package admission, Job.last_rejection and the transfer of spares
 	ArrayResume = 9 // each element of an array resumes from the same index of another array
+	AutoMetrics = 9 // JobSpec.act_on_auto_metrics and MetricSummary.automatic
 	BestRuns    = 9 // a sweep's tags and the inputs of its dependents come from the best run
 	CrashLoops  = 9 // ServiceStatus.crashes, and the event and the notification for a crash loop
 	// DeliveryPauses stores the pause that a notification's receiver has requested.

@@ -3,6 +3,7 @@
 package runmetrics
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -64,12 +65,12 @@ func Find(s *pb.MetricSummary, name string) *pb.Metric {
 // is modified. Ranks often report different values for one metric, so only the lowest rank counts.
 func Merge(earlier, later *pb.MetricSummary) *pb.MetricSummary {
 	switch {
-	case later == nil || earlier != nil && earlier.Rank < later.Rank:
+	case later == nil || earlier != nil && Outranks(earlier, later):
 		return earlier
-	case earlier == nil || later.Rank < earlier.Rank:
+	case earlier == nil || Outranks(later, earlier):
 		return later
 	}
-	merged := &pb.MetricSummary{Rank: later.Rank, Step: later.Step}
+	merged := &pb.MetricSummary{Rank: later.Rank, Step: later.Step, Automatic: earlier.Automatic && later.Automatic}
 	for _, m := range later.Metrics {
 		merged.Metrics = append(merged.Metrics, mergeMetric(Find(earlier, m.Name), m))
 	}
@@ -80,6 +81,28 @@ func Merge(earlier, later *pb.MetricSummary) *pb.MetricSummary {
 	}
 	slices.SortFunc(merged.Metrics, func(a, b *pb.Metric) int { return strings.Compare(a.Name, b.Name) })
 	return merged
+}
+
+// Outranks reports whether a job shows the summary of rank a and not that of rank b. Reports precede
+// automatic metrics, and then the lower rank wins.
+func Outranks(a, b *pb.MetricSummary) bool {
+	if a.Rank != b.Rank && a.Automatic != b.Automatic {
+		return b.Automatic
+	}
+	return a.Rank < b.Rank
+}
+
+// WithAutomatic returns a task's reported metrics, and the automatic metrics with other names. Either
+// can be nil, and neither is modified.
+func WithAutomatic(reported, automatic *pb.MetricSummary) *pb.MetricSummary {
+	if reported == nil || automatic == nil {
+		return cmp.Or(reported, automatic)
+	}
+	isReported := func(m *pb.Metric) bool { return Find(reported, m.Name) != nil }
+	others := slices.DeleteFunc(slices.Clone(automatic.Metrics), isReported)
+	all := Merge(&pb.MetricSummary{Rank: reported.Rank, Metrics: others}, reported)
+	all.Step = cmp.Or(all.Step, automatic.Step)
+	return all
 }
 
 func mergeMetric(earlier, later *pb.Metric) *pb.Metric {

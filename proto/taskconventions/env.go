@@ -132,3 +132,14 @@ func EnvReferences(text string) (names []string) {
 	})
 	return names
 }
+
+// AppendToPathList returns a list such as PYTHONPATH with dir at the end, unless the list has dir.
+func AppendToPathList(list, dir string) string {
+	switch {
+	case list == "":
+		return dir
+	case dir == "" || strings.Contains(":"+list+":", ":"+dir+":"):
+		return list
+	}
+	return list + ":" + dir
+}

@@ -83,7 +83,10 @@ func ParseProgressLine(line string, emit func(name string, count int64, value fl
 // ProgressScanner finds the lines that start with ProgressPrefix in a stream of output chunks. A
 // carriage return also ends a line. A line can start after unfinished output, such as a progress
 // bar.
-type ProgressScanner struct {
+type ProgressScanner struct{ lines lineSplitter }
+
+// lineSplitter splits a stream at line feeds and carriage returns.
+type lineSplitter struct {
 	tail []byte // the last scanWindowBytes of the unfinished line
 }
 
@@ -94,6 +97,15 @@ const scanWindowBytes = MaxProgressLineBytes + 1
 // chunk. line excludes the line ending, and end is the offset in chunk just after the first byte of
 // the line ending.
 func (s *ProgressScanner) Scan(chunk []byte, found func(line string, end int)) {
+	s.lines.split(chunk, func(text []byte, end int) {
+		if match := findProgressLine(text); match != nil {
+			found(string(match), end)
+		}
+	})
+}
+
+// split calls found with the last scanWindowBytes of each line that ends in chunk.
+func (s *lineSplitter) split(chunk []byte, found func(text []byte, end int)) {
 	end := 0
 	for line := range bytes.Lines(chunk) {
 		for part := range bytes.SplitAfterSeq(line, []byte{'\r'}) {
@@ -107,9 +119,7 @@ func (s *ProgressScanner) Scan(chunk []byte, found func(line string, end int)) {
 				text = s.tail
 			}
 			if ended {
-				if match := findProgressLine(text); match != nil {
-					found(string(match), end)
-				}
+				found(text, end)
 				s.tail = s.tail[:0]
 			}
 		}

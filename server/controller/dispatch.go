@@ -356,6 +356,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			a.Outputs = nil // a spare never publishes the gang's outputs
 		}
 		c.assignWrittenFiles(a, j)
+		a.AutoMetrics = autoMetricsMode(c.st, j.GetSpec())
 		a.NestsJobDir = c.jobDirs.canNest(c.st)
 	}
 	a.Peers, a.LogKeepers, a.NeighbourDevices = gangPeers(c.st, t, a.Framework), c.logKeeperAddrs(t), siblingDeviceIDs(c.st, a)

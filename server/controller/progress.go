@@ -1,6 +1,8 @@
 package controller
 
 import (
+	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/hang"
 )
@@ -56,4 +58,17 @@ func isElasticSpec(spec *pb.JobSpec) bool {
 		}
 	}
 	return false
+}
+
+// autoMetricsMode returns Assignment.auto_metrics for the tasks of a job.
+func autoMetricsMode(st *state.State, spec *pb.JobSpec) pb.AutoMetrics {
+	switch {
+	case !st.Supports(stateversion.AutoMetrics), spec.GetService() != nil:
+		return pb.AutoMetrics_AUTO_METRICS_UNSPECIFIED
+	case spec.GetActOnAutoMetrics():
+		return pb.AutoMetrics_AUTO_METRICS_ACT
+	case spec.GetStopOnDivergence():
+		return pb.AutoMetrics_AUTO_METRICS_SHOW_FINITE
+	}
+	return pb.AutoMetrics_AUTO_METRICS_SHOW
 }

@@ -100,6 +100,9 @@ func (d *Detector) Observe(st *state.State, t *pb.Task, p *pb.Progress, now Time
 		*d = Detector{epoch: t.Epoch}
 	}
 	d.observeDivergence(st, t, p)
+	if p.Advisory {
+		p = &pb.Progress{TaskId: p.TaskId, Rank: p.Rank, Sample: p.Sample}
+	}
 	if d.ranks == nil && p.Step <= 0 { // most jobs never report steps; keep no state for them
 		return len(d.pendingEvents) > 0
 	}

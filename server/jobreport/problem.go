@@ -17,13 +17,16 @@ import (
 // progress holds the latest reports of the job's tasks. Only those of live tasks are added, because
 // the job's record includes the others.
 func JobMetrics(st *state.State, job *pb.Job, progress []*pb.Progress) *pb.MetricSummary {
-	metrics := job.Metrics
+	var live *pb.MetricSummary
 	for _, p := range progress {
-		if p.Metrics != nil && (job.Metrics == nil || state.IsTaskLive(st.Task(p.TaskId).GetState())) {
-			metrics = runmetrics.Merge(metrics, p.Metrics)
-			break // progress is sorted by rank
+		if p.Metrics == nil || live != nil && !runmetrics.Outranks(p.Metrics, live) {
+			continue
+		}
+		if job.Metrics == nil || state.IsTaskLive(st.Task(p.TaskId).GetState()) {
+			live = p.Metrics
 		}
 	}
+	metrics := runmetrics.Merge(job.Metrics, live)
 	return runmetrics.WithEvaluations(metrics, job.EvaluationMetrics)
 }
 

@@ -56,6 +56,9 @@ func (c *ProgressCollector) Task(epoch uint64, rank int32, isResourceUsage bool)
 }
 
 func (t *taskProgress) parseLine(line string, at int64) {
+	if strings.HasPrefix(line, taskconventions.AutomaticPrefix+" ") { // the task may count its own steps differently
+		return
+	}
 	if words := strings.Fields(line); len(words) > 1 && words[1] == taskconventions.CheckpointKeyword {
 		if len(t.checkpointTimes) < maxStepSamples {
 			t.checkpointTimes = append(t.checkpointTimes, at)

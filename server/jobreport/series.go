@@ -47,7 +47,8 @@ type seriesKey struct {
 
 type timeSeries struct {
 	points          []seriesPoint
-	samplesPerPoint int // samples merged into one point
+	samplesPerPoint int  // samples merged into one point
+	isAutomatic     bool // read from a Trainer's output
 }
 
 // seriesPoint summarizes consecutive samples.
@@ -116,8 +117,9 @@ func (c *SeriesCollector) Task(epoch uint64, rank int32, isResourceUsage bool) f
 					values = append(values, taskconventions.MetricValue{Name: name, Value: value})
 				}
 			})
+			isAutomatic := strings.HasPrefix(line, taskconventions.AutomaticPrefix+" ")
 			for _, v := range values {
-				c.addSample(seriesKey{v.Name, isResourceUsage, int32(epoch), rank}, chunk.TimeMs, step, v.Value)
+				c.addTaskSample(seriesKey{v.Name, isResourceUsage, int32(epoch), rank}, isAutomatic, chunk.TimeMs, step, v.Value)
 			}
 		})
 	}
@@ -143,6 +145,21 @@ func (c *SeriesCollector) AddEvaluations(job *pb.Job, rank int32) {
 				c.addSample(seriesKey{name: name, rank: rank}, score.SubmittedMs, score.Step, score.Value)
 			}
 		}
+	}
+}
+
+// addTaskSample is like addSample, but a reported series replaces an automatic one of the same name.
+func (c *SeriesCollector) addTaskSample(k seriesKey, isAutomatic bool, at, step int64, value float64) {
+	if old := c.series[k]; old != nil && old.isAutomatic != isAutomatic {
+		if isAutomatic {
+			return
+		}
+		c.totalPoints -= len(old.points)
+		delete(c.series, k)
+	}
+	c.addSample(k, at, step, value)
+	if series := c.series[k]; series != nil {
+		series.isAutomatic = isAutomatic
 	}
 }
 

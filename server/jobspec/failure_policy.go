@@ -15,6 +15,7 @@ func (d *decoder) failureRules(s *pb.JobSpec) []fieldRule {
 		{"hung_after", d.quantityReader(&s.HungAfterMs, ParseDuration)},
 		{"slow_after", d.quantityReader(&s.SlowAfterMs, ParseDuration)},
 		{"stop_on_divergence", d.boolReader(&s.StopOnDivergence)},
+		{"act_on_auto_metrics", d.boolReader(&s.ActOnAutoMetrics)},
 		{"lease", func(n *yamlNode, field string) {
 			s.Lease = pb.LeaseMode(d.decodeEnumOrdinal(n, field, "report", "act", "off"))
 		}},

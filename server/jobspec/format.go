@@ -159,6 +159,7 @@ func failureFields(s *pb.JobSpec) (m yamlMapping) {
 	m.duration("hung_after", s.HungAfterMs)
 	m.duration("slow_after", s.SlowAfterMs)
 	m.flag("stop_on_divergence", s.StopOnDivergence)
+	m.flag("act_on_auto_metrics", s.ActOnAutoMetrics)
 	m.text("lease", enumWord(s.Lease, "report", "act", "off"))
 	m.text("on_failure", enumWord(s.OnFailure, "restart", "replace"))
 	m.integer("spares", s.Spares)

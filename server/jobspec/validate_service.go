@@ -87,6 +87,7 @@ func (vl *validator) rejectBatchOnlyFields(s *pb.JobSpec) {
 		{"expected", s.ExpectedMs != 0, "omit expected"},
 		{"deadline", s.DeadlineMs != 0, "omit deadline"},
 		{"checkpoint", s.Checkpoint != nil || s.CheckpointEveryMs != 0 || s.RestartMs != 0, "omit checkpoint; to set the startup time of a replica, use service: {scale: {ahead: 2m}}"},
+		{"act_on_auto_metrics", s.ActOnAutoMetrics, "omit act_on_auto_metrics; a service does not train"},
 		{"stop_on_divergence", s.StopOnDivergence, "omit stop_on_divergence; a service does not train"},
 		{"on_failure", s.OnFailure != 0, "omit on_failure; llmos restarts a failed replica automatically"},
 		{"resume", s.Resume != nil || s.StoreResume != nil, "load the model with the inputs field instead"},

@@ -96,7 +96,7 @@ func (e *progressEntry) update(p *pb.Progress) {
 	before := e.latest.GetStep()
 	e.latest = p
 	switch {
-	case p.Step <= 0 || p.TimeMs <= 0 || (p.Step == before && e.lastAdvanceMS > 0):
+	case p.Advisory, p.Step <= 0 || p.TimeMs <= 0 || (p.Step == before && e.lastAdvanceMS > 0):
 		return
 	case e.lastAdvanceMS > 0 && p.Step > before && p.TimeMs > e.lastAdvanceMS:
 		stepDuration := float64(p.TimeMs-e.lastAdvanceMS) / float64(p.Step-before)

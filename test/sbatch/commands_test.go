@@ -79,7 +79,7 @@ touch up; while :; do sleep 0.05; done`)
 		s.run("scancel --signal=USR1 " + job)
 		s.waitFor("ls warned", "warned")
 		s.run("scancel " + job)
-		s.waitFor("squeue -h -o %i | grep -x "+job+"; cat out", "helper 143 saved")
+		s.waitFor("squeue -h -o %i | grep -x "+job+" || cat out", "helper 143 saved")
 	})
 	s.subtest("why names a rejected step", func(s *shell) {
 		job := s.run("sbatch --parsable -W -o out --wrap 'srun --task-prolog=x true; true'")

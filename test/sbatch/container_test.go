@@ -64,7 +64,9 @@ exit 0`)
 	})
 	asMember("mpi", func(s *shell) {
 		s.write("sum.c", mpiSumProgram)
-		s.want("mpicc sum.c -o sum; "+sbatch+"-W -N2 -n4 -e err --wrap 'srun $BOX --mpi=pmix ./sum' || cat err; cat out", "6 6 6 6")
+		// Both nodes have one host name, so their shared memory files would collide in /dev/shm.
+		s.write("rank.sh", "OMPI_MCA_btl_vader_backing_directory=$HOME exec ./sum")
+		s.want("mpicc sum.c -o sum; "+sbatch+"-W -N2 -n4 -e err --wrap 'srun $BOX --mpi=pmix sh rank.sh' || cat err; cat out", "6 6 6 6")
 	})
 	asMember("training", func(s *shell) {
 		script, err := os.ReadFile("testdata/warned_training.py")

@@ -5,7 +5,8 @@ cluster, and takes in those that others define (jax/_src/clusters/cluster.py). P
 name when it starts (its module site); this one waits until JAX loads its classes, and adds one. It leaves
 sys.path as it would be without it, and runs the sitecustomize that it stands in front of.
 
-It also has Python write the stacks of its threads at the signal that a task gets whose attempt hangs."""
+It also has Python write the stacks of its threads at the signal that a task gets whose attempt hangs, and provides
+the llmos SDK to a job that has not installed it."""
 
 import os
 import sys
@@ -33,6 +34,24 @@ class _BesideJAX:
 
             spec.loader.exec_module = load_and_add
         return spec
+
+
+class _BundledSDK:
+    """Finds the agent's copy of the SDK, unless any other finder has the package."""
+
+    directory = os.path.join(os.path.dirname(os.path.abspath(__file__)), "llmos-sdk")
+
+    @classmethod
+    def find_spec(cls, name, path=None, target=None):
+        if name != "llmos":
+            return None
+        from importlib.machinery import PathFinder
+
+        for finder in sys.meta_path[sys.meta_path.index(cls) + 1 :]:
+            spec = finder.find_spec(name, path, target) if hasattr(finder, "find_spec") else None
+            if spec is not None:
+                return spec
+        return PathFinder.find_spec(name, [cls.directory])
 
 
 def _add(clusters):
@@ -82,8 +101,10 @@ def _hand_on():
         spec.loader.exec_module(module)
 
 
-if sys.version_info >= (3, 9):  # JAX needs a newer one
-    sys.meta_path.insert(0, _BesideJAX)
+if sys.version_info >= (3, 9):  # JAX and the SDK need a newer one
+    sys.meta_path.append(_BundledSDK)
+    if os.environ.get("LLMOS_FRAMEWORK", "jax") == "jax":
+        sys.meta_path.insert(0, _BesideJAX)
 if sys.version_info >= (3, 4):
     _tell_stacks()
     _hand_on()

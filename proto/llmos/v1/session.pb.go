@@ -74,6 +74,59 @@ func (Tier) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_session_proto_rawDescGZIP(), []int{0}
 }
 
+// AutoMetrics is how an agent reports what it reads from the output of a Hugging Face Trainer.
+type AutoMetrics int32
+
+const (
+	AutoMetrics_AUTO_METRICS_UNSPECIFIED AutoMetrics = 0 // The output is not read, because the servers would act on the results.
+	AutoMetrics_AUTO_METRICS_SHOW        AutoMetrics = 1 // Steps are advisory.
+	AutoMetrics_AUTO_METRICS_SHOW_FINITE AutoMetrics = 2 // Also omit a metric that is not finite, which would stop the job.
+	AutoMetrics_AUTO_METRICS_ACT         AutoMetrics = 3 // Like the task's own reports.
+)
+
+// Enum value maps for AutoMetrics.
+var (
+	AutoMetrics_name = map[int32]string{
+		0: "AUTO_METRICS_UNSPECIFIED",
+		1: "AUTO_METRICS_SHOW",
+		2: "AUTO_METRICS_SHOW_FINITE",
+		3: "AUTO_METRICS_ACT",
+	}
+	AutoMetrics_value = map[string]int32{
+		"AUTO_METRICS_UNSPECIFIED": 0,
+		"AUTO_METRICS_SHOW":        1,
+		"AUTO_METRICS_SHOW_FINITE": 2,
+		"AUTO_METRICS_ACT":         3,
+	}
+)
+
+func (x AutoMetrics) Enum() *AutoMetrics {
+	p := new(AutoMetrics)
+	*p = x
+	return p
+}
+
+func (x AutoMetrics) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AutoMetrics) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_session_proto_enumTypes[1].Descriptor()
+}
+
+func (AutoMetrics) Type() protoreflect.EnumType {
+	return &file_llmos_v1_session_proto_enumTypes[1]
+}
+
+func (x AutoMetrics) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AutoMetrics.Descriptor instead.
+func (AutoMetrics) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{1}
+}
+
 type CallBackRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Addr          string                 `protobuf:"bytes,270,opt,name=addr,proto3" json:"addr,omitempty"` // The caller's advertised address, as host:port.
@@ -1583,6 +1636,7 @@ type Assignment struct {
 	TooManyArtifacts bool `protobuf:"varint,2361,opt,name=too_many_artifacts,json=tooManyArtifacts,proto3" json:"too_many_artifacts,omitempty"`
 	// Every node with a shared directory can find a job's directory in the subdirectory .llmos-jobs.
 	NestsJobDir   bool         `protobuf:"varint,2400,opt,name=nests_job_dir,json=nestsJobDir,proto3" json:"nests_job_dir,omitempty"`
+	AutoMetrics   AutoMetrics  `protobuf:"varint,2420,opt,name=auto_metrics,json=autoMetrics,proto3,enum=llmos.v1.AutoMetrics" json:"auto_metrics,omitempty"`
 	Hooks         *HookContext `protobuf:"bytes,1902,opt,name=hooks,proto3" json:"hooks,omitempty"` // Set if the node has a prolog or an epilog.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1945,6 +1999,13 @@ func (x *Assignment) GetNestsJobDir() bool {
 		return x.NestsJobDir
 	}
 	return false
+}
+
+func (x *Assignment) GetAutoMetrics() AutoMetrics {
+	if x != nil {
+		return x.AutoMetrics
+	}
+	return AutoMetrics_AUTO_METRICS_UNSPECIFIED
 }
 
 func (x *Assignment) GetHooks() *HookContext {
@@ -4149,7 +4210,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xf5\x0f\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xb0\x10\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4210,7 +4271,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"job_number\x18\xed\x0e \x01(\x04R\tjobNumber\x12)\n" +
 	"\x10job_submitted_ms\x18\xb8\x12 \x01(\x03R\x0ejobSubmittedMs\x12-\n" +
 	"\x12too_many_artifacts\x18\xb9\x12 \x01(\bR\x10tooManyArtifacts\x12#\n" +
-	"\rnests_job_dir\x18\xe0\x12 \x01(\bR\vnestsJobDir\x12,\n" +
+	"\rnests_job_dir\x18\xe0\x12 \x01(\bR\vnestsJobDir\x129\n" +
+	"\fauto_metrics\x18\xf4\x12 \x01(\x0e2\x15.llmos.v1.AutoMetricsR\vautoMetrics\x12,\n" +
 	"\x05hooks\x18\xee\x0e \x01(\v2\x15.llmos.v1.HookContextR\x05hooks\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -4375,7 +4437,12 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04Tier\x12\x14\n" +
 	"\x10TIER_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vTIER_MEMORY\x10\x01\x12\r\n" +
-	"\tTIER_BOTH\x10\x022\xb3\x01\n" +
+	"\tTIER_BOTH\x10\x02*v\n" +
+	"\vAutoMetrics\x12\x1c\n" +
+	"\x18AUTO_METRICS_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11AUTO_METRICS_SHOW\x10\x01\x12\x1c\n" +
+	"\x18AUTO_METRICS_SHOW_FINITE\x10\x02\x12\x14\n" +
+	"\x10AUTO_METRICS_ACT\x10\x032\xb3\x01\n" +
 	"\x0eSessionService\x12N\n" +
 	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12Q\n" +
 	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\x93\x0f\n" +
@@ -4424,258 +4491,260 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_session_proto_rawDescData
 }
 
-var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
-	(*CallBackRequest)(nil),           // 1: llmos.v1.CallBackRequest
-	(*CallBackResponse)(nil),          // 2: llmos.v1.CallBackResponse
-	(*AgentMessage)(nil),              // 3: llmos.v1.AgentMessage
-	(*Hello)(nil),                     // 4: llmos.v1.Hello
-	(*Reports)(nil),                   // 5: llmos.v1.Reports
-	(*CheckpointReport)(nil),          // 6: llmos.v1.CheckpointReport
-	(*Heartbeat)(nil),                 // 7: llmos.v1.Heartbeat
-	(*Telemetry)(nil),                 // 8: llmos.v1.Telemetry
-	(*ServerMessage)(nil),             // 9: llmos.v1.ServerMessage
-	(*DepartureProgress)(nil),         // 10: llmos.v1.DepartureProgress
-	(*ShutNodes)(nil),                 // 11: llmos.v1.ShutNodes
-	(*Welcome)(nil),                   // 12: llmos.v1.Welcome
-	(*Desired)(nil),                   // 13: llmos.v1.Desired
-	(*LogRules)(nil),                  // 14: llmos.v1.LogRules
-	(*Holdings)(nil),                  // 15: llmos.v1.Holdings
-	(*Holding)(nil),                   // 16: llmos.v1.Holding
-	(*CheckpointSource)(nil),          // 17: llmos.v1.CheckpointSource
-	(*Assignment)(nil),                // 18: llmos.v1.Assignment
-	(*ServiceAccess)(nil),             // 19: llmos.v1.ServiceAccess
-	(*ServiceAddresses)(nil),          // 20: llmos.v1.ServiceAddresses
-	(*PortForward)(nil),               // 21: llmos.v1.PortForward
-	(*AssignedWeights)(nil),           // 22: llmos.v1.AssignedWeights
-	(*HeldWeights)(nil),               // 23: llmos.v1.HeldWeights
-	(*RankGroup)(nil),                 // 24: llmos.v1.RankGroup
-	(*RoleAddresses)(nil),             // 25: llmos.v1.RoleAddresses
-	(*Standing)(nil),                  // 26: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 27: llmos.v1.AssignedInput
-	(*Peer)(nil),                      // 28: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 29: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 30: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 31: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 32: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 33: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 34: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 35: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 36: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 37: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 38: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 39: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 40: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 41: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 42: llmos.v1.LogChunk
-	(*FindServersRequest)(nil),        // 43: llmos.v1.FindServersRequest
-	(*FindServersResponse)(nil),       // 44: llmos.v1.FindServersResponse
-	(*JoinRequest)(nil),               // 45: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 46: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 47: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 48: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 49: llmos.v1.RenewResponse
-	nil,                               // 50: llmos.v1.LogRules.QueuesEntry
-	nil,                               // 51: llmos.v1.Assignment.ParametersEntry
-	(*Node)(nil),                      // 52: llmos.v1.Node
-	(*Transfers)(nil),                 // 53: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 54: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 55: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 56: llmos.v1.BuildInput
-	(*Progress)(nil),                  // 57: llmos.v1.Progress
-	(*NodeSample)(nil),                // 58: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 59: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 60: llmos.v1.Route
-	(*MemberKeys)(nil),                // 61: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 62: llmos.v1.LeaseOrder
-	(*LogHandover)(nil),               // 63: llmos.v1.LogHandover
-	(*ShutNode)(nil),                  // 64: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 65: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 66: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 67: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 68: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 69: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 70: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 71: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 72: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 73: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 74: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 75: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 76: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 77: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 78: llmos.v1.HookContext
-	(*WeightVersion)(nil),             // 79: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 80: llmos.v1.InputUse
-	(*Device)(nil),                    // 81: llmos.v1.Device
-	(MemberRole)(0),                   // 82: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 83: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 84: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 85: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 86: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 87: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 88: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 89: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 90: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 91: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 92: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 93: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 94: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 95: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 96: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 97: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 98: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 99: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 100: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 101: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 102: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 103: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 104: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 105: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 106: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 107: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 108: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 109: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 110: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 111: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 112: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 113: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 114: llmos.v1.RunNodeHookResponse
+	(AutoMetrics)(0),                  // 1: llmos.v1.AutoMetrics
+	(*CallBackRequest)(nil),           // 2: llmos.v1.CallBackRequest
+	(*CallBackResponse)(nil),          // 3: llmos.v1.CallBackResponse
+	(*AgentMessage)(nil),              // 4: llmos.v1.AgentMessage
+	(*Hello)(nil),                     // 5: llmos.v1.Hello
+	(*Reports)(nil),                   // 6: llmos.v1.Reports
+	(*CheckpointReport)(nil),          // 7: llmos.v1.CheckpointReport
+	(*Heartbeat)(nil),                 // 8: llmos.v1.Heartbeat
+	(*Telemetry)(nil),                 // 9: llmos.v1.Telemetry
+	(*ServerMessage)(nil),             // 10: llmos.v1.ServerMessage
+	(*DepartureProgress)(nil),         // 11: llmos.v1.DepartureProgress
+	(*ShutNodes)(nil),                 // 12: llmos.v1.ShutNodes
+	(*Welcome)(nil),                   // 13: llmos.v1.Welcome
+	(*Desired)(nil),                   // 14: llmos.v1.Desired
+	(*LogRules)(nil),                  // 15: llmos.v1.LogRules
+	(*Holdings)(nil),                  // 16: llmos.v1.Holdings
+	(*Holding)(nil),                   // 17: llmos.v1.Holding
+	(*CheckpointSource)(nil),          // 18: llmos.v1.CheckpointSource
+	(*Assignment)(nil),                // 19: llmos.v1.Assignment
+	(*ServiceAccess)(nil),             // 20: llmos.v1.ServiceAccess
+	(*ServiceAddresses)(nil),          // 21: llmos.v1.ServiceAddresses
+	(*PortForward)(nil),               // 22: llmos.v1.PortForward
+	(*AssignedWeights)(nil),           // 23: llmos.v1.AssignedWeights
+	(*HeldWeights)(nil),               // 24: llmos.v1.HeldWeights
+	(*RankGroup)(nil),                 // 25: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 26: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 27: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 28: llmos.v1.AssignedInput
+	(*Peer)(nil),                      // 29: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 30: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 31: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 32: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 33: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 34: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 35: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 36: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 37: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 38: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 39: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 40: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 41: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 42: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 43: llmos.v1.LogChunk
+	(*FindServersRequest)(nil),        // 44: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 45: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 46: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 47: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 48: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 49: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 50: llmos.v1.RenewResponse
+	nil,                               // 51: llmos.v1.LogRules.QueuesEntry
+	nil,                               // 52: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 53: llmos.v1.Node
+	(*Transfers)(nil),                 // 54: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 55: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 56: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 57: llmos.v1.BuildInput
+	(*Progress)(nil),                  // 58: llmos.v1.Progress
+	(*NodeSample)(nil),                // 59: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 60: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 61: llmos.v1.Route
+	(*MemberKeys)(nil),                // 62: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 63: llmos.v1.LeaseOrder
+	(*LogHandover)(nil),               // 64: llmos.v1.LogHandover
+	(*ShutNode)(nil),                  // 65: llmos.v1.ShutNode
+	(*TreeRetention)(nil),             // 66: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 67: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 68: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 69: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 70: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 71: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 72: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 73: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 74: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 75: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 76: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 77: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 78: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 79: llmos.v1.HookContext
+	(*WeightVersion)(nil),             // 80: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 81: llmos.v1.InputUse
+	(*Device)(nil),                    // 82: llmos.v1.Device
+	(MemberRole)(0),                   // 83: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 84: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 85: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 86: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 87: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 88: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 89: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 90: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 91: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 92: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 93: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 94: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 95: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 96: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 97: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 98: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 99: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 100: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 101: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 102: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 103: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 104: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 105: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 106: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 107: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 108: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 109: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 110: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 111: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 112: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 113: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 114: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 115: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
-	4,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
-	5,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
-	7,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
-	8,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	52,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	53,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	52,  // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	54,  // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	54,  // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
-	6,   // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	55,  // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	56,  // 11: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	57,  // 12: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	58,  // 13: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	59,  // 14: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
-	12,  // 15: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
-	13,  // 16: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	29,  // 17: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	60,  // 18: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	61,  // 19: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
-	11,  // 20: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	62,  // 21: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
-	10,  // 22: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	63,  // 23: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
-	64,  // 24: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
-	18,  // 25: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
-	15,  // 26: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
-	14,  // 27: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	50,  // 28: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	16,  // 29: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	65,  // 30: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	55,  // 31: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	17,  // 32: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
+	6,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
+	8,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
+	9,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
+	53,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	54,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	53,  // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	55,  // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	55,  // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	7,   // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
+	56,  // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	57,  // 11: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	58,  // 12: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	59,  // 13: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	60,  // 14: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	13,  // 15: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
+	14,  // 16: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
+	30,  // 17: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	61,  // 18: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	62,  // 19: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	12,  // 20: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
+	63,  // 21: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	11,  // 22: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
+	64,  // 23: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
+	65,  // 24: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	19,  // 25: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
+	16,  // 26: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
+	15,  // 27: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
+	51,  // 28: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	17,  // 29: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	66,  // 30: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	56,  // 31: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	18,  // 32: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,   // 33: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	66,  // 34: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	67,  // 35: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	68,  // 36: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	69,  // 37: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	70,  // 38: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	71,  // 39: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	16,  // 40: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	72,  // 41: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	28,  // 42: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	17,  // 43: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	27,  // 44: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	73,  // 45: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	74,  // 46: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	75,  // 47: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	76,  // 48: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	77,  // 49: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	26,  // 50: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	24,  // 51: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	25,  // 52: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	16,  // 53: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	51,  // 54: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	19,  // 55: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	22,  // 56: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
-	78,  // 57: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	20,  // 58: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	21,  // 59: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	23,  // 60: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	23,  // 61: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	79,  // 62: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	16,  // 63: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	16,  // 64: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	80,  // 65: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	55,  // 66: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	33,  // 67: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	81,  // 68: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	82,  // 69: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	83,  // 70: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,   // 71: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,   // 72: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	41,  // 73: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	84,  // 74: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	85,  // 75: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	86,  // 76: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	87,  // 77: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	88,  // 78: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	89,  // 79: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	90,  // 80: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	91,  // 81: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	92,  // 82: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	93,  // 83: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	94,  // 84: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	95,  // 85: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	96,  // 86: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	97,  // 87: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	35,  // 88: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	37,  // 89: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	39,  // 90: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	98,  // 91: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	99,  // 92: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	32,  // 93: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	30,  // 94: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	45,  // 95: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	47,  // 96: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	48,  // 97: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	43,  // 98: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	9,   // 99: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,   // 100: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	42,  // 101: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	100, // 102: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	101, // 103: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	102, // 104: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	103, // 105: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	104, // 106: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	105, // 107: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	106, // 108: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	107, // 109: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	108, // 110: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	109, // 111: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	110, // 112: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	111, // 113: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	66,  // 114: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	112, // 115: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	36,  // 116: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	38,  // 117: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	40,  // 118: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	113, // 119: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	114, // 120: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	34,  // 121: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	31,  // 122: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	46,  // 123: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	49,  // 124: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	49,  // 125: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	44,  // 126: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	99,  // [99:127] is the sub-list for method output_type
-	71,  // [71:99] is the sub-list for method input_type
-	71,  // [71:71] is the sub-list for extension type_name
-	71,  // [71:71] is the sub-list for extension extendee
-	0,   // [0:71] is the sub-list for field type_name
+	67,  // 34: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	68,  // 35: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	69,  // 36: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	70,  // 37: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	71,  // 38: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	72,  // 39: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	17,  // 40: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	73,  // 41: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	29,  // 42: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	18,  // 43: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	28,  // 44: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	74,  // 45: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	75,  // 46: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	76,  // 47: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	77,  // 48: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	78,  // 49: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	27,  // 50: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	25,  // 51: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	26,  // 52: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	17,  // 53: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	52,  // 54: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	20,  // 55: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	23,  // 56: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	1,   // 57: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
+	79,  // 58: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	21,  // 59: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	22,  // 60: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	24,  // 61: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	24,  // 62: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	80,  // 63: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	17,  // 64: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	17,  // 65: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	81,  // 66: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	56,  // 67: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	34,  // 68: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	82,  // 69: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	83,  // 70: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	84,  // 71: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 72: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 73: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	42,  // 74: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	85,  // 75: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	86,  // 76: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	87,  // 77: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	88,  // 78: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	89,  // 79: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	90,  // 80: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	91,  // 81: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	92,  // 82: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	93,  // 83: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	94,  // 84: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	95,  // 85: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	96,  // 86: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	97,  // 87: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	98,  // 88: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	36,  // 89: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	38,  // 90: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	40,  // 91: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	99,  // 92: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	100, // 93: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	33,  // 94: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	31,  // 95: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	46,  // 96: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	48,  // 97: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	49,  // 98: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	44,  // 99: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 100: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 101: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	43,  // 102: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	101, // 103: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	102, // 104: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	103, // 105: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	104, // 106: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	105, // 107: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	106, // 108: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	107, // 109: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	108, // 110: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	109, // 111: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	110, // 112: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	111, // 113: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	112, // 114: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	67,  // 115: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	113, // 116: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	37,  // 117: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	39,  // 118: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	41,  // 119: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	114, // 120: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	115, // 121: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	35,  // 122: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	32,  // 123: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	47,  // 124: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	50,  // 125: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	50,  // 126: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	45,  // 127: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	100, // [100:128] is the sub-list for method output_type
+	72,  // [72:100] is the sub-list for method input_type
+	72,  // [72:72] is the sub-list for extension type_name
+	72,  // [72:72] is the sub-list for extension extendee
+	0,   // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -4726,7 +4795,7 @@ func file_llmos_v1_session_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   3,

@@ -1547,6 +1547,9 @@ type JobSpec struct {
 	StoreResume *StoreResumeSpec `protobuf:"bytes,981,opt,name=store_resume,json=storeResume,proto3" json:"store_resume,omitempty"`
 	// If true, the job is stopped and fails as soon as a loss metric is no longer finite.
 	StopOnDivergence bool `protobuf:"varint,1600,opt,name=stop_on_divergence,json=stopOnDivergence,proto3" json:"stop_on_divergence,omitempty"`
+	// If true, hung_after_ms, slow_after_ms and stop_on_divergence also apply to the steps and metrics that
+	// llmos reads from the output of a Hugging Face Trainer.
+	ActOnAutoMetrics bool `protobuf:"varint,2420,opt,name=act_on_auto_metrics,json=actOnAutoMetrics,proto3" json:"act_on_auto_metrics,omitempty"`
 	// If set, the job's events are sent to a notification destination of the job's owner.
 	Notify *JobNotify `protobuf:"bytes,1500,opt,name=notify,proto3" json:"notify,omitempty"`
 	// Services that start with the job and stop when the job finishes. Each entry sets only name, kind,
@@ -1846,6 +1849,13 @@ func (x *JobSpec) GetStoreResume() *StoreResumeSpec {
 func (x *JobSpec) GetStopOnDivergence() bool {
 	if x != nil {
 		return x.StopOnDivergence
+	}
+	return false
+}
+
+func (x *JobSpec) GetActOnAutoMetrics() bool {
+	if x != nil {
+		return x.ActOnAutoMetrics
 	}
 	return false
 }
@@ -8991,6 +9001,7 @@ type Progress struct {
 	// A path of the task whose file system does not respond, usually a mount point. Empty if there is none.
 	BlockedPath   string `protobuf:"bytes,2400,opt,name=blocked_path,json=blockedPath,proto3" json:"blocked_path,omitempty"`
 	SurvivesKill  bool   `protobuf:"varint,2401,opt,name=survives_kill,json=survivesKill,proto3" json:"survives_kill,omitempty"` // A process of the task has not exited after SIGKILL.
+	Advisory      bool   `protobuf:"varint,2420,opt,name=advisory,proto3" json:"advisory,omitempty"`                             // The step was read from a Trainer's output, and llmos does not act on it.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9119,6 +9130,13 @@ func (x *Progress) GetBlockedPath() string {
 func (x *Progress) GetSurvivesKill() bool {
 	if x != nil {
 		return x.SurvivesKill
+	}
+	return false
+}
+
+func (x *Progress) GetAdvisory() bool {
+	if x != nil {
+		return x.Advisory
 	}
 	return false
 }
@@ -9778,7 +9796,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x12\n" +
 	"\x04line\x18\x05 \x01(\x05R\x04line\x12\x1f\n" +
 	"\vleader_addr\x18\x06 \x01(\tR\n" +
-	"leaderAddr\"\x88\x0f\n" +
+	"leaderAddr\"\xbe\x0f\n" +
 	"\aJobSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rgenerate_name\x18\x02 \x01(\tR\fgenerateName\x12%\n" +
@@ -9824,7 +9842,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05lease\x18\xb4\x06 \x01(\x0e2\x13.llmos.v1.LeaseModeB\x04\xc0\xf3\x18\x06R\x05lease\x12\x1b\n" +
 	"\x05store\x18\xd4\a \x01(\tB\x04\xc0\xf3\x18\aR\x05store\x12C\n" +
 	"\fstore_resume\x18\xd5\a \x01(\v2\x19.llmos.v1.StoreResumeSpecB\x04\xc0\xf3\x18\aR\vstoreResume\x123\n" +
-	"\x12stop_on_divergence\x18\xc0\f \x01(\bB\x04\xc0\xf3\x18\bR\x10stopOnDivergence\x122\n" +
+	"\x12stop_on_divergence\x18\xc0\f \x01(\bB\x04\xc0\xf3\x18\bR\x10stopOnDivergence\x124\n" +
+	"\x13act_on_auto_metrics\x18\xf4\x12 \x01(\bB\x04\xc0\xf3\x18\tR\x10actOnAutoMetrics\x122\n" +
 	"\x06notify\x18\xdc\v \x01(\v2\x13.llmos.v1.JobNotifyB\x04\xc0\xf3\x18\bR\x06notify\x124\n" +
 	"\bservices\x18\xa4\r \x03(\v2\x11.llmos.v1.JobSpecB\x04\xc0\xf3\x18\bR\bservices\x12A\n" +
 	"\x0feach_checkpoint\x18\xa5\r \x01(\v2\x11.llmos.v1.JobSpecB\x04\xc0\xf3\x18\bR\x0eeachCheckpoint\x12\x19\n" +
@@ -10586,7 +10605,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vspec_sha256\x18\x05 \x01(\fR\n" +
 	"specSha256\x12\x1a\n" +
 	"\brevision\x18A \x01(\x04R\brevision\x12\x19\n" +
-	"\x04user\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\x04user\"\x92\x04\n" +
+	"\x04user\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\x04user\"\xaf\x04\n" +
 	"\bProgress\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x12\n" +
@@ -10601,7 +10620,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryR\ametrics\x120\n" +
 	"\tgpu_meter\x18\x9e\x0f \x01(\v2\x12.llmos.v1.GpuMeterR\bgpuMeter\x12\"\n" +
 	"\fblocked_path\x18\xe0\x12 \x01(\tR\vblockedPath\x12$\n" +
-	"\rsurvives_kill\x18\xe1\x12 \x01(\bR\fsurvivesKill\x1a9\n" +
+	"\rsurvives_kill\x18\xe1\x12 \x01(\bR\fsurvivesKill\x12\x1b\n" +
+	"\badvisory\x18\xf4\x12 \x01(\bR\badvisory\x1a9\n" +
 	"\vValuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\xf8\x02\n" +

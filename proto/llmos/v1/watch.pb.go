@@ -443,9 +443,10 @@ func (x *Remark) GetDivergence() *Divergence {
 // MetricSummary summarizes the metrics that one rank has reported.
 type MetricSummary struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rank          int32                  `protobuf:"varint,1,opt,name=rank,proto3" json:"rank,omitempty"`      // The lowest rank that reported a metric.
-	Step          int64                  `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`      // The latest step.
-	Metrics       []*Metric              `protobuf:"bytes,3,rep,name=metrics,proto3" json:"metrics,omitempty"` // Sorted by name. At most 32.
+	Rank          int32                  `protobuf:"varint,1,opt,name=rank,proto3" json:"rank,omitempty"`           // The lowest rank that reported a metric.
+	Step          int64                  `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`           // The latest step.
+	Metrics       []*Metric              `protobuf:"bytes,3,rep,name=metrics,proto3" json:"metrics,omitempty"`      // Sorted by name. At most 32.
+	Automatic     bool                   `protobuf:"varint,4,opt,name=automatic,proto3" json:"automatic,omitempty"` // All metrics were read from a Trainer's output.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -499,6 +500,13 @@ func (x *MetricSummary) GetMetrics() []*Metric {
 		return x.Metrics
 	}
 	return nil
+}
+
+func (x *MetricSummary) GetAutomatic() bool {
+	if x != nil {
+		return x.Automatic
+	}
+	return false
 }
 
 // Metric summarizes the values of one metric, such as the loss. last, min and max are finite values,
@@ -712,11 +720,12 @@ const file_llmos_v1_watch_proto_rawDesc = "" +
 	"\amessage\x18\xb6\x06 \x01(\tB\x04\xc0\xf3\x18\x06R\amessage\x12;\n" +
 	"\n" +
 	"divergence\x18\xc0\f \x01(\v2\x14.llmos.v1.DivergenceB\x04\xc0\xf3\x18\bR\n" +
-	"divergence\"c\n" +
+	"divergence\"\x87\x01\n" +
 	"\rMetricSummary\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12*\n" +
-	"\ametrics\x18\x03 \x03(\v2\x10.llmos.v1.MetricR\ametrics\"\xe7\x01\n" +
+	"\ametrics\x18\x03 \x03(\v2\x10.llmos.v1.MetricR\ametrics\x12\"\n" +
+	"\tautomatic\x18\x04 \x01(\bB\x04\xc0\xf3\x18\tR\tautomatic\"\xe7\x01\n" +
 	"\x06Metric\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +

@@ -141,6 +141,7 @@ var Failures = []Field{
 	{"slow_after", duration, "disabled", "15m",
 		"If one rank slows down the other ranks for this long, llmos moves the job off that rank's node after the next checkpoint. The minimum is `3m`."},
 	{"stop_on_divergence", boolean, "`false`", "true", "Stops the job as soon as a loss that the job reports is NaN or infinite. The job fails, and is not retried."},
+	{"act_on_auto_metrics", boolean, "`false`", "true", "Applies `hung_after`, `slow_after` and `stop_on_divergence` to the steps and losses that llmos reads from the output of a Hugging Face Trainer."},
 	{"lease", enum("report", "act", "off"), "`report`", "act",
 		"Fast detection of failed nodes, through heartbeats between the job's nodes. `act` replaces a failed node without waiting for `lost_after`. `report` only records what `act` would have done."},
 	{"on_failure", enum("restart", "replace"), "`restart`", "replace",

@@ -138,7 +138,7 @@ var taskVariables = map[string][]envRow{
 		{"OMP_NUM_THREADS", "The task has GPUs or the job has several tasks. llmos sets the variable only for a task that requests at least one CPU core or shares its node with another task of the job. llmos does not set the variable if the framework is `ray`.",
 			"The number of requested CPU cores, divided by the task's number of GPUs if the task has several GPUs. The minimum is 1."},
 		{"PYTHONUNBUFFERED", inEveryTask, "`1`, so that Python output appears in the log immediately."},
-		{"PYTHONPATH", "The framework is `jax`, or the job has no framework and no container image.", "The job's own `PYTHONPATH`, followed by a directory with a `sitecustomize.py` that configures multi-node JAX."},
+		{"PYTHONPATH", "Always.", "The job's or the image's `PYTHONPATH`, followed by a directory with a `sitecustomize.py` that provides the Python SDK and configures multi-node JAX."},
 		{"VIRTUAL_ENV VIRTUAL_ENV_PROMPT", "You submit the job from an [active virtual environment](../jobs/environment.md#python-environment).", "The values from your shell."},
 		{"CONDA_PREFIX CONDA_DEFAULT_ENV PIXI_PROJECT_ROOT PIXI_PROJECT_MANIFEST PIXI_ENVIRONMENT_NAME", "You submit the job from an active conda or pixi environment.",
 			"The values from your shell. llmos also copies the variables that the environment's activation scripts export."},
