@@ -117,6 +117,14 @@ func localHostFor(rank0 string) string {
 	return route.LocalAddr().(*net.UDPAddr).IP.String()
 }
 
+// CheckStepOptions returns an error if srun would reject the options in any job.
+func CheckStepOptions(v slurm.Values) error {
+	r := &stepRun{StepConfig: StepConfig{Options: v}}
+	_, containerErr := slurm.ParseContainer(v, "/")
+	_, exportErr := slurm.Env{}.Export(v["export"])
+	return cmp.Or(r.readLimits(), containerErr, exportErr, AddLimits(slurm.Env{}, v), slurm.CheckLayoutOptions(v))
+}
+
 func (r *stepRun) readContainer() (err error) {
 	r.container, err = slurm.ParseContainer(r.Options, r.Dir)
 	if err == nil && r.container == nil && r.Options.Has("container-mounts", "container-workdir") {

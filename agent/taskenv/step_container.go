@@ -33,7 +33,7 @@ func (s Site) configureStepContainers(a *pb.Assignment, spec *exec.Spec) {
 // StepContainer checks a task's request for a container by the rules for a container job.
 func (s Site) StepContainer(a *pb.Assignment, req slurm.ContainerRequest) (c exec.StepContainer, err error) {
 	if !a.GetSlurm() || RunsInContainer(a) {
-		return c, errors.New("--container-image: only a Slurm job without #LLMOS image can start containers")
+		return c, slurm.ErrContainerInImage
 	}
 	c = exec.StepContainer{ApptainerPath: s.stepRuntime(a), Image: req.Image, Args: []string{slurm.NodeCommand, slurm.ContainerArgument, req.Socket}}
 	if c.ApptainerPath == "" {

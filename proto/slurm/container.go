@@ -24,6 +24,9 @@ type Container struct {
 	Writable  bool
 }
 
+// ErrContainerInImage rejects a container step in a job that already runs in a container.
+var ErrContainerInImage = errors.New("--container-image: only a Slurm job without #LLMOS image can start containers")
+
 // Mount is a host path in a container.
 type Mount struct {
 	Source, Target string

@@ -204,12 +204,12 @@ func Parse(command Command, args []string, getenv func(string) (string, bool)) (
 	if err != nil {
 		return nil, nil, err
 	}
-	variables, err := Collect(scanEnv(command, getenv))
+	variables, err := Collect(ScanEnv(command, getenv))
 	return Merge(variables, flags), operands, err
 }
 
-// scanEnv returns the settings in variables such as SBATCH_PARTITION.
-func scanEnv(command Command, getenv func(string) (string, bool)) (settings []Setting) {
+// ScanEnv returns the settings in variables such as SBATCH_PARTITION.
+func ScanEnv(command Command, getenv func(string) (string, bool)) (settings []Setting) {
 	for i := range Options {
 		o := &Options[i]
 		name := o.Variable(command)

@@ -98,6 +98,7 @@ var Options = []Option{
 	{Name: "account", Short: 'A', Argument: Required, Commands: Submitting, Env: "ACCOUNT", Note: "Recorded. If it names a queue and no partition does, the job runs in that queue."},
 	{Name: "acctg-freq", Argument: Required, Commands: Submitting, Support: Ignored},
 	{Name: "array", Short: 'a', Argument: Required, Commands: Sbatch, Env: "ARRAY_INX", Note: "At most 10,000 elements."},
+	{Name: "auto-resume", Argument: Optional, Commands: Srun, Support: Ignored, Note: "An option of SageMaker HyperPod. After a node failure, llmos restarts the whole script instead of the step, unless the job has --no-requeue."},
 	{Name: "batch", Argument: Required, Commands: Sbatch, Support: Rejected, Note: "The script runs on the job's first node."},
 	{Name: "bb", Argument: Required, Commands: Submitting, Support: Rejected, Note: "To stage data, use #LLMOS inputs."},
 	{Name: "bbf", Argument: Required, Commands: Submitting, Support: Rejected, Note: "To stage data, use #LLMOS inputs."},

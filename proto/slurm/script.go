@@ -120,25 +120,6 @@ func scanDirective(text string) ([]Setting, error) {
 	return settings, fmt.Errorf("%q is not an option", operands[0])
 }
 
-// ReadSteps returns the literal options of the lines in a script that start with srun. It cannot see
-// options in variables.
-func ReadSteps(script string) (steps []Directive) {
-	lines := strings.Split(script, "\n")
-	for i := 0; i < len(lines); i++ {
-		text, isStep := strings.CutPrefix(strings.TrimSpace(lines[i]), "srun ")
-		d := Directive{Line: i + 1}
-		for isStep && strings.HasSuffix(text, `\`) && i+1 < len(lines) {
-			i++
-			text = strings.TrimSuffix(text, `\`) + " " + strings.TrimSpace(lines[i])
-		}
-		if words, _ := splitDirective(text); isStep {
-			d.Settings, _, d.Err = Scan(Srun, words)
-			steps = append(steps, d)
-		}
-	}
-	return steps
-}
-
 // ErrHeterogeneous rejects a job with several components.
 var ErrHeterogeneous = errors.New("llmos does not support heterogeneous jobs (hetjob). Use a job file with several roles")
 

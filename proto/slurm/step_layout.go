@@ -310,7 +310,7 @@ func (r *stepRequest) bindGPUs(gpus []int, tasks int) ([][]int, error) {
 				bound[task] = append(bound[task], gpus[(task*numbers[0]+i)%len(gpus)])
 			}
 		default:
-			return nil, fmt.Errorf("llmos does not support --gpu-bind=%s with %d GPUs; use none, per_task:N, single:N or map_gpu:LIST", r.gpuBind, len(gpus))
+			return nil, fmt.Errorf("llmos does not support --gpu-bind=%s; use none, per_task:N, single:N, or map_gpu:LIST with indexes of the step's GPUs", r.gpuBind)
 		}
 	}
 	return bound, nil

@@ -160,7 +160,7 @@ touch up; while :; do sleep 0.05; done`)
 		s.run("scancel " + job)
 	})
 	s.subtest("bad input", func(s *shell) {
-		s.write("job.sh", "#!/bin/sh\n#SBATCH -N1 --hint=x\n#SBATCH --licenses=a\nsrun \\\n --container-image=b c\n")
+		s.write("job.sh", "#!/bin/sh\n#SBATCH -N1 --hint=x\n#SBATCH --licenses=a\na=--container-save=b; srun \\\n $a c\n")
 		s.write("fields.sh", "#!/bin/sh\n#LLMOS retris: 1\n")
 		for script, want := range map[string]string{
 			"sbatch job.sh":                      "sbatch: error: line 3 of the batch script: llmos does not support --licenses. To limit how many jobs run, use a queue's running_max or an array's %N.",
@@ -172,13 +172,14 @@ touch up; while :; do sleep 0.05; done`)
 			"sbatch fields.sh":                   "line 2: retris",
 			`printf '#!/bin/sh\r\n' | sbatch`:    "DOS line breaks",
 			"llmos run job.sh":                   "to submit the script, run: llmos sbatch job.sh",
-			"llmos slurm check job.sh >&2":       "job.sh:2: --hint: no effect.\njob.sh:3: --licenses: rejected. To limit how many jobs run, use a queue's running_max or an array's %N.\njob.sh:4: --container-image: rejected.",
+			"llmos slurm check job.sh >&2":       "job.sh:2: --hint: no effect.\njob.sh:3: --licenses: rejected. To limit how many jobs run, use a queue's running_max or an array's %N.\njob.sh:4: --container-save: rejected.",
 			"touch srun; llmos slurm install .":  "srun exists and is not a link",
 		} {
 			if out, errs, code := s.try(script); code == 0 || out != "" || !strings.Contains(errs, want) {
 				s.Errorf("%s exited with code %d and printed %q and %q, want a failure with %q", script, code, out, errs, want)
 			}
 		}
+		s.want("srun --auto-resume=1 echo ran", "ran")
 		s.want("llmos plan -- sh job.sh 2>&1 | grep -c 'ignores the #SBATCH lines'", "1")
 	})
 }

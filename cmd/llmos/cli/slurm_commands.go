@@ -93,9 +93,11 @@ func stableProgramPath() string {
 
 func (a *app) slurmCheckCommand() *cobra.Command {
 	return &cobra.Command{Use: "check SCRIPT...", Short: "Report how llmos treats the options of Slurm scripts", Args: requireArgCount(1, -1, "one or more scripts"),
-		Long: `Report each option in the #SBATCH lines and srun commands of the scripts as supported, without effect,
-or rejected. The command needs no cluster and submits nothing. It exits with code 1 if llmos would
-reject a script or one of its steps.
+		Long: `Report each option in the #SBATCH lines and Slurm commands of the scripts as supported, without effect,
+or rejected. The check follows variables, arrays, functions and all branches. It also reports calls of
+container runtimes, Slurm commands that llmos lacks, and the parts that it could not check.
+
+The command needs no cluster and runs nothing. It exits with code 1 if it reports anything as rejected.
 
 To also check that the cluster can run a script, use "llmos sbatch --test-only".`,
 		Example: "  llmos slurm check train.sbatch",

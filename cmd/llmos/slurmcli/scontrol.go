@@ -20,9 +20,23 @@ import (
 
 const scontrolUsage = "show|update|hold|release|requeue|requeuehold|top|ping [ARGUMENT...]"
 
-func (c *command) scontrol(ctx context.Context) error {
-	if len(c.operands) == 0 {
+func checkScontrolCommand(operands []string) error {
+	if len(operands) == 0 {
 		return errors.New("llmos has no interactive scontrol; use: scontrol " + scontrolUsage)
+	}
+	switch verb := strings.ToLower(operands[0]); verb {
+	case "show", "update", "hold", "uhold", "release", "requeue", "requeuehold", "top", "version", "ping":
+		return nil
+	case "suspend", "resume":
+		return fmt.Errorf("llmos does not support scontrol %s; use scontrol requeuehold, or scancel --signal=STOP and CONT", verb)
+	default:
+		return fmt.Errorf("llmos does not support scontrol %s; use: scontrol %s", verb, scontrolUsage)
+	}
+}
+
+func (c *command) scontrol(ctx context.Context) error {
+	if err := checkScontrolCommand(c.operands); err != nil {
+		return err
 	}
 	args := c.operands[1:]
 	switch verb := strings.ToLower(c.operands[0]); verb {
@@ -40,16 +54,12 @@ func (c *command) scontrol(ctx context.Context) error {
 		return c.changeJobs(ctx, args, &pb.JobChange{First: true})
 	case "version":
 		return c.printVersion()
-	case "ping":
+	default: // ping
 		status, err := call(ctx, c, (*client.Client).GetStatus, &pb.GetStatusRequest{})
 		if err == nil {
 			c.printf("Slurmctld(primary) at %s is UP\n", status.LeaderAddr)
 		}
 		return err
-	case "suspend", "resume":
-		return fmt.Errorf("llmos does not support scontrol %s; use scontrol requeuehold, or scancel --signal=STOP and CONT", verb)
-	default:
-		return fmt.Errorf("llmos does not support scontrol %s; use: scontrol %s", verb, scontrolUsage)
 	}
 }
 

@@ -28,16 +28,26 @@ func notifyStepSignals() chan os.Signal {
 	return signals
 }
 
-func (c *command) srun(ctx context.Context) error {
-	switch {
-	case c.options["mpi"] == "list":
-		c.printf("MPI plugin types are...\n\tnone\n\tpmix\n")
-		return nil
-	case len(c.operands) == 0:
+var errTestOnlyStep = errors.New("--test-only applies only to a new job, not to a step")
+
+func checkStepCommand(operands []string) error {
+	if len(operands) == 0 {
 		//lint:ignore ST1005 Slurm's words
 		return errors.New("No command given to execute")
-	case isHeterogeneous(c.operands):
+	}
+	if isHeterogeneous(operands) {
 		return slurm.ErrHeterogeneous
+	}
+	return nil
+}
+
+func (c *command) srun(ctx context.Context) error {
+	if c.options["mpi"] == "list" {
+		c.printf("MPI plugin types are...\n\tnone\n\tpmix\n")
+		return nil
+	}
+	if err := checkStepCommand(c.operands); err != nil {
+		return err
 	}
 	signals := notifyStepSignals()
 	current := cmp.Or(c.env["SLURM_JOB_ID"], c.env["SLURM_JOBID"])
@@ -46,7 +56,7 @@ func (c *command) srun(ctx context.Context) error {
 		return c.runInNewJob(ctx, signals)
 	}
 	if c.options.Has("test-only") {
-		return errors.New("--test-only applies only to a new job, not to a step")
+		return errTestOnlyStep
 	}
 	job, isForeign, err := c.connectToNumber(ctx, number)
 	if err != nil {
