@@ -303,7 +303,7 @@ func (jc *jobChanger) applyToSpec(spec *pb.JobSpec) *pb.JobSpec {
 	if c.Parallel != nil && next.Array != nil {
 		next.Array.Parallel = min(*c.Parallel, next.Array.Count)
 	}
-	applySlurmChange(next, c.Slurm)
+	jc.applier.applySlurmChange(next, c.Slurm)
 	jc.changedSpecs[spec] = next
 	return next
 }
@@ -401,7 +401,11 @@ func (a *applier) describeJobChange(c *pb.JobChange) string {
 	if c.Requeue {
 		add("requeued")
 	}
-	if c.Slurm != nil {
+	changesNice := a.changesNice(c.Slurm)
+	if changesNice {
+		add("nice %d", *c.Slurm.Nice)
+	}
+	if c.Slurm != nil && (!changesNice || c.Slurm.Name != nil || c.Slurm.Comment != nil) {
 		add("name or comment")
 	}
 	return strings.Join(all, ", ")

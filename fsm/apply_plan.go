@@ -104,6 +104,9 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	}
 	next := state.CopyJob(job)
 	next.State, next.Epoch, next.Reason, next.Claim = pb.JobState_JOB_STATE_RUNNING, g.Epoch, "placed", nil
+	if a.takesAnyNodeSize(job) {
+		next.Allocated = a.sumAllocations(job.Id, g.Epoch, world)
+	}
 	if f := a.assignStartWeights(next); f != nil {
 		return f
 	}
@@ -150,7 +153,7 @@ func (a *applier) placeTasks(job *pb.Job, g *pb.GangPlacement, counts []int32, w
 				Rank: rank, NodeId: nodeID, Desired: pb.TaskDesired_TASK_DESIRED_RUN,
 				State: pb.TaskState_TASK_STATE_ASSIGNED, AssignedMs: a.txn.TimeMS(), LocalRank: local[nodeID],
 				LogKeepers: keepers[nodeID]}
-			allocation, f := a.buildAllocation(task, role, p, rank == 0 && world > 1)
+			allocation, f := a.buildAllocation(job, task, role, p, rank == 0 && world > 1)
 			if f != nil {
 				return f
 			}
@@ -184,12 +187,15 @@ func (a *applier) checkNodeSchedulable(nodeID, queue string) *pb.Fault {
 
 // buildAllocation returns the allocation for a task, given its role and placement. Txn.Allocate
 // later checks that the resources are free.
-func (a *applier) buildAllocation(task *pb.Task, role *pb.RoleSpec, p *pb.TaskPlacement, rendezvous bool) (*pb.Allocation, *pb.Fault) {
+func (a *applier) buildAllocation(job *pb.Job, task *pb.Task, role *pb.RoleSpec, p *pb.TaskPlacement, rendezvous bool) (*pb.Allocation, *pb.Fault) {
 	account := a.txn.Account(p.GetNodeId())
 	if account == nil {
 		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "retry scheduling", "there is no node %q", truncateText(p.GetNodeId()))
 	}
 	want := role.Resources
+	if a.takesAnyNodeSize(job) {
+		want = raiseToWholeNode(want, account, p)
+	}
 	ports := len(role.Ports)
 	if rendezvous {
 		ports++
@@ -223,7 +229,7 @@ func (a *applier) buildAllocation(task *pb.Task, role *pb.RoleSpec, p *pb.TaskPl
 		}
 		out.Devices = append(out.Devices, grant)
 	}
-	if want.GetGpuMemoryBytes() > 0 && slices.ContainsFunc(a.txn.Node(task.NodeId).GetDevices(), (*pb.Device).GetUnifiedMemory) {
+	if want.GetGpuMemoryBytes() > 0 && !a.takesAnyNodeSize(job) && slices.ContainsFunc(a.txn.Node(task.NodeId).GetDevices(), (*pb.Device).GetUnifiedMemory) {
 		out.MemoryBytes = taskconventions.UnifiedMemory(out.MemoryBytes, want.GpuMemoryBytes, want.Gpus)
 	}
 	if a.txn.Supports(stateversion.GPUCharging) {

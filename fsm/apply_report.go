@@ -154,6 +154,9 @@ func (a *applier) markJobStarted(jobID string) *pb.Fault {
 	}
 	a.countWait(job)
 	a.addEvent("job.started", jobID, "", "", "the first task started")
+	if f := a.countStartedElement(job); f != nil {
+		return f
+	}
 	if parent := a.txn.Job(job.Parent); (parent.GetSpec().GetArray() != nil || state.IsService(parent)) && parent.StartedMs == 0 {
 		of := state.CopyJob(parent)
 		of.StartedMs = a.txn.TimeMS()

@@ -73,6 +73,11 @@ func (a *applier) createArrayTasks(parent *pb.Job, ticket admission.Ticket, bloc
 // handleChildEnd updates a parent's counts after a child job has finished. An array job finishes
 // with its last array task.
 func (a *applier) handleChildEnd(c *pb.Job) *pb.Fault {
+	if c.StartedMs == 0 {
+		if f := a.countStartedElement(c); f != nil {
+			return f
+		}
+	}
 	parent := a.txn.Job(c.Parent)
 	if parent == nil {
 		return nil

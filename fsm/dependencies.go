@@ -36,9 +36,9 @@ func (a *applier) resolveDependencies(spec *pb.JobSpec, by actor) (*pb.JobSpec, 
 			return nil, nil, withField(conflictError("depend on one of its runs instead", "cannot depend on %s because it is a cron job, which never finishes", job.Id), field)
 		case state.IsService(job) && !state.IsJobFinished(job.State):
 			return nil, nil, withField(conflictError("remove the dependency", "cannot depend on %s because it is a service, which never finishes", job.Id), field)
-		case a.waitsForStart(d) && job.Spec.Array != nil:
+		case a.waitsForStart(d) && job.Spec.Array != nil && !a.txn.Supports(stateversion.ArrayStart):
 			return nil, nil, withField(conflictError("depend on one of its elements instead", "cannot wait for the start of %s because it is a job array", job.Id), field)
-		case a.waitsForStart(d) && job.StartedMs != 0:
+		case a.waitsForStart(d) && hasStarted(job):
 		case a.isPerIndexDependency(d):
 			if f := a.checkPerIndexDependency(spec, d, job, field); f != nil {
 				return nil, nil, f
@@ -177,6 +177,9 @@ func (a *applier) propagatePending() {
 func (a *applier) propagateToJobs(id string, ended bool, ids []string) *pb.Fault {
 	parent, outputs := a.txn.Job(id), outputIndex{}
 	for _, other := range ids {
+		if a.hasFinishedMeanwhile(other) {
+			continue
+		}
 		var f *pb.Fault
 		if ended {
 			f = a.handleDependencyEnd(id, other, outputs)

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"slices"
+	"strconv"
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
@@ -69,9 +70,40 @@ func slurmName(spec *pb.JobSpec) string { return spec.GetSlurm().GetOptions()[sl
 const (
 	slurmNameOption    = "job-name"
 	slurmCommentOption = "comment"
+	slurmNiceOption    = "nice"
 )
 
 func (a *applier) waitsForStart(d *pb.Dependency) bool { return d.Started && a.hasJobControl() }
+
+// hasStarted reports whether a dependency on the start of job is met. For an array, every element
+// must have started or finished.
+func hasStarted(job *pb.Job) bool {
+	if job.Spec.Array != nil {
+		return job.CopiesStarted == job.Copies
+	}
+	return job.StartedMs != 0
+}
+
+// countStartedElement records that an array element has started, or has finished without starting.
+// The last element releases the jobs that wait for the start of the array.
+func (a *applier) countStartedElement(element *pb.Job) *pb.Fault {
+	array := a.txn.Job(element.Parent)
+	if array.GetSpec().GetArray() == nil || !a.txn.Supports(stateversion.ArrayStart) {
+		return nil
+	}
+	next := state.CopyJob(array)
+	next.CopiesStarted++
+	if f := a.txn.PutJob(next); f != nil || !hasStarted(next) {
+		return f
+	}
+	return a.releaseStartDependents(next)
+}
+
+// hasFinishedMeanwhile reports whether a job in a list of jobs to update has finished. The update of
+// an earlier array element can release that job, which then fails if an input is missing.
+func (a *applier) hasFinishedMeanwhile(id string) bool {
+	return a.txn.Supports(stateversion.ArrayStart) && state.IsJobFinished(a.txn.Job(id).GetState())
+}
 
 // releaseStartDependents unblocks the jobs that wait for the start of a job.
 func (a *applier) releaseStartDependents(job *pb.Job) *pb.Fault {
@@ -79,6 +111,9 @@ func (a *applier) releaseStartDependents(job *pb.Job) *pb.Fault {
 		return nil
 	}
 	for _, id := range a.txn.Dependents(job.Id, -1) {
+		if a.hasFinishedMeanwhile(id) {
+			continue
+		}
 		dependent := a.txn.Job(id)
 		if !slices.ContainsFunc(dependent.Spec.After, func(d *pb.Dependency) bool { return d.Started && d.Job == job.Id }) {
 			continue
@@ -114,8 +149,8 @@ func (a *applier) requeueRunning(job *pb.Job, user string) *pb.Fault {
 	return a.endEvictedAttempt(attempt, "requeued"+a.txn.ByUserSuffix(user), &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_REQUEUE})
 }
 
-// applySlurmChange sets the name and the comment in spec, which must be a mutable copy.
-func applySlurmChange(spec *pb.JobSpec, c *pb.SlurmChange) {
+// applySlurmChange sets the changed options in spec, which must be a mutable copy.
+func (a *applier) applySlurmChange(spec *pb.JobSpec, c *pb.SlurmChange) {
 	if c == nil || spec.Slurm == nil {
 		return
 	}
@@ -128,6 +163,13 @@ func applySlurmChange(spec *pb.JobSpec, c *pb.SlurmChange) {
 	if c.Comment != nil {
 		spec.Slurm.Options[slurmCommentOption] = truncateText(*c.Comment)
 	}
+	if a.changesNice(c) {
+		spec.Slurm.Options[slurmNiceOption] = strconv.Itoa(int(*c.Nice))
+	}
+}
+
+func (a *applier) changesNice(c *pb.SlurmChange) bool {
+	return c != nil && c.Nice != nil && a.txn.Supports(stateversion.NiceChanges)
 }
 
 // recordSlurmSteps stores the step records of a job. A job that is stopping accepts them too.

@@ -341,6 +341,8 @@ func CopyJob(m *pb.Job) *pb.Job {
 		WrittenRanks:      m.WrittenRanks,
 		FilesNotice:       m.FilesNotice,
 		BestRun:           m.BestRun,
+		Allocated:         m.Allocated,
+		CopiesStarted:     m.CopiesStarted,
 		PersonalSecrets:   m.PersonalSecrets,
 		OtherAuthor:       m.OtherAuthor,
 		ElementNotices:    m.ElementNotices,

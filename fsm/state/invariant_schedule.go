@@ -121,6 +121,9 @@ func checkChildJobs(c *invariantChecker) {
 			}
 			continue
 		}
+		if j.CopiesStarted > j.Copies {
+			c.fail("job %s counts %d started child jobs, but has only %d", j.Id, j.CopiesStarted, j.Copies)
+		}
 		if j.CopiesUnfinished != n.unfinished || j.CopiesFailed < n.failed || j.Copies < n.all {
 			c.fail("job %s counts %d child jobs (%d unfinished, %d failed), but the state has %d (%d unfinished, %d failed)", j.Id, j.Copies, j.CopiesUnfinished,
 				j.CopiesFailed, n.all, n.unfinished, n.failed)

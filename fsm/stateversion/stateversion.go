@@ -102,6 +102,9 @@ const (
 // State version 9, which is not released yet.
 const (
 	Admission   = 9 // the rights rules of package admission, Job.last_rejection and the transfer of spares
+	AnyNodeSize = 9 // a job with whole_node gets all resources of whichever nodes it is placed on
+	ArrayStart  = 9 // Job.copies_started, and dependencies on the start of an array
+	NiceChanges = 9 // SlurmChange.nice
 	ArrayResume = 9 // each element of an array resumes from the same index of another array
 	AutoMetrics = 9 // JobSpec.act_on_auto_metrics and MetricSummary.automatic
 	BestRuns    = 9 // a sweep's tags and the inputs of its dependents come from the best run

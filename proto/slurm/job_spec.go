@@ -35,12 +35,8 @@ func ApplyScheduling(spec *pb.JobSpec, v Values, now time.Time) (err error) {
 			spec.StartAfterMs = begin.UnixMilli()
 		}
 	}
-	if v.Has("nice") {
-		nice, err := strconv.ParseInt(cmp.Or(v["nice"], "100"), 10, 32)
-		if err != nil {
-			return fmt.Errorf("invalid value %q for --nice: use a whole number", v["nice"])
-		}
-		spec.Priority = min(max(spec.Priority-int32(nice/100), 0), limits.Priority)
+	if _, err := parseNice(v); err != nil {
+		return err
 	}
 	if v.Has("signal") {
 		w, err := ParseWarning(v["signal"])
@@ -60,6 +56,30 @@ func ApplyScheduling(spec *pb.JobSpec, v Values, now time.Time) (err error) {
 	after, singleton, err := ParseDependencies(v["dependency"])
 	spec.After, spec.Singleton = append(spec.After, after...), spec.Singleton || singleton
 	return err
+}
+
+func parseNice(v Values) (int32, error) {
+	if !v.Has("nice") {
+		return 0, nil
+	}
+	nice, err := strconv.ParseInt(cmp.Or(v["nice"], "100"), 10, 32)
+	if err != nil {
+		return 0, fmt.Errorf("invalid value %q for --nice: use a whole number", v["nice"])
+	}
+	return int32(nice), nil
+}
+
+// Nice returns the value of a job's --nice option, or 0 if the job has no valid value.
+func Nice(spec *pb.JobSpec) int32 {
+	nice, _ := parseNice(spec.GetSlurm().GetOptions())
+	return nice
+}
+
+// TakesWholeNodes reports whether --exclusive gives a job all resources of its nodes. In Slurm, the
+// values user and mcs only restrict whose jobs may share the nodes.
+func TakesWholeNodes(v Values) bool {
+	scope := strings.ToLower(v["exclusive"])
+	return v.Has("exclusive") && scope != "user" && scope != "mcs"
 }
 
 // Appends reports whether --open-mode keeps the content of existing output files.

@@ -49,7 +49,8 @@ func StepPort(a *pb.Allocation) int32 {
 	return ports[0]
 }
 
-// RoleCPUs returns the whole CPUs of one task of a role. Every task counts as at least one CPU.
-func RoleCPUs(role *pb.RoleSpec) int32 {
-	return int32(max(1, role.GetResources().GetCpuMilli()/1000))
-}
+// RoleCPUs returns the whole CPUs of one task of a role.
+func RoleCPUs(role *pb.RoleSpec) int32 { return WholeCPUs(role.GetResources().GetCpuMilli()) }
+
+// WholeCPUs converts millicores to whole CPUs. Every task counts as at least one CPU.
+func WholeCPUs(milli int64) int32 { return int32(max(1, milli/1000)) }

@@ -75,9 +75,10 @@ func describeSlurmAllocation(st *state.State, job *pb.Job) *pb.SlurmAllocation {
 	}
 	for task := range st.JobTasks(job.Id, job.Epoch) {
 		i := slices.IndexFunc(job.Spec.Roles, func(r *pb.RoleSpec) bool { return r.Name == task.Role })
-		role, node := job.Spec.Roles[i], st.Node(task.NodeId)
-		a.Nodes = append(a.Nodes, &pb.SlurmNode{Name: node.GetName(), Host: rankaddr.Host(node), Port: slurm.StepPort(st.Allocation(task.Id)),
-			Tasks: job.Spec.Slurm.RoleTasks[i], Cpus: slurm.RoleCPUs(role), Gpus: role.GetResources().GetGpus()})
+		node := st.Node(task.NodeId)
+		allocation := st.Allocation(task.Id)
+		a.Nodes = append(a.Nodes, &pb.SlurmNode{Name: node.GetName(), Host: rankaddr.Host(node), Port: slurm.StepPort(allocation),
+			Tasks: job.Spec.Slurm.RoleTasks[i], Cpus: slurm.WholeCPUs(allocation.GetCpuMilli()), Gpus: int32(len(allocation.GetDevices()))})
 	}
 	return a
 }

@@ -82,7 +82,7 @@ func completeSpec(ctx context.Context, st *state.State, spec *pb.JobSpec, update
 	if err := setAccounts(ctx, st, spec, update); err != nil {
 		return err
 	}
-	if err := schedulerinput.ExpandToWholeNodes(st, spec); err != nil {
+	if err := schedulerinput.ResolveWholeNodes(st, spec); err != nil {
 		return err
 	}
 	return forEachInnerJob(spec, func(inner *pb.JobSpec) error {

@@ -9,6 +9,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/slurm"
 	"llmos/server/scheduler/predict"
 )
 
@@ -32,6 +33,7 @@ type bucketKey struct {
 	specHash      [sha256.Size]byte
 	user, parent  string
 	limit         string // text form of the limit on the job's rights
+	nice          int32
 	held, blocked bool
 }
 
@@ -53,7 +55,7 @@ func (b *backlog[T]) bucketKeyFor(j *pb.Job) bucketKey {
 		specHash = hashSchedulingSpec(j.Spec)
 		b.specHashes[j.Spec] = specHash
 	}
-	key := bucketKey{specHash: specHash, user: j.User, parent: j.Parent, held: j.Held, blocked: len(j.BlockedBy) > 0}
+	key := bucketKey{specHash: specHash, user: j.User, parent: j.Parent, nice: slurm.Nice(j.Spec), held: j.Held, blocked: len(j.BlockedBy) > 0}
 	if j.Limit != nil {
 		key.limit = j.Limit.Account + ":" + strings.Join(j.Limit.Queues, ",")
 	}

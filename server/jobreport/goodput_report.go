@@ -68,6 +68,9 @@ func attemptWidth(job *pb.Job, a *pb.Attempt) (width int64, devices bool) {
 		}
 		width += int64(role.GetResources().GetGpus()) * int64(count)
 	}
+	if job.GetAllocated() != nil {
+		width = int64(job.Allocated.Gpus)
+	}
 	if width == 0 {
 		return int64(max(1, a.WorldSize)), false
 	}

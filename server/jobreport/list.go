@@ -242,7 +242,8 @@ func BuildJobView(st *state.State, job *pb.Job) *pb.JobView {
 
 // childrenGPUMilli returns the GPUs that a parent's children have allocated, in thousandths.
 func childrenGPUMilli(st *state.State, parent *pb.Job) (milli int64) {
-	if !slices.ContainsFunc(parent.Spec.Roles, func(r *pb.RoleSpec) bool { return r.GetResources().GetGpus() > 0 }) {
+	requestsGPUs := slices.ContainsFunc(parent.Spec.Roles, func(r *pb.RoleSpec) bool { return r.GetResources().GetGpus() > 0 })
+	if !requestsGPUs && !parent.Spec.Placement.GetAnyNodeSize() {
 		return 0
 	}
 	for child := range st.ActiveChildren(parent.Id) {

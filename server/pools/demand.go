@@ -205,7 +205,8 @@ func (sim *simulation) jobsThatMayAddHosts(pending []scheduler.Job) (jobs []sche
 		if j.Claim != nil && j.Claim.Kind != scheduler.ClaimRepair {
 			continue
 		}
-		usesGPUs := slices.ContainsFunc(j.Roles, func(r scheduler.Role) bool { return r.Task.GPUs > 0 })
+		raised := scheduler.RaiseWholeNodeRequests([]scheduler.Job{j}, elsewhere)[0]
+		usesGPUs := slices.ContainsFunc(raised.Roles, func(r scheduler.Role) bool { return r.Task.GPUs > 0 })
 		if !usesGPUs && scheduler.CheckFeasible(j, elsewhere).Cause == scheduler.CauseNone {
 			all := []scheduler.NodeExpr{{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelPlannedGPUHost}},
 				Description: "no pool has to create a GPU host"}}

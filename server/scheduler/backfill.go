@@ -164,9 +164,14 @@ func (sp *schedulingPass) placeWithinQuota(p *gangPlacer, i int, job *Job) (task
 	}
 	if sp.recheckQuota {
 		if v := sp.order.checkQuota(i, p.free.demandSince(undoMark), sp.claims[job.ID] != nil); !v.OK {
+			largest := p.free.largestNodeSince(undoMark)
 			p.free.rollback(undoMark) // the devices that were actually chosen exceed a quota
 			sp.quotaRejection = v
-			return sp.placeOnAllowedModel(p, i, job)
+			tasks, counts, ok = sp.placeOnAllowedModel(p, i, job)
+			if !ok && job.takesWholeNodes() {
+				return sp.placeOnSmallerNodes(p, i, job, largest)
+			}
+			return tasks, counts, ok
 		}
 	}
 	if job.isElastic() {

@@ -21,6 +21,7 @@ func (c *PassCache) Schedule(s Snapshot, policy Policy) *Plan { return c.newPass
 func (c *PassCache) newPass(s Snapshot, policy Policy) *schedulingPass {
 	policy = policy.withDefaults()
 	jobs := sortPendingJobs(s.Pending, policy, s.NowMS)
+	jobs = RaiseWholeNodeRequests(jobs, s.Nodes)
 	ratio := 0.0
 	if s.Packing == nil { // scoring by prices does not use the ratio
 		ratio = quantizeCPURatio(requestedCPUPerGPU(jobs))
@@ -157,8 +158,9 @@ func (fc *freeCapacity) applyPlacement(job *Job, placement *Placement) {
 				continue
 			}
 			n := &fc.nodes[node]
-			n.cpu -= g.shape.cpu
-			n.memory -= n.hostMemoryFor(&g.shape)
+			taken := fc.shapeOnNode(node, &g.shape)
+			n.cpu -= taken.cpu
+			n.memory -= n.hostMemoryFor(&taken)
 			n.disk -= g.shape.disk
 			n.ports -= int32(len(task.Ports))
 			for _, grant := range task.Devices {

@@ -68,7 +68,7 @@ type nodeCapacity struct {
 
 // hostMemoryFor returns the host memory that a task of shape s occupies on the node.
 func (n *nodeCapacity) hostMemoryFor(s *taskShape) int64 {
-	if n.unifiedMemory {
+	if n.unifiedMemory && !s.wholeNode {
 		return taskconventions.UnifiedMemory(s.memory, s.gpuMemory, s.gpus)
 	}
 	return s.memory
@@ -151,6 +151,10 @@ func (fc *freeCapacity) nodeDevices(node int) []deviceCapacity {
 // allocateTask allocates one task of shape s, plus morePorts extra ports, on a node where the task
 // fits. It returns the index of the allocation in the undo log.
 func (fc *freeCapacity) allocateTask(node int, s *taskShape, morePorts int32) int {
+	if s.wholeNode {
+		taken := fc.shapeOnNode(node, s)
+		s = &taken
+	}
 	n := &fc.nodes[node]
 	entry := undoEntry{node: int32(node), ports: s.ports + morePorts, cpu: s.cpu, memory: n.hostMemoryFor(s), disk: s.disk, firstGrant: int32(len(fc.grants))}
 	fc.chooseDevices(node, s)
@@ -213,8 +217,8 @@ func (fc *freeCapacity) markChanged(node int) {
 
 // shapeForRequest converts a task request to a shape that uses fc's model and kind indexes.
 func (fc *freeCapacity) shapeForRequest(t *TaskRequest) taskShape {
-	s := taskShape{cpu: t.CPU, memory: t.Memory, disk: t.Disk, image: t.Image, gpus: t.GPUs, ports: t.Ports, model: anyModel}
-	if t.GPUs <= 0 {
+	s := taskShape{cpu: t.CPU, memory: t.Memory, disk: t.Disk, image: t.Image, gpus: t.GPUs, ports: t.Ports, model: anyModel, wholeNode: t.WholeNode}
+	if t.GPUs <= 0 && !t.WholeNode {
 		return s
 	}
 	s.gpuMemory, s.numa = t.GPUMemory, t.NUMA && t.GPUs > 1

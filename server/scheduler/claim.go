@@ -307,6 +307,9 @@ func (c *activeClaim) assignSlotsToRanks(job *Job) (slotOf []int, missing int) {
 // its devices.
 func (r *nodeResources) matchesRequest(s *Slot, t *TaskRequest) bool {
 	disk := s.Disk == t.Disk || s.Disk == 0 // slots granted without disk accounting have no disk
+	if t.WholeNode {
+		return disk && s.CPU >= t.CPU && s.Memory >= t.Memory && len(s.Devices) >= int(t.GPUs) && len(r.devices) == len(s.Devices)
+	}
 	memory := s.Memory == t.Memory || s.Memory == taskconventions.UnifiedMemory(t.Memory, t.GPUMemory, t.GPUs)
 	return disk && memory && s.CPU == t.CPU && len(s.Devices) == int(t.GPUs) && len(r.devices) == len(s.Devices)
 }

@@ -12,6 +12,10 @@ func (fc *freeCapacity) chooseDevices(node int, s *taskShape) {
 	if s.gpus == 0 {
 		return
 	}
+	if s.wholeNode {
+		fc.grantAllDevices(node, s)
+		return
+	}
 	first := fc.nodes[node].firstDevice
 	devices := fc.nodeDevices(node)
 	if s.share != 0 {

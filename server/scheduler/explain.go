@@ -169,6 +169,9 @@ func (fc *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingRe
 // explainRoleShortage explains a role that does not fit now but would fit on empty nodes.
 func (p *Plan) explainRoleShortage(job *Job, role *Role, g *taskGroup) PendingReason {
 	r, s := p.capacityAfterPlan(), &g.shape
+	if s.wholeNode {
+		return p.explainWholeNodeShortage(job, g)
+	}
 	if s.gpus > 0 {
 		if reason := p.explainGPUShortage(job, role, g); reason.Cause != CauseNone {
 			return reason

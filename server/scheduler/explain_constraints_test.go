@@ -142,6 +142,8 @@ func parseRoleOption(role *scheduler.Role, key, value string) bool {
 	case "disk":
 		gib, _ := strconv.ParseInt(value, 10, 64)
 		role.Task.Disk = gib << 30
+	case "whole":
+		role.Task.WholeNode = value == "yes"
 	case "image":
 		role.Task.Image = value == "yes"
 	case "numa":

@@ -26,6 +26,7 @@ type taskShape struct {
 	model                  int16
 	numa                   bool // all devices must be on one NUMA node
 	image                  bool // the task needs a container runtime
+	wholeNode              bool // see whole_node.go
 }
 
 // deviceKindSet is a set of indexes in freeCapacity.kinds.
@@ -46,7 +47,7 @@ func (k *deviceKindSet) isSubsetOf(other *deviceKindSet) bool {
 // requiresAtLeast reports whether s requests at least as much as t of every resource. If so, s
 // cannot fit where t does not fit.
 func (s *taskShape) requiresAtLeast(t *taskShape) bool {
-	if s.gpus != 0 && t.gpus != 0 && (s.share == 0) != (t.share == 0) {
+	if s.wholeNode != t.wholeNode || s.gpus != 0 && t.gpus != 0 && (s.share == 0) != (t.share == 0) {
 		return false
 	}
 	return s.cpu >= t.cpu && s.memory >= t.memory && s.disk >= t.disk && (s.image || !t.image) && s.gpuMemory >= t.gpuMemory && s.gpus >= t.gpus &&
@@ -130,6 +131,8 @@ func fitByContainerRuntime(r *freeCapacity, node int, s *taskShape) int32 {
 
 func fitByDevices(r *freeCapacity, node int, s *taskShape) int32 {
 	switch {
+	case s.wholeNode:
+		return r.fitOnWholeNode(node, s)
 	case s.gpus == 0:
 		return maxTasksPerNode
 	case s.share != 0:

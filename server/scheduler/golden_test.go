@@ -214,7 +214,7 @@ func (w *simulatedCluster) finishJob(t *testing.T, id string) {
 
 // adjustAllocation allocates (sign 1) or releases (sign -1) the resources of a placement.
 func (w *simulatedCluster) adjustAllocation(job scheduler.Job, p scheduler.Placement, sign int64) {
-	requests := requestsByRank(job, p.Counts)
+	requests := w.allocatedByRank(job, p)
 	for rank, task := range p.Tasks {
 		n := &w.nodes[slices.IndexFunc(w.nodes, func(n scheduler.Node) bool { return n.ID == task.NodeID })]
 		n.CPUFree -= sign * requests[rank].CPU
@@ -239,6 +239,20 @@ func (w *simulatedCluster) adjustAllocation(job scheduler.Job, p scheduler.Place
 		n.Ports = slices.DeleteFunc(slices.Clone(n.Ports), func(p int32) bool { return slices.Contains(task.Ports, p) })
 		n.Holdings = slices.DeleteFunc(slices.Clone(n.Holdings), func(h scheduler.JobHolding) bool { return h.JobID == job.ID })
 	}
+}
+
+// allocatedByRank is like requestsByRank, with the node's CPU and memory for a task that takes a
+// whole node.
+func (w *simulatedCluster) allocatedByRank(job scheduler.Job, p scheduler.Placement) []scheduler.TaskRequest {
+	requests := requestsByRank(job, p.Counts)
+	for rank, task := range p.Tasks {
+		if requests[rank].WholeNode {
+			n := nodeByID(scheduler.Snapshot{Nodes: w.nodes}, task.NodeID)
+			requests[rank].CPU = n.CPU
+			requests[rank].Memory = n.Memory
+		}
+	}
+	return requests
 }
 
 func requestsByRank(job scheduler.Job, counts []int32) []scheduler.TaskRequest {
@@ -324,6 +338,8 @@ func (w *simulatedCluster) parseJob(t *testing.T, words []string) scheduler.Job 
 	for _, word := range words[1:] {
 		if key, value, _ := strings.Cut(word, "="); key == "prio" {
 			job.Priority = int32(mustParseInt(t, value))
+		} else if key == "nice" {
+			job.Nice = int32(mustParseInt(t, value))
 		} else if key == "waited" {
 			job.WaitedMS = mustParseInt(t, value)
 		} else if w.parseJobOption(t, &job, key, value) || parsePlacementOption(t, &job, key, value) {

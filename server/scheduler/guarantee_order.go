@@ -48,7 +48,7 @@ func (sp *schedulingPass) overdueLevels() (levels fairshare.Levels) {
 		}
 		seen[leaf] = true
 		job := &sp.jobs[i]
-		goesFirst := sp.policy.Order == OrderFair && job.Priority == sp.jobs[0].Priority && !sp.order.tree.HasModelQuota(leaf)
+		goesFirst := sp.policy.Order == OrderFair && comparePriority(job, &sp.jobs[0]) == 0 && !sp.order.tree.HasModelQuota(leaf)
 		if goesFirst || job.WaitedMS < sp.policy.HoldAfterMS {
 			continue
 		}

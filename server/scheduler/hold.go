@@ -72,10 +72,11 @@ func (sp *schedulingPass) holdLeastBusyNodes(job *Job) (*backfillReservation, bo
 	for _, g := range sp.current.free.taskGroups(&small) {
 		for rank := g.firstRank; rank < g.firstRank+g.count; rank++ {
 			entry := &e.free.undoLog[entries[rank]]
-			part := sp.current.free.freePortionForTask(int(entry.node), &g.shape, entry.ports)
+			taken := sp.current.free.shapeOnNode(int(entry.node), &g.shape)
+			part := sp.current.free.freePortionForTask(int(entry.node), &taken, entry.ports)
 			sp.current.free.adjustFree(&part, -1) // so that the next task selects other devices
 			k.withheld = append(k.withheld, part)
-			if !part.coversShape(&g.shape) {
+			if !part.coversShape(&taken) {
 				shortNodes = append(shortNodes, part.node)
 			}
 		}

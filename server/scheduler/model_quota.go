@@ -67,6 +67,9 @@ func (fc *freeCapacity) selectableModels(job *Job) []string {
 
 // modelsFor returns the cluster's device models that a task accepts, smallest memory first.
 func (fc *freeCapacity) modelsFor(task *TaskRequest) (names []string) {
+	if task.GPUs == 0 {
+		return nil
+	}
 	shape := fc.shapeForRequest(task)
 	for _, model := range fc.acceptedModels(&shape) {
 		names = append(names, fc.models[model])

@@ -8,8 +8,8 @@ import (
 	"llmos/server/scheduler/fairshare"
 )
 
-// jobIterator yields pending jobs in scheduling order: by priority, then by fair share over the
-// queue tree, then by submission. Under OrderIndex, Job.Index replaces fair share, and the caller
+// jobIterator yields pending jobs in scheduling order: by priority and nice value, then by fair share
+// over the queue tree, then by submission. Under OrderIndex, Job.Index replaces fair share, and the caller
 // includes past usage in the index.
 //
 // The order is computed one job at a time, because each placement changes the shares.
@@ -36,7 +36,7 @@ func newJobIterator(jobs []Job, policy Policy, tree *fairshare.QueueTree, demand
 	if policy.Order == OrderFair {
 		items := make([]fairshare.PendingJob, len(jobs))
 		for i := range jobs {
-			items[i] = fairshare.PendingJob{Leaf: q.leaf[i], User: jobs[i].User, Priority: jobs[i].Priority, Demand: demand(&jobs[i])}
+			items[i] = fairshare.PendingJob{Leaf: q.leaf[i], User: jobs[i].User, Priority: jobs[i].Priority, Nice: max(0, jobs[i].Nice), Demand: demand(&jobs[i])}
 		}
 		q.fairOrder = tree.NewJobOrder(items)
 	}
@@ -102,7 +102,7 @@ func sortPendingJobs(jobs []Job, policy Policy, nowMS int64) []Job {
 		if jobs[i].DeadlineMS > 0 {
 			usual := rank
 			rank = func(a, b *Job) int {
-				return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(urgentStartDeadline(a, nowMS), urgentStartDeadline(b, nowMS)), usual(a, b))
+				return cmp.Or(comparePriority(a, b), cmp.Compare(urgentStartDeadline(a, nowMS), urgentStartDeadline(b, nowMS)), usual(a, b))
 			}
 			break
 		}
@@ -126,11 +126,20 @@ func sortPendingJobs(jobs []Job, policy Policy, nowMS int64) []Job {
 	return ordered
 }
 
-func comparePriorityThenSubmit(a, b *Job) int {
-	switch {
-	case a.Priority != b.Priority:
+// comparePriority orders jobs by descending priority, then by ascending nice value. A negative nice
+// value counts as 0, so that no user can overtake other users with it.
+func comparePriority(a, b *Job) int {
+	if a.Priority != b.Priority {
 		return cmp.Compare(b.Priority, a.Priority)
-	case a.Submit != b.Submit:
+	}
+	return cmp.Compare(max(0, a.Nice), max(0, b.Nice))
+}
+
+func comparePriorityThenSubmit(a, b *Job) int {
+	if order := comparePriority(a, b); order != 0 {
+		return order
+	}
+	if a.Submit != b.Submit {
 		return cmp.Compare(a.Submit, b.Submit)
 	}
 	return cmp.Or(cmp.Compare(a.Ordinal, b.Ordinal), strings.Compare(a.ID, b.ID))
@@ -139,5 +148,5 @@ func comparePriorityThenSubmit(a, b *Job) int {
 // comparePriorityThenIndex orders jobs by descending priority, then by ascending Job.Index, then by
 // submission.
 func comparePriorityThenIndex(a, b *Job) int {
-	return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.Index, b.Index), comparePriorityThenSubmit(a, b))
+	return cmp.Or(comparePriority(a, b), cmp.Compare(a.Index, b.Index), comparePriorityThenSubmit(a, b))
 }

@@ -26,7 +26,7 @@ func minDemand(j *Job) fairshare.Demand { return j.Demand(minRoleCounts(j)) }
 
 // quotaDependsOnPlacement reports whether a job's quota charge can depend on the placement. That is
 // the case if a quota is per model, if a job's GPU share depends on the device's memory size, if a
-// job's GPU memory may count as host memory, or if a job may block other devices of a node.
+// job's GPU memory may count as host memory, or if a job may take or block other devices of a node.
 func (sp *schedulingPass) quotaDependsOnPlacement() bool {
 	bounded := false
 	for i := range sp.snapshot.Queues {
@@ -45,7 +45,7 @@ func (sp *schedulingPass) quotaDependsOnPlacement() bool {
 	unified := slices.ContainsFunc(sp.current.free.nodes, func(n nodeCapacity) bool { return n.unifiedMemory })
 	for i := range sp.snapshot.Pending { // iterate by index, because Job is large
 		for k := range sp.snapshot.Pending[i].Roles {
-			if t := &sp.snapshot.Pending[i].Roles[k].Task; (unified || bounded && t.Share > 0) && t.GPUMemory > 0 || taskconventions.MayBlockGPUs(host, t.CPU, t.Memory) {
+			if t := &sp.snapshot.Pending[i].Roles[k].Task; t.WholeNode || (unified || bounded && t.Share > 0) && t.GPUMemory > 0 || taskconventions.MayBlockGPUs(host, t.CPU, t.Memory) {
 				return true
 			}
 		}

@@ -39,6 +39,9 @@ var scoreTerms = []scoreTerm{
 // scoreNode returns the score for placing one task of shape s on a node where the task fits. Lower
 // is better.
 func (fc *freeCapacity) scoreNode(node int, s *taskShape) float64 {
+	if s.wholeNode {
+		return fc.scoreWholeNode(node)
+	}
 	if fc.pricing.prices != nil {
 		return fc.scoreByPrices(node, s)
 	}

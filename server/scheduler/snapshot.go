@@ -115,6 +115,7 @@ type JobHolding struct {
 type Job struct {
 	ID             string
 	Priority       int32  // higher first
+	Nice           int32  // a positive value goes after lower values of equal priority; the caller reorders for negative values
 	Submit         uint64 // submission index; orders jobs of equal priority
 	Ordinal        uint32 // order within one submission
 	MovedToFrontAt uint64 // when the job was moved ahead of its owner's other jobs, or 0; the caller does the reordering
@@ -252,6 +253,7 @@ type TaskRequest struct {
 	Memory     int64    // bytes
 	Disk       int64    // bytes
 	Image      bool     // the task runs in a container
+	WholeNode  bool     // the task takes all of a node that has at least the requested resources
 	ExactModel bool     // a model name without a size does not match the names with a size
 	GPUs       int32    // number of devices
 	Share      int32    // thousandths of each device; 0 for whole devices

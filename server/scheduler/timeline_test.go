@@ -195,7 +195,7 @@ func (w *simulatedCluster) addTimeline(s scheduler.Snapshot) scheduler.Snapshot 
 	for _, id := range ids {
 		run := w.running[id]
 		r := scheduler.RunningAttempt{JobID: id, Name: strings.TrimRight(id, "-0123456789"), Queue: run.job.Queue, User: run.job.User, Group: run.job.Group, Priority: run.job.Priority,
-			Epoch: 1, Submit: run.job.Submit, Slots: placementSlots(run.job, run.placement), StartedMS: run.atMS, CheckpointMS: run.saved,
+			Epoch: 1, Submit: run.job.Submit, Slots: w.placementSlots(run.job, run.placement), StartedMS: run.atMS, CheckpointMS: run.saved,
 			Index: run.job.Index, Counts: run.placement.Counts, NoPreempt: run.job.NoPreempt, Ending: run.ending, Reservation: run.job.Reservation, Claim: run.claim, Unbounded: run.job.AntiAffinity}
 		for k := range r.Slots {
 			slot := &r.Slots[k]
@@ -217,9 +217,9 @@ func (w *simulatedCluster) addTimeline(s scheduler.Snapshot) scheduler.Snapshot 
 }
 
 // placementSlots returns the resources that each task of a placement uses.
-func placementSlots(job scheduler.Job, p scheduler.Placement) []scheduler.Slot {
+func (w *simulatedCluster) placementSlots(job scheduler.Job, p scheduler.Placement) []scheduler.Slot {
 	var slots []scheduler.Slot
-	requests := requestsByRank(job, p.Counts)
+	requests := w.allocatedByRank(job, p)
 	for rank, task := range p.Tasks {
 		slots = append(slots, scheduler.Slot{NodeID: task.NodeID, CPU: requests[rank].CPU, Memory: requests[rank].Memory, Disk: requests[rank].Disk,
 			Ports: int32(len(task.Ports)), Devices: task.Devices})
@@ -292,7 +292,7 @@ func (w *simulatedCluster) finishStoppingJob(t *testing.T, id string) {
 func (w *simulatedCluster) loseNode(t *testing.T, node string) {
 	w.setNodeOptions(t, node, []string{"status=lost"})
 	for id, run := range w.running {
-		slots := placementSlots(run.job, run.placement)
+		slots := w.placementSlots(run.job, run.placement)
 		left := slices.DeleteFunc(slices.Clone(slots), func(s scheduler.Slot) bool { return s.NodeID == node })
 		if len(left) == len(slots) {
 			continue

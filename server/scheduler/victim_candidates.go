@@ -231,6 +231,10 @@ func (s *preemptionSearch) usableGPUsIn(frees []nodeResources) float64 {
 		if !s.mayUseNode(frees[i].node) {
 			continue
 		}
+		if s.largestShape.wholeNode { // every task on the node is in the way
+			sum += float64(max(1, len(frees[i].devices)))
+			continue
+		}
 		if n.freeDevices > 0 && (s.largestShape.cpu > n.cpu || s.largestShape.memory > n.memory) { // the node has free devices but lacks the CPU or memory to use them
 			sum += float64(min(n.freeDevices, s.largestShape.gpus))
 		}

@@ -11,6 +11,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/slurm"
 	"llmos/server/scheduler"
 )
 
@@ -18,7 +19,7 @@ import (
 // unset.
 func JobFromSpec(spec *pb.JobSpec) scheduler.Job {
 	v := scheduler.Job{AntiAffinity: spec.GetService() != nil, Priority: spec.GetPriority(), Queue: state.JobQueue(spec), NoPreempt: spec.GetNoPreempt(),
-		DeadlineMS: spec.GetDeadlineMs(), LimitMS: spec.GetTimeLimitMs(), Reservation: spec.GetReservation()}
+		DeadlineMS: spec.GetDeadlineMs(), LimitMS: spec.GetTimeLimitMs(), Reservation: spec.GetReservation(), Nice: slurm.Nice(spec)}
 	if p := spec.GetPlacement(); p != nil {
 		v.Where, v.Within, v.Prefer, v.Spread, v.Near, v.Apart = ExprFromProto(p.Where), p.Within, p.PreferWithin, p.Spread, p.Near, p.Apart
 		if v.Spread != "" {
@@ -30,7 +31,9 @@ func JobFromSpec(spec *pb.JobSpec) scheduler.Job {
 	worldSize := int64(0)
 	for _, r := range spec.GetRoles() {
 		worldSize += int64(r.Count)
-		v.Roles = append(v.Roles, scheduler.Role{Name: r.Name, Count: r.Count, Min: r.CountMin, Task: RequestFromRole(r)})
+		task := RequestFromRole(r)
+		task.WholeNode = spec.GetPlacement().GetAnyNodeSize()
+		v.Roles = append(v.Roles, scheduler.Role{Name: r.Name, Count: r.Count, Min: r.CountMin, Task: task})
 	}
 	v.Rendezvous = worldSize > 1
 	return v

@@ -30,7 +30,11 @@ func checkQuota(st *state.State, spec *pb.JobSpec) error {
 	for q := range st.Queues() {
 		queues = append(queues, QueueFromProto(q))
 	}
-	if reason := scheduler.CheckQuotaFeasible(JobFromSpec(spec), queues); reason.Text != "" {
+	job := JobFromSpec(spec)
+	if spec.GetPlacement().GetAnyNodeSize() {
+		job = scheduler.RaiseWholeNodeRequests([]scheduler.Job{job}, NodesAtFullCapacity(st))[0]
+	}
+	if reason := scheduler.CheckQuotaFeasible(job, queues); reason.Text != "" {
 		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "%s", reason.Text).Hint("%s", reason.Remedy).At("queue", 0)
 	}
 	return nil

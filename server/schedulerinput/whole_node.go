@@ -6,13 +6,15 @@ import (
 	"strconv"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
 
-// A job with whole_node requests all resources of one node size, and runs only on nodes of that
-// size. The ledger then keeps other jobs off its nodes.
+// A job with whole_node usually takes any nodes that are large enough. If the job needs equal tasks,
+// or the state version is too old, the job instead requests all resources of one node size, and runs
+// only on nodes of that size. In both cases, the ledger keeps other jobs off the job's nodes.
 
 // labelNodeSize holds a node's CPU and GPU counts. Operator-defined labels cannot have this key.
 const labelNodeSize = "node size"
@@ -37,12 +39,33 @@ func sizeOfNode(n *pb.Node) nodeSize {
 	return s
 }
 
-// ExpandToWholeNodes raises the resources of every role to one node size, if the job sets
-// whole_node. It selects the smallest size of which the cluster has enough suitable nodes.
-func ExpandToWholeNodes(st *state.State, spec *pb.JobSpec) error {
-	if !spec.GetPlacement().GetWholeNode() {
+// ResolveWholeNodes decides which node sizes a job with whole_node may use, and records that in spec.
+func ResolveWholeNodes(st *state.State, spec *pb.JobSpec) error {
+	p := spec.GetPlacement()
+	if p == nil {
 		return nil
 	}
+	p.AnyNodeSize = p.WholeNode && st.Supports(stateversion.AnyNodeSize) && !needsEqualTasks(spec)
+	if !hasFixedNodeSize(spec) {
+		return nil
+	}
+	return expandToOneNodeSize(st, spec)
+}
+
+// needsEqualTasks reports whether llmos adds or replaces tasks of the job while the job runs. Those
+// decisions rely on the size of a task.
+func needsEqualTasks(spec *pb.JobSpec) bool {
+	isElastic := slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return r.CountMin > 0 && r.CountMin < r.Count })
+	return isElastic || spec.Service != nil || len(spec.Services) > 0 || spec.OnFailure == pb.OnFailure_ON_FAILURE_REPLACE
+}
+
+func hasFixedNodeSize(spec *pb.JobSpec) bool {
+	return spec.GetPlacement().GetWholeNode() && !spec.Placement.AnyNodeSize
+}
+
+// expandToOneNodeSize raises the resources of every role to the smallest node size of which the
+// cluster has enough suitable nodes.
+func expandToOneNodeSize(st *state.State, spec *pb.JobSpec) error {
 	type candidate struct {
 		nodeSize
 		nodes  int
@@ -77,9 +100,9 @@ func ExpandToWholeNodes(st *state.State, spec *pb.JobSpec) error {
 	return nil
 }
 
-// withWholeNodeRequirement returns where, extended by the node size of a job that sets whole_node.
+// withWholeNodeRequirement returns where, extended by the node size of a job that has a fixed size.
 func withWholeNodeRequirement(where *scheduler.NodeExpr, spec *pb.JobSpec) *scheduler.NodeExpr {
-	if !spec.GetPlacement().GetWholeNode() || len(spec.Roles) == 0 {
+	if !hasFixedNodeSize(spec) || len(spec.Roles) == 0 {
 		return where
 	}
 	res := spec.Roles[0].GetResources()

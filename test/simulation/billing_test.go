@@ -57,6 +57,9 @@ func (c *cluster) startMeters(before *state.State) {
 		}
 		gpus := int64(job.Spec.Roles[0].Resources.GetGpus()) // every simulated job has one role
 		for task := range st.JobTasks(job.Id, job.Epoch) {
+			if job.Spec.Placement.GetWholeNode() {
+				gpus = int64(len(st.Allocation(task.Id).GetDevices()))
+			}
 			if gpus > 0 {
 				c.bill.running[task.Id] = meter{jobID: job.Id, gpus: gpus, placedAt: c.Now()}
 			}

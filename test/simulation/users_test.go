@@ -19,6 +19,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobreport"
 	"llmos/server/jobspec"
+	"llmos/server/schedulerinput"
 )
 
 const (
@@ -122,6 +123,7 @@ func (u *users) submitTo(queue, user, name, fields string) string {
 	u.c.FailOnError(err)
 	jobspec.NormalizeArray(spec.Array)
 	jobspec.AddServicePorts(spec)
+	u.c.FailOnError(schedulerinput.ResolveWholeNodes(u.c.State(), spec))
 	result := u.c.Commit(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{User: user, Spec: spec, Update: spec.Service != nil}}})
 	u.c.Logf("submit %s by %s: %s %s", result.JobId, user, fields, result.Fault.GetMessage())
 	if result.Fault.GetKind() == pb.ErrorKind_ERROR_KIND_INVALID {
@@ -176,10 +178,15 @@ func (u *users) submitOtherJob() {
 		{"array", "array: 3, inputs: [base], secrets: {T: token}"},
 		{"sweep", "sweep: {grid: {lr: [1, 2]}}, resources: {gpus: 1}, checkpoint: {path: out}"},
 		{"elastic", "count: 1..3, resources: {gpus: 1}"},
+		{"whole", "whole_node: true, resources: {gpus: 1}"},
 		{"nightly", `cron: "@every 90s", inputs: [base], secrets: {T: token}`},
 	}
 	kind := Pick(u.c.World, kinds...)
-	u.submit(u.pickUser(), kind[0], kind[1])
+	user := u.pickUser()
+	id := u.submit(user, kind[0], kind[1])
+	if kind[0] == "array" && id != "" {
+		u.submit(user, "monitor", "after: {job: "+id+", on: started}")
+	}
 }
 
 // serve deploys or updates a service that follows a trainer or an artifact.

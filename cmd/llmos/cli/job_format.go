@@ -60,8 +60,12 @@ func formatJobGPUs(v *pb.JobView) string {
 		}
 		low += n * each
 	}
+	if allocated := v.GetJob().GetAllocated(); allocated != nil && !isPending {
+		high = int64(allocated.Gpus) * 1000
+		low = high
+	}
 	switch {
-	case high == 0:
+	case high == 0 && v.GetChildrenGpuMilli() == 0:
 		return "-"
 	case v.ChildrenGpuMilli > 0:
 		return formatMilli(v.ChildrenGpuMilli)

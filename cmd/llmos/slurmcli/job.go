@@ -165,6 +165,17 @@ func totalShare(spec *pb.JobSpec) (s slurm.Share) {
 	return s
 }
 
+// share returns the resources that the job got, or the request of a pending job.
+func (j *job) share() slurm.Share {
+	s := totalShare(j.Spec)
+	if j.Allocated != nil && !j.isPending() {
+		s.CPUs = int(slurm.WholeCPUs(j.Allocated.CpuMilli))
+		s.GPUs = int(j.Allocated.Gpus)
+		s.Memory = j.Allocated.MemoryBytes / mib
+	}
+	return s
+}
+
 func (j *job) nodeCount() int {
 	requested := 0
 	for _, r := range j.Spec.GetRoles() {
@@ -303,6 +314,8 @@ func (j *job) reasonText() string {
 	}
 	return "None"
 }
+
+func (j *job) nice() string { return strconv.Itoa(int(slurm.Nice(j.Spec))) }
 
 // priority returns the job's priority, which is 0 while the job is held.
 func (j *job) priority() int {

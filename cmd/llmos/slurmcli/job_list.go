@@ -279,8 +279,11 @@ func (c *command) steps(ctx context.Context, j *job) []*pb.SlurmStep {
 		return j.SlurmSteps
 	}
 	code, signal := j.exit()
-	first := j.Spec.Roles[0]
-	return []*pb.SlurmStep{{Id: slurm.BatchStep, Name: "batch", Nodes: j.hosts[0], NodeCount: 1, Tasks: 1, Cpus: slurm.RoleCPUs(first), Gpus: first.Resources.GetGpus(),
+	first := j.Spec.Roles[0].Resources
+	if j.Allocated != nil && len(j.hosts) == 1 {
+		first = j.Allocated
+	}
+	return []*pb.SlurmStep{{Id: slurm.BatchStep, Name: "batch", Nodes: j.hosts[0], NodeCount: 1, Tasks: 1, Cpus: slurm.WholeCPUs(first.GetCpuMilli()), Gpus: first.GetGpus(),
 		StartedMs: j.startMS(), EndedMs: j.FinishedMs, ExitCode: int32(code), Signal: int32(signal)}}
 }
 

@@ -85,10 +85,10 @@ func sacctFields() []sacctField {
 		{"Priority", 10, true, func(r *record) string { return strconv.Itoa(r.priority()) }},
 		{"QOS", 10, true, (*record).qos},
 		{"Reason", 22, true, func(r *record) string { return cmp.Or(r.reason, "None") }},
-		{"ReqCPUS", 8, false, cpus},
-		{"ReqMem", 10, true, func(r *record) string { return r.memory(r.share.Memory) }},
+		{"ReqCPUS", 8, false, func(r *record) string { return cpus(r.requested()) }},
+		{"ReqMem", 10, true, func(r *record) string { return r.memory(r.requested().share.Memory) }},
 		{"ReqNodes", 8, false, nodes},
-		{"ReqTRES", 10, true, (*record).tres},
+		{"ReqTRES", 10, true, func(r *record) string { return r.requested().tres() }},
 		{"Reservation", 20, true, func(r *record) string { return r.Spec.Reservation }},
 		{"Start", 19, false, func(r *record) string { return formatTime(r.startMS, "Unknown") }},
 		{"State", 10, false, func(r *record) string { return r.state }},
@@ -112,6 +112,15 @@ func sacctFields() []sacctField {
 		fields = append(fields, sacctField{name, 10, false, constant[*record]("")})
 	}
 	return fields
+}
+
+// requested returns a copy of r with the job's request instead of its allocation.
+func (r *record) requested() *record {
+	request := *r
+	if !r.isStep {
+		request.share = totalShare(r.Spec)
+	}
+	return &request
 }
 
 func (r *record) tres() string {
@@ -266,7 +275,7 @@ func (c *command) listAccountedJobs(ctx context.Context, ids []string) ([]*job, 
 // records returns the rows of a job and its steps. If ids names steps of the job, it omits the others.
 func (c *command) records(ctx context.Context, r record, j *job, ids []string) []*record {
 	r.job, r.id, r.rawID, r.name, r.state, r.exit, r.nodeList = j, j.id(), j.rawID(), j.name(), j.state(), j.exitText(), slurm.FoldHosts(j.hosts)
-	r.share, r.nodes, r.startMS, r.endMS, r.elapsed = totalShare(j.Spec), j.nodeCount(), j.startMS(), j.FinishedMs, j.elapsed()
+	r.share, r.nodes, r.startMS, r.endMS, r.elapsed = j.share(), j.nodeCount(), j.startMS(), j.FinishedMs, j.elapsed()
 	switch {
 	case r.state == "COMPLETING":
 		r.state = "RUNNING"

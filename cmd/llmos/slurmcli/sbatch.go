@@ -37,7 +37,7 @@ func (c *command) sbatch(ctx context.Context) error {
 	if err == nil {
 		spec.Slurm.Script = strings.ToValidUTF8(path, "?")
 		var payload []byte
-		if payload, err = c.buildPayload(script); err == nil {
+		if payload, err = c.buildPayload(script, spec.Roles[0].Secrets); err == nil {
 			resp, err = c.submit(ctx, c.options, spec, payload)
 		}
 	}
@@ -103,8 +103,9 @@ func readScript(r io.Reader) (string, error) {
 	return string(data), slurm.CheckScript(string(data))
 }
 
-// buildPayload returns the compressed script, arguments and environment.
-func (c *command) buildPayload(script string) ([]byte, error) {
+// buildPayload returns the compressed script, arguments and environment. The environment omits the
+// variables that secrets set, because the submitter's values would override the secrets.
+func (c *command) buildPayload(script string, secrets []*pb.SecretUse) ([]byte, error) {
 	export := c.options["export"]
 	env, err := slurmnode.WithoutNodeVariables(c.env).Without(slurm.IsAllocationVariable).Export(export)
 	if err != nil {
@@ -115,6 +116,11 @@ func (c *command) buildPayload(script string) ([]byte, error) {
 	}
 	if err := slurmnode.AddLimits(env, c.options); err != nil {
 		return nil, err
+	}
+	for _, secret := range secrets {
+		if secret.Env {
+			delete(env, secret.Name)
+		}
 	}
 	env[slurmnode.EnvLogin] = c.cluster.Login
 	p := &pb.SlurmPayload{Script: []byte(script), Umask: uint32(slurmnode.Umask())}

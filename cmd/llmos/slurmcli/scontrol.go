@@ -136,7 +136,12 @@ func (c *command) addToChange(change *pb.JobChange, j *pb.Job, key, value string
 		if err != nil {
 			return fmt.Errorf("invalid %s %q: use a whole number", key, value)
 		}
-		if key == "nice" {
+		if key == "nice" && j.Spec.Slurm != nil {
+			change.Slurm = cmp.Or(change.Slurm, &pb.SlurmChange{})
+			change.Slurm.Nice = proto.Int32(int32(n))
+			return nil
+		}
+		if key == "nice" { // other jobs have only a priority
 			n = min(max(limits.DefaultPriority-n/100, 0), limits.Priority)
 		}
 		change.Priority = proto.Int32(int32(n))

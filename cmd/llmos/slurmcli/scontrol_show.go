@@ -98,7 +98,7 @@ func (c *command) showJobs(ctx context.Context, name string) error {
 }
 
 func describeJob(j *job) []string {
-	first, share, spec := "JobId="+j.rawID(), totalShare(j.Spec), j.Spec.Slurm
+	first, share, spec := "JobId="+j.rawID(), j.share(), j.Spec.Slurm
 	if j.array != nil {
 		first += fmt.Sprintf(" ArrayJobId=%s ArrayTaskId=%s", j.arrayID(), j.arrayIndex())
 	}
@@ -113,7 +113,7 @@ func describeJob(j *job) []string {
 	return []string{
 		first + " JobName=" + j.name(),
 		fmt.Sprintf("UserId=%s(%s) GroupId=%s(%s) MCS_label=N/A", j.user, j.uid(), j.groupName(), j.gid()),
-		fmt.Sprintf("Priority=%d Nice=%s Account=%s QOS=%s", j.priority(), cmp.Or(j.option("nice"), "0"), orNull(j.option("account")), j.qos()),
+		fmt.Sprintf("Priority=%d Nice=%s Account=%s QOS=%s", j.priority(), j.nice(), orNull(j.option("account")), j.qos()),
 		fmt.Sprintf("JobState=%s Reason=%s Dependency=%s", j.state(), j.reasonText(), j.dependency()),
 		fmt.Sprintf("Requeue=%d Restarts=%d BatchFlag=%d Reboot=0 ExitCode=%s", digit(!j.Spec.NoRequeue), j.restarts(), digit(spec.GetBatch()), j.exitText()),
 		fmt.Sprintf("RunTime=%s TimeLimit=%s TimeMin=N/A", slurm.FormatLongDuration(j.elapsed()), formatLimit(j.limit(), j.limit(), slurm.FormatLongDuration)),

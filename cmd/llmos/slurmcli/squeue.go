@@ -30,7 +30,7 @@ func squeueFields() []field[*job] {
 		{0, "gres", "TRES_PER_NODE", func(j *job) string { return cmp.Or(j.gresPerNode(), "N/A") }},
 		{'B', "batchhost", "EXEC_HOST", func(j *job) string { return cmp.Or(cmp.Or(j.hosts...), "n/a") }},
 		{'c', "mincpus", "MIN_CPUS", func(j *job) string { return strconv.Itoa(j.minCPUs()) }},
-		{'C', "numcpus", "CPUS", func(j *job) string { return strconv.Itoa(totalShare(j.Spec).CPUs) }},
+		{'C', "numcpus", "CPUS", func(j *job) string { return strconv.Itoa(j.share().CPUs) }},
 		{'d', "mintmpdisk", "MIN_TMP_DISK", constant[*job]("0")},
 		{'D', "numnodes", "NODES", func(j *job) string { return strconv.Itoa(j.nodeCount()) }},
 		{'e', "endtime", "END_TIME", func(j *job) string {
@@ -76,17 +76,17 @@ func squeueFields() []field[*job] {
 		{'w', "wckey", "WCKEY", optionOr("wckey", "(null)")},
 		{'W', "licenses", "LICENSES", constant[*job]("(null)")},
 		{'x', "excnodes", "EXC_NODES", optionOr("exclude", "")},
-		{'y', "nice", "NICE", optionOr("nice", "0")},
+		{'y', "nice", "NICE", (*job).nice},
 		{'Y', "schednodes", "SCHEDNODES", constant[*job]("(null)")},
 		{'Z', "workdir", "WORK_DIR", (*job).workDir},
 		{0, "cpus-per-task", "CPUS_PER_TASK", optionOr("cpus-per-task", "1")},
 		{0, "exit_code", "EXIT_CODE", func(j *job) string { code, signal := j.exit(); return strconv.Itoa(code<<8 | signal) }},
-		{0, "numtasks", "TASKS", func(j *job) string { return strconv.Itoa(totalShare(j.Spec).Tasks) }},
+		{0, "numtasks", "TASKS", func(j *job) string { return strconv.Itoa(j.share().Tasks) }},
 		{0, "restartcnt", "RESTART_COUNT", func(j *job) string { return strconv.Itoa(j.restarts()) }},
 		{0, "stdout", "STDOUT", func(j *job) string { path, _ := j.outputPaths(); return path }},
 		{0, "stderr", "STDERR", func(j *job) string { _, path := j.outputPaths(); return path }},
-		{0, "tres-alloc", "TRES_ALLOC", func(j *job) string { return tres(totalShare(j.Spec), j.nodeCount()) }},
-		{0, "tres", "TRES_ALLOC", func(j *job) string { return tres(totalShare(j.Spec), j.nodeCount()) }},
+		{0, "tres-alloc", "TRES_ALLOC", func(j *job) string { return tres(j.share(), j.nodeCount()) }},
+		{0, "tres", "TRES_ALLOC", func(j *job) string { return tres(j.share(), j.nodeCount()) }},
 	}
 }
 
@@ -148,19 +148,21 @@ func (c *command) squeue(ctx context.Context) error {
 	return nil
 }
 
-// sortJobs sorts by partition, state and descending priority, and keeps the submission order otherwise.
+// sortJobs sorts by partition, state, descending priority and nice value, and keeps the
+// submission order otherwise.
 func sortJobs(jobs []*job) {
 	type key struct {
 		partition       string
 		state, priority int
+		nice            int32
 		*job
 	}
 	keys := make([]key, len(jobs))
 	for i, j := range jobs {
-		keys[i] = key{j.partition(), stateIndex(j.state()), j.priority(), j}
+		keys[i] = key{j.partition(), stateIndex(j.state()), j.priority(), slurm.Nice(j.Spec), j}
 	}
 	slices.SortStableFunc(keys, func(a, b key) int {
-		return cmp.Or(cmp.Compare(a.partition, b.partition), a.state-b.state, b.priority-a.priority)
+		return cmp.Or(cmp.Compare(a.partition, b.partition), a.state-b.state, b.priority-a.priority, cmp.Compare(a.nice, b.nice))
 	})
 	for i, k := range keys {
 		jobs[i] = k.job

@@ -125,7 +125,12 @@ func (c *command) buildSpec(ctx context.Context, v slurm.Values, fields string) 
 		v["ntasks"] = strconv.Itoa(tasks)
 	}
 	p := cmp.Or(spec.Placement, &pb.PlacementSpec{})
-	p.Where, p.OnePerNode, p.WholeNode = allOf(append(selection.conditions, p.Where)), len(shares) > 1, v.Has("exclusive")
+	p.Where = allOf(append(selection.conditions, p.Where))
+	p.OnePerNode = len(shares) > 1
+	p.WholeNode = slurm.TakesWholeNodes(v)
+	if v.Has("exclusive") && !p.WholeNode {
+		c.notef("warning: --exclusive=%s has no effect in llmos, so other users' jobs can share the nodes; for whole nodes, use --exclusive", v["exclusive"])
+	}
 	if proto.Size(p) > 0 {
 		spec.Placement = p
 	}

@@ -336,6 +336,7 @@ type SlurmChange struct {
 	Comment       *string                `protobuf:"bytes,2,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
 	Steps         []*SlurmStep           `protobuf:"bytes,3,rep,name=steps,proto3" json:"steps,omitempty"`                          // If not empty, replaces Job.slurm_steps.
 	StepError     string                 `protobuf:"bytes,4,opt,name=step_error,json=stepError,proto3" json:"step_error,omitempty"` // If not empty, replaces Job.slurm_step_error.
+	Nice          *int32                 `protobuf:"varint,5,opt,name=nice,proto3,oneof" json:"nice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -396,6 +397,13 @@ func (x *SlurmChange) GetStepError() string {
 		return x.StepError
 	}
 	return ""
+}
+
+func (x *SlurmChange) GetNice() int32 {
+	if x != nil && x.Nice != nil {
+		return *x.Nice
+	}
+	return 0
 }
 
 // SlurmAllocation describes an attempt to its task of rank 0.
@@ -648,16 +656,18 @@ const file_llmos_v1_slurm_proto_rawDesc = "" +
 	"\bended_ms\x18\t \x01(\x03R\aendedMs\x12\x1b\n" +
 	"\texit_code\x18\n" +
 	" \x01(\x05R\bexitCode\x12\x16\n" +
-	"\x06signal\x18\v \x01(\x05R\x06signal\"\xaa\x01\n" +
+	"\x06signal\x18\v \x01(\x05R\x06signal\"\xd2\x01\n" +
 	"\vSlurmChange\x12\x17\n" +
 	"\x04name\x18\x01 \x01(\tH\x00R\x04name\x88\x01\x01\x12\x1d\n" +
 	"\acomment\x18\x02 \x01(\tH\x01R\acomment\x88\x01\x01\x12)\n" +
 	"\x05steps\x18\x03 \x03(\v2\x13.llmos.v1.SlurmStepR\x05steps\x12#\n" +
 	"\n" +
-	"step_error\x18\x04 \x01(\tB\x04\xc0\xf3\x18\tR\tstepErrorB\a\n" +
+	"step_error\x18\x04 \x01(\tB\x04\xc0\xf3\x18\tR\tstepError\x12\x1d\n" +
+	"\x04nice\x18\x05 \x01(\x05B\x04\xc0\xf3\x18\tH\x02R\x04nice\x88\x01\x01B\a\n" +
 	"\x05_nameB\n" +
 	"\n" +
-	"\b_comment\"\xf1\x02\n" +
+	"\b_commentB\a\n" +
+	"\x05_nice\"\xf1\x02\n" +
 	"\x0fSlurmAllocation\x12'\n" +
 	"\x04spec\x18\x01 \x01(\v2\x13.llmos.v1.SlurmSpecR\x04spec\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x14\n" +

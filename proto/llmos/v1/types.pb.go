@@ -2499,9 +2499,12 @@ type PlacementSpec struct {
 	Apart []string `protobuf:"bytes,7,rep,name=apart,proto3" json:"apart,omitempty"`
 	// Hard constraint: no two tasks of the job share a node, regardless of their roles.
 	OnePerNode bool `protobuf:"varint,1800,opt,name=one_per_node,json=onePerNode,proto3" json:"one_per_node,omitempty"`
-	// If true, each task gets all CPUs, memory and GPUs of its node. At submission, the server raises
-	// each role's resources to the smallest suitable node size.
-	WholeNode     bool `protobuf:"varint,1801,opt,name=whole_node,json=wholeNode,proto3" json:"whole_node,omitempty"`
+	// If true, each task gets all CPUs, memory and GPUs of its node.
+	WholeNode bool `protobuf:"varint,1801,opt,name=whole_node,json=wholeNode,proto3" json:"whole_node,omitempty"`
+	// The server sets this field at submission. If true, the job has whole_node, and each role's
+	// resources are the minimum size of a node. If false, a job with whole_node runs only on nodes of
+	// one size, to which the server has raised each role's resources.
+	AnyNodeSize   bool `protobuf:"varint,2440,opt,name=any_node_size,json=anyNodeSize,proto3" json:"any_node_size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2595,6 +2598,13 @@ func (x *PlacementSpec) GetOnePerNode() bool {
 func (x *PlacementSpec) GetWholeNode() bool {
 	if x != nil {
 		return x.WholeNode
+	}
+	return false
+}
+
+func (x *PlacementSpec) GetAnyNodeSize() bool {
+	if x != nil {
+		return x.AnyNodeSize
 	}
 	return false
 }
@@ -3422,6 +3432,10 @@ type Job struct {
 	FilesNotice string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
 	// For a sweep with an output that all runs share, the best of the runs that have finished.
 	BestRun *BestRun `protobuf:"bytes,2340,opt,name=best_run,json=bestRun,proto3" json:"best_run,omitempty"`
+	// With PlacementSpec.any_node_size, the total CPU, memory and GPUs of the latest attempt.
+	Allocated *Resources `protobuf:"bytes,2440,opt,name=allocated,proto3" json:"allocated,omitempty"`
+	// Number of an array's elements that have started, or have finished without starting.
+	CopiesStarted int32 `protobuf:"varint,2441,opt,name=copies_started,json=copiesStarted,proto3" json:"copies_started,omitempty"`
 	// The secret names that refer to personal secrets of the job's owner, sorted.
 	PersonalSecrets []string `protobuf:"bytes,2341,rep,name=personal_secrets,json=personalSecrets,proto3" json:"personal_secrets,omitempty"`
 	// True if the job was transferred or another user has updated it, or if such a job created it.
@@ -3878,6 +3892,20 @@ func (x *Job) GetBestRun() *BestRun {
 		return x.BestRun
 	}
 	return nil
+}
+
+func (x *Job) GetAllocated() *Resources {
+	if x != nil {
+		return x.Allocated
+	}
+	return nil
+}
+
+func (x *Job) GetCopiesStarted() int32 {
+	if x != nil {
+		return x.CopiesStarted
+	}
+	return 0
 }
 
 func (x *Job) GetPersonalSecrets() []string {
@@ -9897,7 +9925,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\bCronSpec\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x1b\n" +
 	"\ttime_zone\x18\x02 \x01(\tR\btimeZone\x12/\n" +
-	"\aoverlap\x18\x03 \x01(\x0e2\x15.llmos.v1.CronOverlapR\aoverlap\"\xa4\x02\n" +
+	"\aoverlap\x18\x03 \x01(\x0e2\x15.llmos.v1.CronOverlapR\aoverlap\"\xcf\x02\n" +
 	"\rPlacementSpec\x12$\n" +
 	"\x05where\x18\x01 \x01(\v2\x0e.llmos.v1.ExprR\x05where\x12\x16\n" +
 	"\x06within\x18\x02 \x01(\tR\x06within\x12#\n" +
@@ -9910,7 +9938,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\fone_per_node\x18\x88\x0e \x01(\bB\x04\xc0\xf3\x18\bR\n" +
 	"onePerNode\x12$\n" +
 	"\n" +
-	"whole_node\x18\x89\x0e \x01(\bB\x04\xc0\xf3\x18\bR\twholeNode\"\xaf\x01\n" +
+	"whole_node\x18\x89\x0e \x01(\bB\x04\xc0\xf3\x18\bR\twholeNode\x12)\n" +
+	"\rany_node_size\x18\x88\x13 \x01(\bB\x04\xc0\xf3\x18\tR\vanyNodeSize\"\xaf\x01\n" +
 	"\x04Expr\x12&\n" +
 	"\x03all\x18\x01 \x01(\v2\x12.llmos.v1.ExprListH\x00R\x03all\x12&\n" +
 	"\x03any\x18\x02 \x01(\v2\x12.llmos.v1.ExprListH\x00R\x03any\x12\"\n" +
@@ -9974,7 +10003,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xd4\x13\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xbc\x14\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -10046,7 +10075,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x12evaluation_metrics\x18\xfc\x11 \x03(\v2\x1a.llmos.v1.EvaluationMetricB\x04\xc0\xf3\x18\tR\x11evaluationMetrics\x12*\n" +
 	"\rwritten_ranks\x18\xb8\x12 \x01(\x05B\x04\xc0\xf3\x18\tR\fwrittenRanks\x12(\n" +
 	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\x123\n" +
-	"\bbest_run\x18\xa4\x12 \x01(\v2\x11.llmos.v1.BestRunB\x04\xc0\xf3\x18\tR\abestRun\x120\n" +
+	"\bbest_run\x18\xa4\x12 \x01(\v2\x11.llmos.v1.BestRunB\x04\xc0\xf3\x18\tR\abestRun\x128\n" +
+	"\tallocated\x18\x88\x13 \x01(\v2\x13.llmos.v1.ResourcesB\x04\xc0\xf3\x18\tR\tallocated\x12,\n" +
+	"\x0ecopies_started\x18\x89\x13 \x01(\x05B\x04\xc0\xf3\x18\tR\rcopiesStarted\x120\n" +
 	"\x10personal_secrets\x18\xa5\x12 \x03(\tB\x04\xc0\xf3\x18\tR\x0fpersonalSecrets\x12(\n" +
 	"\fother_author\x18\xa6\x12 \x01(\bB\x04\xc0\xf3\x18\tR\votherAuthor\x12G\n" +
 	"\x0felement_notices\x18\xa6\x13 \x03(\v2\x17.llmos.v1.ElementNoticeB\x04\xc0\xf3\x18\tR\x0eelementNotices\x12\"\n" +
@@ -11039,81 +11070,82 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	108, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
 	43,  // 51: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
 	42,  // 52: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
-	109, // 53: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
-	110, // 54: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
-	44,  // 55: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
-	46,  // 56: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	111, // 57: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	29,  // 58: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	24,  // 59: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	112, // 60: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	113, // 61: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	114, // 62: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	115, // 63: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	116, // 64: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	48,  // 65: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
-	117, // 66: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	118, // 67: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	12,  // 68: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	53,  // 69: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	70,  // 70: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	13,  // 71: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	15,  // 72: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	50,  // 73: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	55,  // 74: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	119, // 75: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	14,  // 76: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	17,  // 77: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	16,  // 78: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	18,  // 79: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	19,  // 80: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	58,  // 81: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	95,  // 82: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	67,  // 83: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	65,  // 84: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	66,  // 85: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	64,  // 86: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	63,  // 87: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	62,  // 88: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	61,  // 89: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	11,  // 90: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	60,  // 91: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	120, // 92: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	121, // 93: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	120, // 94: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
-	68,  // 95: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	70,  // 96: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	122, // 97: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	74,  // 98: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	73,  // 99: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	123, // 100: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	20,  // 101: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	124, // 102: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	125, // 103: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	21,  // 104: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	34,  // 105: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	22,  // 106: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	79,  // 107: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	96,  // 108: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	79,  // 109: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	126, // 110: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	97,  // 111: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	85,  // 112: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	107, // 113: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	127, // 114: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	86,  // 115: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	86,  // 116: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	128, // 117: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	66,  // 118: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	89,  // 119: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	90,  // 120: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	88,  // 121: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	92,  // 122: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	123, // [123:123] is the sub-list for method output_type
-	123, // [123:123] is the sub-list for method input_type
-	123, // [123:123] is the sub-list for extension type_name
-	123, // [123:123] is the sub-list for extension extendee
-	0,   // [0:123] is the sub-list for field type_name
+	40,  // 53: llmos.v1.Job.allocated:type_name -> llmos.v1.Resources
+	109, // 54: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
+	110, // 55: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
+	44,  // 56: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
+	46,  // 57: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	111, // 58: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	29,  // 59: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	24,  // 60: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	112, // 61: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	113, // 62: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	114, // 63: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	115, // 64: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	116, // 65: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	48,  // 66: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
+	117, // 67: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	118, // 68: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	12,  // 69: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	53,  // 70: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	70,  // 71: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	13,  // 72: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	15,  // 73: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	50,  // 74: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	55,  // 75: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	119, // 76: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	14,  // 77: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	17,  // 78: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	16,  // 79: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	18,  // 80: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	19,  // 81: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	58,  // 82: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	95,  // 83: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	67,  // 84: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	65,  // 85: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	66,  // 86: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	64,  // 87: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	63,  // 88: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	62,  // 89: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	61,  // 90: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	11,  // 91: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	60,  // 92: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	120, // 93: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	121, // 94: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	120, // 95: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
+	68,  // 96: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	70,  // 97: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	122, // 98: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	74,  // 99: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	73,  // 100: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	123, // 101: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	20,  // 102: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	124, // 103: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	125, // 104: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	21,  // 105: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	34,  // 106: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	22,  // 107: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	79,  // 108: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	96,  // 109: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	79,  // 110: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	126, // 111: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	97,  // 112: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	85,  // 113: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	107, // 114: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	127, // 115: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	86,  // 116: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	86,  // 117: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	128, // 118: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	66,  // 119: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	89,  // 120: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	90,  // 121: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	88,  // 122: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	92,  // 123: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	124, // [124:124] is the sub-list for method output_type
+	124, // [124:124] is the sub-list for method input_type
+	124, // [124:124] is the sub-list for extension type_name
+	124, // [124:124] is the sub-list for extension extendee
+	0,   // [0:124] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }

@@ -68,7 +68,7 @@ var Scheduling = []Field{
 var dependency = mapping(
 	Field{"job", scalar, Required, "prepare", "The name, ID or number of the job to wait for."},
 	Field{"on", enum("ok", "any", "failed", "each", "started"), "`ok`", "any",
-		"The result to wait for: success (`ok`), any result (`any`) or failure (`failed`). With `each`, every index of an array job waits for the same index of the other array job to succeed. With `started`, the job waits only until the other job has started."},
+		"The result to wait for: success (`ok`), any result (`any`) or failure (`failed`). With `each`, every index of an array job waits for the same index of the other array job to succeed. With `started`, the job waits only until the other job has started. An array job has started when each of its indices has started or finished."},
 )
 
 var arrayIndices = named("index list", anyOf(textOrNumber("string"), listOf(scalar)))
@@ -121,7 +121,7 @@ var Placement = []Field{
 	{"spread", text, "none", "rack", "Spreads the tasks of each role evenly across the values of this node label. `node` spreads the tasks across nodes."},
 	{"spread_skew", integer, "`1`", "2", "With `spread`, the largest allowed difference in task count between two values of the label."},
 	{"one_per_node", boolean, "`false`", "true", "If `true`, no two tasks of the job share a node."},
-	{"whole_node", boolean, "`false`", "true", "If `true`, each task gets all CPUs, memory and GPUs of a node. llmos selects the smallest node size that fits the task's `resources`. Only tasks that request no resources can share such a node."},
+	{"whole_node", boolean, "`false`", "true", "If `true`, each task gets all CPUs, memory and GPUs of a node. A task takes any idle node that fits its `resources`, and llmos prefers small nodes. Quotas and usage count the whole node. For a service, an elastic job, or a job with `services` or `on_failure: replace`, llmos selects one node size at submission. Only tasks that request no resources can share such a node."},
 	{"near", oneOrList(text), "none", "[cache]", "Affinity: the job runs only on the nodes where the named jobs are running."},
 	{"apart", oneOrList(text), "none", "[noisy]", "Anti-affinity: the job is never placed on a node where any of the named jobs is running."},
 }

@@ -1,6 +1,7 @@
 package fairshare
 
 import (
+	"cmp"
 	"container/heap"
 	"slices"
 )
@@ -10,12 +11,14 @@ type PendingJob struct {
 	Leaf     int // from QueueTree.LeafIndex
 	User     string
 	Priority int32 // higher first
+	Nice     int32 // lower first, within a priority
 	Demand   Demand
 }
 
 // JobOrder yields pending jobs in fair-share order. Create a JobOrder with QueueTree.NewJobOrder.
 //
-// Higher priority goes first. Within a priority, the order descends the tree and selects at each
+// Higher priority goes first, and then the lower nice value. Among the jobs that are equal in both,
+// the order descends the tree and selects at each
 // level the queue or user with the lowest weighted share, counting the next job. Queues within
 // their guarantee go before other queues. The input order breaks ties.
 //
@@ -30,9 +33,11 @@ type JobOrder struct {
 	entries       map[int]*childEntry  // each node's entry in the parent's heap
 }
 
+type bandKey struct{ priority, nice int32 }
+
 type priorityBand struct {
-	priority int32
-	items    []int32
+	bandKey
+	items []int32
 }
 
 type queuedJob struct {
@@ -44,18 +49,20 @@ type queuedJob struct {
 // their input order.
 func (t *QueueTree) NewJobOrder(items []PendingJob) *JobOrder {
 	o := &JobOrder{tree: t, items: items, siblings: map[int]*siblingHeap{}}
-	at := map[int32]int{}
+	at := map[bandKey]int{}
 	for i := range items {
-		p := items[i].Priority
+		p := bandKey{items[i].Priority, items[i].Nice}
 		b, known := at[p]
 		if !known {
 			b = len(o.bands)
 			at[p] = b
-			o.bands = append(o.bands, priorityBand{priority: p})
+			o.bands = append(o.bands, priorityBand{bandKey: p})
 		}
 		o.bands[b].items = append(o.bands[b].items, int32(i))
 	}
-	slices.SortFunc(o.bands, func(a, b priorityBand) int { return int(b.priority) - int(a.priority) })
+	slices.SortFunc(o.bands, func(a, b priorityBand) int {
+		return cmp.Or(cmp.Compare(b.priority, a.priority), cmp.Compare(a.nice, b.nice))
+	})
 	return o
 }
 
