@@ -391,7 +391,7 @@ e2e-ray: build $(RAY)/bin/ray ## run Ray Train on three agents and lose nodes, a
 
 LAPTOP_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/laptop
 
-e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## run the laptop quickstart with a real model, install projects with the real build backends, and share one build among 16 agents; needs root
+e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## install projects with the real build backends, and share one build among 16 agents; needs root
 	test/laptop/prefill.sh $(LAPTOP_CACHE)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_PREFILLED=$(LAPTOP_CACHE) LLMOS_TEST_AGENTS=16 LLMOS_TEST_EDITS=60 go test -count=1 -v -timeout 1h ./test/laptop
 
@@ -424,6 +424,10 @@ REAL_ENGINE_TEST = LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test 
 e2e-vllm: programs ## test every route of vLLM on CPUs through a gateway, and weights that follow training (7 GB in ~/.cache)
 	test/serve/engines/install.sh vllm $(ENGINE_CACHE)/vllm
 	LLMOS_TEST_VLLM=$(ENGINE_CACHE)/vllm $(REAL_ENGINE_TEST) -run TestRealVLLM
+
+e2e-tutorial: programs $(LLMOS_TEST_UV)/bin/uv ## run the tutorial with TRL and vLLM on hosts that share no files; needs root (7 GB in ~/.cache)
+	test/laptop/install_tutorial.sh $(ENGINE_CACHE)/vllm
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_VLLM=$(ENGINE_CACHE)/vllm go test -count=1 -v -vet=off -timeout 40m -run TestTutorial ./test/laptop
 
 e2e-sglang: programs ## test every route of SGLang on CPUs through a gateway, and weights that follow training (7 GB in ~/.cache)
 	test/serve/engines/install.sh sglang $(ENGINE_CACHE)/sglang

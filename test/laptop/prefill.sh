@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Usage: test/laptop/prefill.sh DIR
 #
-# Downloads the wheels and the model that the laptop quickstart uses into DIR (3.3 GB), and the
+# Downloads the wheels of PyTorch and Transformers into DIR (3 GB), and the
 # common build backends. The tests serve them from DIR, because their network namespaces reach no registry.
 set -euo pipefail
 dir=$1
@@ -9,17 +9,8 @@ dir=$1
 mkdir -p "$dir"
 if [ ! -e "$dir/complete" ]; then
   /usr/bin/python3 -m venv "$dir/tools"
-  "$dir/tools/bin/pip" install -q huggingface_hub
   "$dir/tools/bin/pip" download -q --only-binary=:all: -d "$dir/wheels" torch transformers
-  "$dir/tools/bin/python" - "$dir/model" <<'PYTHON'
-import sys
-
-from huggingface_hub import snapshot_download
-
-snapshot_download("HuggingFaceTB/SmolLM2-135M-Instruct", local_dir=sys.argv[1],
-                  allow_patterns=["*.safetensors", "config.json", "generation_config.json", "tokenizer*.json"])
-PYTHON
-  rm -rf "$dir/tools" "$dir/model/.cache"
+  rm -rf "$dir/tools"
   touch "$dir/complete"
 fi
 

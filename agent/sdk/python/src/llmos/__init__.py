@@ -31,18 +31,24 @@ from typing import TYPE_CHECKING, Any, List
 if TYPE_CHECKING:
     from ._checkpoint import StaleAttemptError, checkpoint_dir, checkpoint_saved, resume_path, resume_step, saving, should_save
     from ._client import Job, Result, run
+    from ._data import pull, push
     from ._error import LlmosError
     from ._functions import Results, map, submit
     from ._kept import restartable
+    from ._listing import JobInfo, Run, jobs, runs
     from ._report import evaluating, report
+    from ._services import Service, serve
     from ._task import Task, epoch, init, job_dir, local_rank, local_world_size, rank, should_stop, task, world_size
     from ._waiting import as_completed, wait_any
 
 __all__ = [
     "Job",
+    "JobInfo",
     "LlmosError",
     "Result",
     "Results",
+    "Run",
+    "Service",
     "StaleAttemptError",
     "Task",
     "as_completed",
@@ -52,16 +58,21 @@ __all__ = [
     "evaluating",
     "init",
     "job_dir",
+    "jobs",
     "local_rank",
     "local_world_size",
     "map",
+    "pull",
+    "push",
     "rank",
     "report",
     "restartable",
     "resume_path",
     "resume_step",
     "run",
+    "runs",
     "saving",
+    "serve",
     "should_save",
     "should_stop",
     "submit",
@@ -77,10 +88,13 @@ __version__ = "0.1.0"
 _NAMES_BY_MODULE = {
     "_checkpoint": ("StaleAttemptError", "checkpoint_dir", "checkpoint_saved", "resume_path", "resume_step", "saving", "should_save"),
     "_client": ("Job", "Result", "run"),
+    "_data": ("pull", "push"),
     "_error": ("LlmosError",),
     "_functions": ("Results", "map", "submit"),
     "_kept": ("restartable",),
+    "_listing": ("JobInfo", "Run", "jobs", "runs"),
     "_report": ("evaluating", "report"),
+    "_services": ("Service", "serve"),
     "_task": ("Task", "epoch", "init", "job_dir", "local_rank", "local_world_size", "rank", "should_stop", "task", "world_size"),
     "_waiting": ("as_completed", "wait_any"),
 }

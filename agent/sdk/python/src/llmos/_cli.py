@@ -10,7 +10,7 @@ import sys
 import sysconfig
 from collections import deque
 from contextlib import contextmanager
-from typing import Any, Deque, Dict, Iterator, Optional, Sequence
+from typing import Any, Deque, Dict, Iterator, List, Mapping, Optional, Sequence
 
 from ._error import LlmosError
 
@@ -41,6 +41,22 @@ def _forward_notices(text: str) -> str:
     for notice in _OWNER_NOTICE.findall(text):
         sys.stderr.write(notice)
     return _OWNER_NOTICE.sub("", text)
+
+
+def flags(**values: object) -> List[str]:
+    """Convert keyword arguments to CLI flags. A list or a mapping repeats its flag. `None` and `False` omit the flag."""
+    arguments = []
+    for name, value in values.items():
+        flag = "--" + name.replace("_", "-")
+        if value is True:
+            arguments.append(flag)
+        elif isinstance(value, Mapping):
+            arguments += [f"{flag}={key}={item}" for key, item in value.items()]
+        elif isinstance(value, (list, tuple)):
+            arguments += [f"{flag}={item}" for item in value]
+        elif value is not None and value is not False:
+            arguments.append(f"{flag}={value}")
+    return arguments
 
 
 def run_cli(arguments: Sequence[str], timeout: Optional[float] = None) -> "subprocess.CompletedProcess[str]":

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from ._api_client import try_get_client
 from ._callbacks import call_when_done, create_future
-from ._cli import cli_output, run_cli, stream_cli_lines
+from ._cli import cli_output, flags, run_cli, stream_cli_lines
 from ._error import LlmosError, timeout_error
 from ._exception_file import is_exception_line
 from ._job_result import FINAL_STATES, fetch_exception, fetch_job, fetch_result, wait_for_job
@@ -199,6 +199,15 @@ class Job:
         """Return a message that explains the state of the job, such as the reason why the job is pending."""
         return str(self._fetch_explanation().get("reason", ""))
 
+    def pull(self, directory: Optional[_PathLike] = None, *, rank: int = 0, force: bool = False) -> Path:
+        """Download the files that the job wrote, as `llmos pull` does, and return their directory.
+
+        The default directory is named after the job's ID. With `force`, the directory can already contain files.
+        """
+        target = Path(self.id if directory is None else directory)
+        cli_output(["pull", *flags(rank=rank or None, force=force), "--", self.id, str(target)], print_warnings=True)
+        return target
+
     def failed_indices(self) -> List[int]:
         """Return the indices of a job array that failed or were cancelled, in ascending order."""
         return list(_parse_indices(str(self._fetch_explanation().get("failed_indices", ""))))
@@ -259,6 +268,12 @@ def _parse_indices(text: str) -> Iterator[int]:
         yield from range(int(first), int(last or first) + 1, int(step or 1))
 
 
+def _join_values(values: Iterable[object]) -> str:
+    """Return the values of a parameter in the syntax of --param. A string is one value."""
+    items = [values] if isinstance(values, str) else values
+    return ",".join(str(item).replace(",", "\\,") for item in items)
+
+
 def run(
     job: Union[_PathLike, Sequence[str], None] = None,
     *,
@@ -276,6 +291,9 @@ def run(
     after: Union[Job, str, Iterable[Union[Job, str]]] = (),
     workdir: Optional[_PathLike] = None,
     env: Optional[Mapping[str, str]] = None,
+    params: Optional[Mapping[str, Iterable[object]]] = None,
+    inputs: Union[str, Sequence[str]] = (),
+    save: Union[str, Sequence[str]] = (),
     options: Sequence[str] = (),
     request_id: Optional[str] = None,
 ) -> Job:
@@ -298,6 +316,8 @@ def run(
       same index of the array `JOB`.
     - `again`: An earlier job to submit again. The other arguments override the settings of the earlier job. For a job
       array, only the indices that did not succeed run again.
+    - `params`: The parameters of a sweep, such as `{"lr": [1e-3, 1e-4]}`.
+    - `inputs`, `save`: One or more values of `--input` and `--save`.
     - `options`: Additional command-line arguments for `llmos run`.
 
     This example runs two dependent job arrays, and retries failed indices with more memory::
@@ -322,6 +342,7 @@ def run(
         arguments += ["--after", dependency.id if isinstance(dependency, Job) else dependency]
     for variable, text in (env or {}).items():
         arguments += ["--env", f"{variable}={text}"]
+    arguments += flags(param={key: _join_values(values) for key, values in (params or {}).items()}, input=inputs, save=save)
     arguments += options
     if isinstance(job, (str, os.PathLike)):
         arguments.append(os.fspath(job))
