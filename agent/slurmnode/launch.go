@@ -137,9 +137,8 @@ func (l *launch) signal(sig syscall.Signal) {
 	if sig == syscall.SIGKILL {
 		l.preventStart(sig)
 	}
-	for _, t := range l.started {
-		t.signal(sig)
-	}
+	// Concurrent calls share their scans of /proc.
+	forEachConcurrently(len(l.started), func(i int) { l.started[i].signal(sig) })
 }
 
 // stop stops the tasks within the job's grace period. Further calls have no effect.

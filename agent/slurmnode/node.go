@@ -189,11 +189,14 @@ func (n *node) findLaunches(match func(*launch) bool) (found []*launch) {
 // signalTasks signals the tasks of this node. It omits the helpers of MPI steps, which end with their
 // steps.
 func (n *node) signalTasks(s Signal) {
-	for _, l := range n.findLaunches(func(l *launch) bool {
+	launches := n.findLaunches(func(l *launch) bool {
 		return (!s.OneStep || l.StepID == s.Step) && (l.StepID != hiddenStepID || s.Number == int(syscall.SIGKILL))
-	}) {
-		l.signal(syscall.Signal(s.Number))
-	}
+	})
+	signalLaunches(launches, syscall.Signal(s.Number))
+}
+
+func signalLaunches(launches []*launch, sig syscall.Signal) {
+	forEachConcurrently(len(launches), func(i int) { launches[i].signal(sig) })
 }
 
 // closeLaunches rejects new launches, and returns the running ones.
@@ -216,8 +219,9 @@ func (n *node) stopLaunches() {
 
 // killLaunches kills all tasks and waits for them to exit.
 func (n *node) killLaunches() {
-	for _, l := range n.closeLaunches() {
-		l.signal(syscall.SIGKILL)
+	launches := n.closeLaunches()
+	signalLaunches(launches, syscall.SIGKILL)
+	for _, l := range launches {
 		time.AfterFunc(flushTimeout, l.conn.close) // a client that reads no output must not delay the end of the job
 	}
 	n.running.Wait()

@@ -174,6 +174,7 @@ func (s *stopper) signalNextProcesses(roots []*Process) (left, progressed bool) 
 	}
 	for _, p := range roots {
 		p.walk(s.suspendIfWaiting)
+		p.walk(s.resumeIfFinishedInit)
 	}
 	for _, p := range targets {
 		s.handlerSignaled = true
@@ -231,6 +232,14 @@ func (s *stopper) suspendIfWaiting(p *Process) {
 	}
 }
 
+// resumeIfFinishedInit resumes an init process whose child has exited. The process then exits on its
+// own. It must not wait for the last stage, because a signal target may be waiting for the container.
+func (s *stopper) resumeIfFinishedInit(p *Process) {
+	if slices.Contains(initPrograms, p.program) && p.isAlive() && !p.anyDescendant((*Process).isAlive) {
+		s.resume(p)
+	}
+}
+
 // signalRemaining sends the stop signal to p and each descendant that has not been signaled. It
 // skips a process if that process or a descendant is still draining a pipe.
 func (s *stopper) signalRemaining(p *Process, draining map[processKey]bool) {
@@ -239,8 +248,6 @@ func (s *stopper) signalRemaining(p *Process, draining map[processKey]bool) {
 	case !p.isAlive() || signaled || p.anyInTree(func(c *Process) bool { return draining[c.key()] }):
 	case !slices.Contains(initPrograms, p.program):
 		s.sendStopSignal(p, false)
-	case !p.anyDescendant((*Process).isAlive):
-		s.resume(p) // an init process exits on its own once the child has exited
 	}
 	for _, c := range p.children {
 		s.signalRemaining(c, draining)

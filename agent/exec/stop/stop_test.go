@@ -27,3 +27,15 @@ func TestGracePeriodEndsWhileFileOperationsBlock(t *testing.T) {
 		}
 	})
 }
+
+func TestFinishedContainerExitsWhileAnotherProcessIsBusy(t *testing.T) {
+	busy := &Process{PID: 1, state: 'S', program: "llmos", catches: true}
+	starter := &Process{PID: 2, state: 'T', program: "starter", children: []*Process{{PID: 3, state: 'Z'}}}
+	resumed := false
+	s := &stopper{sig: unix.SIGTERM, signaled: map[processKey]bool{busy.key(): true}}
+	s.send = func(p *Process, sig unix.Signal) { resumed = p == starter && sig == unix.SIGCONT }
+	s.signalNextProcesses([]*Process{busy, starter})
+	if !resumed {
+		t.Error("the init process of the finished container stays suspended")
+	}
+}
