@@ -53,6 +53,7 @@ type container struct {
 	mu       sync.Mutex
 	image    string
 	hasLayer bool
+	starts   int
 	users    int
 	control  *net.UnixConn // closing the connection ends the container
 	info     containerInfo
@@ -96,7 +97,10 @@ func (c *container) layerDir() string { return filepath.Join(os.TempDir(), slurm
 
 // start requests the container from the agent, and waits for its program to connect. c.mu must be held.
 func (t *containerTable) start(ctx context.Context, c *container, spec *slurm.Container) error {
-	req := slurm.ContainerRequest{Image: cmp.Or(c.image, spec.Image), Mounts: spec.Mounts, Socket: filepath.Join(t.tempDir, fmt.Sprint(c.id))}
+	// Each start has its own socket, because the container of a canceled start can connect late.
+	c.starts++
+	socket := filepath.Join(t.tempDir, fmt.Sprintf("%d.%d", c.id, c.starts))
+	req := slurm.ContainerRequest{Image: cmp.Or(c.image, spec.Image), Mounts: spec.Mounts, Socket: socket}
 	if req.Image == "" {
 		return fmt.Errorf("--container-name: this job has no container %q on the node; add --container-image", spec.Name)
 	}

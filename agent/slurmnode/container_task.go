@@ -26,6 +26,7 @@ const driverLibraries = "/.singularity.d/libs"
 // containerEnv returns the environment of a task in a container, given its environment on the host.
 func (e *nodeEnv) containerEnv(spec *slurm.Container, host, image slurm.Env) slurm.Env {
 	image = image.Without(func(name string) bool { return isNodeVariable(name) || name == "HOME" && spec.MountHome })
+	image = image.Without(e.isSecret)
 	if image["LD_LIBRARY_PATH"] == driverLibraries { // the image itself does not set the variable
 		delete(image, "LD_LIBRARY_PATH")
 	}

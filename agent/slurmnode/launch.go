@@ -53,7 +53,7 @@ func (n *node) serveLaunch(c *conn, req *launchRequest) error {
 		defer close(l.ranks.ended)
 	}
 	if req.FromOutside {
-		req.Env = n.env.withoutHostPaths(req.Env)
+		req.Env = n.env.importEnv(req.Env)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()

@@ -43,6 +43,7 @@ func WithoutNodeVariables(env slurm.Env) slurm.Env {
 type nodeEnv struct {
 	fixed    slurm.Env // overrides the submitter's variables
 	defaults slurm.Env // applies if the submitter lacks a variable
+	secrets  []string  // names of the defaults that come from the job's secrets
 	tempDir  string    // private to the task
 }
 
@@ -54,6 +55,7 @@ func newNodeEnv(entries []string) (*nodeEnv, error) {
 		return nil, err
 	}
 	e := &nodeEnv{tempDir: dir, defaults: own.Without(isNodeVariable), fixed: own.Without(func(name string) bool { return !isNodeVariable(name) })}
+	e.secrets = findSecretVariables(own)
 	e.fixed[EnvLinks] = filepath.Join(dir, "bin")
 	e.fixed["HOSTNAME"], _ = os.Hostname()
 	e.defaults["TMPDIR"], e.defaults["LOGNAME"], e.defaults["SHELL"] = "/tmp", own["USER"], "/bin/bash"
@@ -66,9 +68,28 @@ func newNodeEnv(entries []string) (*nodeEnv, error) {
 	return e, nil
 }
 
-// withoutHostPaths returns the variables of a process outside the job that are valid inside the job.
-// The search paths of a login host are not valid in the job's image.
-func (e *nodeEnv) withoutHostPaths(env slurm.Env) slurm.Env {
+// findSecretVariables returns the names of the variables that hold the secret of the same name.
+func findSecretVariables(env slurm.Env) (names []string) {
+	files, _ := os.ReadDir(env["LLMOS_SECRETS"]) // fails for a task without secrets
+	for _, file := range files {
+		value, isSet := env[file.Name()]
+		if !isSet {
+			continue
+		}
+		secret, err := readDeliveredFile(file.Name())
+		if err == nil && string(secret) == value {
+			names = append(names, file.Name())
+		}
+	}
+	return names
+}
+
+func (e *nodeEnv) isSecret(name string) bool { return slices.Contains(e.secrets, name) }
+
+// importEnv returns the variables of a process outside the job that are valid inside the job.
+// The search paths of a login host are not valid in the job's image. The job's secrets take precedence.
+func (e *nodeEnv) importEnv(env slurm.Env) slurm.Env {
+	env = env.Without(e.isSecret)
 	if e.fixed["LLMOS_IMAGE"] == "" {
 		return env
 	}

@@ -44,11 +44,15 @@ func findProgram(name, dir string, env slurm.Env) string {
 	}
 	for _, entry := range append(filepath.SplitList(env["PATH"]), dir) {
 		path := resolvePath(dir, filepath.Join(entry, name))
-		if info, err := os.Stat(path); err == nil && !info.IsDir() && unix.Access(path, unix.X_OK) == nil {
+		if isExecutable(path) {
 			return path
 		}
 	}
 	return name
+}
+
+func isExecutable(path string) bool {
+	return unix.Access(path, unix.X_OK) == nil && !isDir(path)
 }
 
 func resolvePath(dir, path string) string {

@@ -84,7 +84,7 @@ func newScript(h *head) (*script, error) {
 	s := &script{argv: slices.Concat(slurm.Interpreter(string(payload.Script)), []string{path}, toStrings(payload.Args)), dir: h.job.Spec.Options["chdir"],
 		umask: int(payload.Umask), options: h.job.Spec.Options, isArray: h.job.ArrayNumber != 0}
 	first, submitted := h.job.Nodes[0], slurm.ParseEnv(toStrings(payload.Env))
-	submitted = h.node.env.withoutHostPaths(submitted)
+	submitted = h.node.env.importEnv(submitted)
 	share := slurm.StepNode{CPUs: int(first.Cpus), GPUs: firstNumbers(int(first.Gpus)), Tasks: []int{0}}
 	s.env = h.node.env.build(share.GPUs, h.siteEnv, submitted, slurm.AllocationEnv(h.job, h.hosts), slurm.TaskEnv(h.hosts[0], 0, share, 0), slurm.Env{"ENVIRONMENT": "BATCH", EnvJob: h.rank0()})
 	if first.Gpus > 0 {

@@ -60,7 +60,11 @@ type localTask struct {
 // startLocalTask starts a task with the given standard streams.
 func startLocalTask(spec taskSpec, streams [3]*os.File) (*localTask, error) {
 	spec.Env["PWD"] = spec.Dir
-	path, argv := withLimits(findProgram(spec.Command[0], spec.Dir, spec.Env), spec.Command, spec.Env)
+	path := findProgram(spec.Command[0], spec.Dir, spec.Env)
+	argv := spec.Command
+	if isExecutable(resolvePath(spec.Dir, path)) { // otherwise ForkExec must return the error
+		path, argv = withLimits(path, argv, spec.Env)
+	}
 	attr := &syscall.ProcAttr{
 		Dir:   spec.Dir,
 		Env:   spec.Env.Entries(),

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"llmos/proto/taskconventions"
 )
 
 // This file implements the options and the environment of Pyxis, NVIDIA's container plugin for Slurm.
@@ -87,7 +89,7 @@ func ParseContainer(v Values, dir string) (*Container, error) {
 
 // parseImage converts [USER@][REGISTRY#]IMAGE[:TAG] or a path to the form of a job's image.
 func parseImage(text, dir string) string {
-	if path.IsAbs(text) || strings.HasPrefix(text, ".") || path.Ext(text) == ".sqsh" || path.Ext(text) == ".sif" {
+	if path.IsAbs(text) || strings.HasPrefix(text, ".") || taskconventions.IsRelativeImageFile(text) {
 		return absolutePath(dir, text)
 	}
 	text = strings.TrimPrefix(text, "docker://")

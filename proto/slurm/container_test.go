@@ -11,6 +11,7 @@ func TestContainerImagesAndMounts(t *testing.T) {
 		"registry.test#team/torch:1":     "registry.test/team/torch:1",
 		"docker://ann@registry.test:5#x": "registry.test:5/x",
 		"torch@sha256:12":                "torch@sha256:12",
+		"images/a.squashfs":              "/work/images/a.squashfs",
 		"./a#b.sqsh":                     "/work/a#b.sqsh",
 	} {
 		c, err := ParseContainer(Values{"container-image": image, "container-mounts": "/old:/code,/data,.:/code:ro+rprivate,"}, "/work")

@@ -42,7 +42,7 @@ func CheckStepFits(job, step Values) error {
 	allocation := &pb.SlurmAllocation{Spec: &pb.SlurmSpec{Options: job}}
 	var hosts []string
 	for i, share := range shares {
-		if job.Has("exclusive") {
+		if TakesWholeNodes(job) {
 			share = node
 		}
 		allocation.Nodes = append(allocation.Nodes, &pb.SlurmNode{Cpus: int32(share.CPUs), Gpus: int32(share.GPUs)})

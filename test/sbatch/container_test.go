@@ -62,6 +62,11 @@ exit 0`)
 		s.want(sbatch+"-W -J options job.sh; cat out", "of the $image other /workspace 0 host /etc read-only kept fresh 1 0")
 		s.want("llmos why options -o json | grep -c 'container-mounts: the node does not allow tasks to mount /var'", "1")
 	})
+	asMember("secret", func(s *shell) {
+		s.write("job.sh", "#!/bin/sh\n#LLMOS secrets: {FLAVOR: {secret: flavor, env: true}}\nsrun $BOX printenv FLAVOR")
+		s.run("printf stored-value | llmos secret set flavor")
+		s.want(sbatch+"-W job.sh; cat out", "stored-value")
+	})
 	asMember("mpi", func(s *shell) {
 		s.write("sum.c", mpiSumProgram)
 		// Both nodes have one host name, so their shared memory files would collide in /dev/shm.

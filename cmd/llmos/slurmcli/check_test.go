@@ -46,6 +46,7 @@ func TestCheckScript(t *testing.T) {
 		{`sudo x`, "blocks sudo"},
 		{`sbcast a b`, "sbcast: rejected"},
 		{`srun apptainer exec a x`, "nested_containers: true"},
+		{"#SBATCH --exclusive=user\nsrun --gpus=2 x", "warning: the step needs more"},
 		{"#SBATCH -N2\nsrun -N3 x", "warning: the step needs more"},
 		{`srun -n $((N * 2)) x`, "not checked: a value of --ntasks"},
 		{`for n in {1..2}; do srun -n$n x; done`, "not checked: a value of --ntasks"},

@@ -111,16 +111,17 @@ func (c *command) buildPayload(script string, secrets []*pb.SecretUse) ([]byte, 
 	if err != nil {
 		return nil, err
 	}
-	if !slurm.ExportsAll(export) {
+	for _, secret := range secrets {
+		if _, isSet := env[secret.Name]; isSet && secret.Env {
+			delete(env, secret.Name)
+			export += "," + secret.Name // in a step, this item overrides an earlier NAME=VALUE
+		}
+	}
+	if !slurm.ExportsAll(c.options["export"]) {
 		env["SLURM_EXPORT_ENV"] = export
 	}
 	if err := slurmnode.AddLimits(env, c.options); err != nil {
 		return nil, err
-	}
-	for _, secret := range secrets {
-		if secret.Env {
-			delete(env, secret.Name)
-		}
 	}
 	env[slurmnode.EnvLogin] = c.cluster.Login
 	p := &pb.SlurmPayload{Script: []byte(script), Umask: uint32(slurmnode.Umask())}
