@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"llmos/agent/reconcile"
@@ -293,12 +294,23 @@ func (c *cluster) newestWeights(service *pb.Job) (model content, ok bool) {
 	return c.labels[string(status.Current.GetContent().GetManifestSha256())], !c.isGone(status.Current.GetContent())
 }
 
+// waitsForNodeOfService reports whether a job needs an idle node that a service will never leave.
+func (c *cluster) waitsForNodeOfService(job *pb.Job) bool {
+	if c.Leader == nil || !job.Spec.Placement.GetWholeNode() {
+		return false
+	}
+	return strings.Contains(c.Leader.Explain(job.Id).GetReason(), "runs indefinitely")
+}
+
 // findUnfinishedWork returns something that must still happen, or "".
 func (p *promises) findUnfinishedWork() string {
 	c := p.c
 	for job := range c.State().UnfinishedJobs() {
 		if job.Replica != nil {
 			continue
+		}
+		if c.Now() > usersUntil+restDuration && c.waitsForNodeOfService(job) {
+			c.commitText(`stop_job {job_id: %q, reason: "services keep every node busy"}`, job.Id)
 		}
 		if !state.IsService(job) || state.RunOwnerID(job) != "" || job.StopRequested {
 			return "job " + job.Id + " has not finished"

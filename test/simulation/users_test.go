@@ -80,6 +80,8 @@ var userActions = []struct {
 }{
 	{50 * time.Second, (*users).submitRun},
 	{time.Minute, (*users).submitOtherJob},
+	{2 * time.Minute, (*users).submitSlurmJob},
+	{20 * time.Second, (*users).changeSlurmJob},
 	{20 * time.Second, (*users).competeForQuota},
 	{2 * time.Minute, (*users).serve},
 	{90 * time.Second, (*users).updateService},
@@ -119,11 +121,19 @@ func (u *users) submit(user, name, fields string) string {
 }
 
 func (u *users) submitTo(queue, user, name, fields string) string {
+	return u.submitSpec(user, u.parseJob(queue, name, fields), fields)
+}
+
+func (u *users) parseJob(queue, name, fields string) *pb.JobSpec {
 	spec, err := jobspec.Parse(name+".yaml", []byte("{queue: "+queue+", "+commonFields+", "+fields+"}"))
 	u.c.FailOnError(err)
 	jobspec.NormalizeArray(spec.Array)
 	jobspec.AddServicePorts(spec)
 	u.c.FailOnError(schedulerinput.ResolveWholeNodes(u.c.State(), spec))
+	return spec
+}
+
+func (u *users) submitSpec(user string, spec *pb.JobSpec, fields string) string {
 	result := u.c.Commit(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{User: user, Spec: spec, Update: spec.Service != nil}}})
 	u.c.Logf("submit %s by %s: %s %s", result.JobId, user, fields, result.Fault.GetMessage())
 	if result.Fault.GetKind() == pb.ErrorKind_ERROR_KIND_INVALID {
