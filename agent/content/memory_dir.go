@@ -109,6 +109,7 @@ func (mgr *Manager) resumeDir(a *pb.Assignment) string {
 // locateOutput returns the base directory and relative path of a task output. The output may be in
 // the tmpfs, because frameworks write the final model next to their checkpoints.
 func (mgr *Manager) locateOutput(a *pb.Assignment, name string) (dir, rel string) {
+	name = filepath.Clean(name) // the store rejects paths such as ./out/
 	dir = mgr.site.Workdir(a)
 	memoryDir, link := mgr.memoryDirAndLink(a)
 	if memoryDir == "" {
