@@ -39,6 +39,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		}
 	} else if why := s.serviceExplanation(job); why != nil {
 		x.Reason, x.Remedy, x.Details, x.ExpectedStartMs = why.Reason, why.Remedy, why.Details, why.ExpectedStartMs
+		explainServedVersions(ctx, st, job, x)
 	} else if job.Spec.GetArray() != nil {
 		jobreport.ExplainArray(st, job, jobreport.AllArrayTasks(s.b.Archive(), st, job.Id), s.explainPendingArrayJob, x)
 	} else if state.IsParentJob(job) {

@@ -87,7 +87,7 @@ func FetchFingerprints(ctx context.Context, d chunk.Digest, read func(ctx contex
 	if len(out) > 0 {
 		return out, nil
 	}
-	m, err := fetchManifest(ctx, d, func(ctx context.Context, _ bool, _ *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+	m, err := FetchManifest(ctx, d, func(ctx context.Context, _ bool, _ *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		return read(ctx, true)
 	})
 	if err != nil {

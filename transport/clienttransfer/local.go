@@ -188,7 +188,7 @@ func (r *PullRequest) pullNew(ctx context.Context) error {
 
 // fetchCheckedManifest returns the content's manifest if this platform can store its paths.
 func (r *PullRequest) fetchCheckedManifest(ctx context.Context) (m *chunk.Manifest, err error) {
-	if err := RetryTransient(ctx, func() (err error) { m, err = fetchManifest(ctx, r.Digest, r.OpenStream); return err }); err != nil {
+	if err := RetryTransient(ctx, func() (err error) { m, err = FetchManifest(ctx, r.Digest, r.OpenStream); return err }); err != nil {
 		return nil, err
 	}
 	return m, m.CheckLocalNames()

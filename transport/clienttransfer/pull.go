@@ -74,7 +74,7 @@ type OpenStreamFunc func(ctx context.Context, manifest bool, chunks *pb.ContentR
 func FetchToStore(ctx context.Context, d chunk.Digest, store *chunk.Store, read OpenStreamFunc, onProgress func(Progress)) (*chunk.Manifest, error) {
 	m, err := store.Manifest(d)
 	if err != nil {
-		if m, err = fetchManifest(ctx, d, read); err != nil {
+		if m, err = FetchManifest(ctx, d, read); err != nil {
 			return nil, err
 		}
 	}
@@ -139,8 +139,8 @@ func toOriginalRanges(missing []chunk.Range, indexes []int32) (out []chunk.Range
 	return out
 }
 
-// fetchManifest downloads and verifies the manifest of content d.
-func fetchManifest(ctx context.Context, d chunk.Digest, read OpenStreamFunc) (*chunk.Manifest, error) {
+// FetchManifest downloads and verifies the manifest of content d.
+func FetchManifest(ctx context.Context, d chunk.Digest, read OpenStreamFunc) (*chunk.Manifest, error) {
 	stream, err := read(ctx, true, nil)
 	if err != nil {
 		return nil, fault.Crossed(err, false)

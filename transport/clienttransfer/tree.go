@@ -39,7 +39,7 @@ func OpenTree(ctx context.Context, parts []TreePart) (*Tree, error) {
 		if err != nil {
 			return nil, err
 		}
-		m, err := fetchManifest(ctx, d, p.Read)
+		m, err := FetchManifest(ctx, d, p.Read)
 		if err != nil {
 			return nil, err
 		}

@@ -81,19 +81,12 @@ func (a *app) pullCheckpoint(ctx context.Context, o *checkpointPullFlags, ref *p
 	if err != nil {
 		return s.diagnoseError(err)
 	}
-	onlyInMemory := func(c *pb.Checkpoint) bool { return len(c.MemoryNodeIds) == len(c.NodeIds) }
-	i := slices.IndexFunc(list.Checkpoints, func(v *pb.CheckpointView) bool {
-		return v.State == pb.CheckpointState_CHECKPOINT_STATE_GOOD && (ref.Step == 0 || v.Step == ref.Step) && !slices.ContainsFunc(v.Ranks, onlyInMemory)
-	})
-	if i < 0 {
-		what := "no good checkpoint"
-		if ref.Step != 0 {
-			what += fmt.Sprintf(" at step %d", ref.Step)
-		}
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has %s on the disks of reachable nodes", list.JobId, what).Hint("to list the checkpoints, run: llmos checkpoints %s", list.JobId)
+	checkpoint, err := findCheckpointOnDisk(list, ref.Step)
+	if err != nil {
+		return err
 	}
 	var parts []*pb.StoredPart
-	for _, c := range list.Checkpoints[i].Ranks {
+	for _, c := range checkpoint.Ranks {
 		p := &pb.StoredPart{Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256, Tree: c.Tree}
 		if c.Tree != nil {
 			p.ManifestSha256 = c.Tree.OtherContent.GetManifestSha256()
@@ -184,4 +177,20 @@ func (a *app) reportOmittedLinks(merged *savetree.Index) {
 	for _, f := range merged.OtherLinks() {
 		a.eprintf("the download omits the symbolic link %s, which points to %s\n", sanitizeLine(f.Path), sanitizeLine(f.Link))
 	}
+}
+
+// findCheckpointOnDisk returns the good checkpoint at a step. Step 0 selects the latest checkpoint.
+func findCheckpointOnDisk(list *pb.ListCheckpointsResponse, step int64) (*pb.CheckpointView, error) {
+	onlyInMemory := func(c *pb.Checkpoint) bool { return len(c.MemoryNodeIds) == len(c.NodeIds) }
+	i := slices.IndexFunc(list.Checkpoints, func(v *pb.CheckpointView) bool {
+		return v.State == pb.CheckpointState_CHECKPOINT_STATE_GOOD && (step == 0 || v.Step == step) && !slices.ContainsFunc(v.Ranks, onlyInMemory)
+	})
+	if i < 0 {
+		what := "no good checkpoint"
+		if step != 0 {
+			what += fmt.Sprintf(" at step %d", step)
+		}
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has %s on the disks of reachable nodes", list.JobId, what).Hint("to list the checkpoints, run: llmos checkpoints %s", list.JobId)
+	}
+	return list.Checkpoints[i], nil
 }

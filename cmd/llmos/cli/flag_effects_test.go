@@ -46,7 +46,7 @@ var flagValues = map[string]string{
 	"client-dir": "missing", "context": "missing", "server": "localhost:PORT", "timeout": "1ns", "output": "json", "request-id": "key", "again": "other", "continue": "other",
 	"name": "other", "tasks": "3", "gpus": "2", "gpu-model": "H100-80GB", "gpu-share": "0.5", "gpu-memory": "1Gi", "cpu": "3",
 	"memory": "2Gi", "disk": "3Gi", "image": "python:3", "mount": "/new:/data", "secret": "TOKEN=new", "env": "A=new",
-	"input": "model=llama:v3", "data push --secret": "token", "code": "upload", "code-limit": "1", "requirements": "run.log", "extras": "gpu", "dependency-groups": "train", "setup": "true",
+	"input": "model=llama:v3", "save": "out=tuned:best", "data push --secret": "token", "code": "upload", "code-limit": "1", "requirements": "run.log", "extras": "gpu", "dependency-groups": "train", "setup": "true",
 	"workdir": "/work", "user": "daemon", "retries": "4", "framework": "jax", "grace": "7s", "stop-signal": "INT",
 	"queue": "vision", "priority": "high", "after": "first", "array": "5", "cron": "@daily", "time-zone": "Europe/Berlin",
 	"param": "lr=1,2", "param-file": "runs.csv", "metric": "accuracy", "goal": "max", "parallel": "2",

@@ -31,8 +31,8 @@ type runFlags struct {
 const runLong = `Submit a job from a YAML job file, or from a command that follows "--". If you pass several job
 files, llmos submits the files in the order of their "after" dependencies.
 
-Flags override the fields of a job file. --env, --secret, --mount and --input add entries, and replace
-an entry with the same name or path. If the job has several roles, choose the roles with --role.
+Flags override the fields of a job file. --env, --secret, --mount, --input and --save add entries, and
+replace an entry with the same name or path. If the job has several roles, choose the roles with --role.
 
 By default, "llmos run" exits as soon as the job is submitted. With --wait or --follow, "llmos run"
 waits for the job to end and exits with the job's exit code. Ctrl-C stops waiting but leaves the job

@@ -34,8 +34,14 @@ const serveLong = `Deploy a model server or another HTTP server as a service. A 
 replicas receive requests through the model gateway. Describe the service in a YAML file, or pass a
 command after "--".
 
-To serve a Hugging Face model, pass hf://ORG/NAME. llmos downloads the model and starts vLLM, SGLang
-or llama.cpp, whichever the nodes have. Arguments after "--" go to the engine.
+To serve a model, pass its URL. llmos starts vLLM, SGLang or llama.cpp, whichever the nodes have.
+Arguments after "--" go to the engine.
+
+Model URLs:
+  hf://ORG/NAME                    a Hugging Face model
+  artifact://NAME[:TAG|@VERSION]   an artifact (default: the latest version)
+  job://JOB                        the output of a job, or of a sweep's best run
+  checkpoint://JOB[@STEP]          a checkpoint (default: the latest step)
 
 If the queue has a service with the same name, llmos replaces its replicas in a rolling update. In-flight
 requests finish before a replica stops.
@@ -64,14 +70,15 @@ To install the llmos server or agent as a systemd unit, see "llmos service".`
 func (a *app) serveCommand() *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{
-		Use: "serve (FILE | hf://ORG/NAME | -- COMMAND [ARGUMENT...])", Short: "Deploy or update a model service", Long: serveLong,
+		Use: "serve (FILE | URL | -- COMMAND [ARGUMENT...])", Short: "Deploy or update a model service", Long: serveLong,
 		Example: "  llmos serve chat.yaml\n" +
 			"  llmos serve hf://Qwen/Qwen3-0.6B\n" +
+			"  llmos serve --name chat job://finetune\n" +
 			"  llmos serve --gpus 1 -- vllm serve Qwen/Qwen3-0.6B\n" +
 			"  llmos serve --name smollm2 --replicas 1..4 -- llama-server -m /models/smollm2.gguf\n" +
 			"  llmos serve --name files -- sh -c 'exec python3 -m http.server $LLMOS_PORT_HTTP'",
 		Args: func(cmd *cobra.Command, args []string) error {
-			if namesHubModel(cmd, args) {
+			if namesModel(cmd, args) {
 				return nil
 			}
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
@@ -111,8 +118,8 @@ func (f *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
 }
 
 func (a *app) runServe(cmd *cobra.Command, o *serveFlags, args []string) error {
-	if namesHubModel(cmd, args) {
-		return a.serveHubModel(cmd, o, args[0], args[1:])
+	if namesModel(cmd, args) {
+		return a.serveModel(cmd, o, args[0], args[1:])
 	}
 	b, err := a.loadSubmission(cmd, &o.spec, args)
 	if err != nil {

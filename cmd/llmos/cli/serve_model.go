@@ -18,7 +18,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-// This file implements `llmos serve hf://ORG/NAME`.
+// This file implements `llmos serve URL`.
 
 const (
 	servedModelDir       = "model" // in the inputs directory
@@ -26,23 +26,65 @@ const (
 	maxEngineProbeBytes  = 64 << 10
 )
 
-// namesHubModel reports whether the only argument before "--" is a hub repository.
-func namesHubModel(cmd *cobra.Command, args []string) bool {
+// namesModel reports whether the only argument before "--" is the URL of a model.
+func namesModel(cmd *cobra.Command, args []string) bool {
 	dash := cmd.ArgsLenAtDash()
-	return (dash == 1 || dash < 0 && len(args) == 1) && importsource.IsHub(args[0])
+	return (dash == 1 || dash < 0 && len(args) == 1) && strings.Contains(args[0], "://")
 }
 
-// serveHubModel deploys a service that runs an installed inference engine on a hub repository.
-func (a *app) serveHubModel(cmd *cobra.Command, o *serveFlags, url string, engineArgs []string) error {
-	ctx, flags := cmd.Context(), &o.spec
+// modelSource is a parsed model URL.
+type modelSource struct {
+	input     string // the source of the model's input; locate can replace the input's reference
+	modelName string // the default name for clients; empty means the service's name
+
+	// locate returns the model's place in the service's first input, and the default service name.
+	locate func(context.Context, *jobPreparer, *pb.JobSpec) (inference.StagedModel, string, error)
+}
+
+func parseModelSource(url string) (*modelSource, error) {
+	if importsource.IsHub(url) {
+		return parseHubModelSource(url)
+	}
+	scheme, ref, err := parseStoredModelURL(url)
+	if err != nil {
+		return nil, err
+	}
+	locate := func(ctx context.Context, p *jobPreparer, spec *pb.JobSpec) (inference.StagedModel, string, error) {
+		resolver := storedModelResolver{jobPreparer: p, queue: cmp.Or(spec.Queue, defaultQueueName)}
+		model, err := resolver.resolve(ctx, scheme, ref)
+		if err != nil {
+			return inference.StagedModel{}, "", err
+		}
+		p.notify("using the model in %s", model)
+		spec.Roles[0].Inputs[0].Artifact = model.ref
+		return model.staged, model.serviceName, nil
+	}
+	return &modelSource{input: jobspec.ArtifactScheme + ref.Name, locate: locate}, nil
+}
+
+func parseHubModelSource(url string) (*modelSource, error) {
 	repo, err := importsource.ParseRepo(url)
+	if err != nil {
+		return nil, err
+	}
+	if repo.Dataset {
+		return nil, invalidInputf("%s is a dataset, not a model", url).Hint("use hf://ORG/NAME")
+	}
+	locate := func(ctx context.Context, p *jobPreparer, spec *pb.JobSpec) (inference.StagedModel, string, error) {
+		model, err := p.locateHubModel(ctx, spec)
+		return model, repo.Name, err
+	}
+	return &modelSource{input: url, modelName: repo.ID(), locate: locate}, nil
+}
+
+// serveModel deploys a service that runs an installed inference engine on the model at url.
+func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineArgs []string) error {
+	ctx, flags := cmd.Context(), &o.spec
+	source, err := parseModelSource(url)
 	if err != nil {
 		return err
 	}
-	if repo.Dataset {
-		return invalidInputf("%s is a dataset, not a model", url).Hint("use hf://ORG/NAME")
-	}
-	flags.inputs = append([]string{servedModelDir + "=" + url}, flags.inputs...)
+	flags.inputs = append([]string{servedModelDir + "=" + source.input}, flags.inputs...)
 	cmd.Flags().Lookup("input").Changed = true
 	// The command is a placeholder until the engine is known.
 	spec, err := a.specFromCommandLine(cmd.Flags(), flags, []string{"true"})
@@ -50,15 +92,9 @@ func (a *app) serveHubModel(cmd *cobra.Command, o *serveFlags, url string, engin
 		return err
 	}
 	role, service := spec.Roles[0], spec.Service
-	if !cmd.Flags().Changed("name") {
-		spec.Name = jobspec.ServiceNameFromCommand([]string{"vllm", "serve", repo.Name})
-	}
 	if local := flags.projects[role]; flags.workdir == "" && flags.project.code == "" && flags.project.requirements == "" && !local.SelectsPackages() {
 		role.Workdir, local.Dir = "", ""
 		flags.projects[role] = local
-	}
-	if len(service.Models) == 0 {
-		service.Models = []string{repo.ID()}
 	}
 	s, err := a.openSession(ctx, &o.conn)
 	if err != nil {
@@ -67,7 +103,18 @@ func (a *app) serveHubModel(cmd *cobra.Command, o *serveFlags, url string, engin
 	defer s.close()
 	p := &jobPreparer{a: a, s: s, flags: flags, timeout: o.conn.timeout, waitForBuilds: true}
 	p.resolveQueue(ctx, spec)
-	if err := p.setModelCommand(ctx, spec, !cmd.Flags().Changed("gpus"), engineArgs); err != nil {
+	model, defaultName, err := source.locate(ctx, p, spec)
+	if err != nil {
+		return s.diagnoseError(err)
+	}
+	if !cmd.Flags().Changed("name") {
+		spec.Name = jobspec.ServiceNameFromCommand([]string{"vllm", "serve", defaultName})
+	}
+	if len(service.Models) == 0 {
+		service.Models = []string{cmp.Or(source.modelName, spec.Name)}
+	}
+	model.Names = service.Models
+	if err := p.setModelCommand(ctx, spec, url, model, !cmd.Flags().Changed("gpus"), engineArgs); err != nil {
 		return s.diagnoseError(err)
 	}
 	jobspec.ApplyDefaults(spec)
@@ -84,14 +131,24 @@ func (a *app) serveHubModel(cmd *cobra.Command, o *serveFlags, url string, engin
 	return a.deployServiceRevision(ctx, s, o, b, shown)
 }
 
-// setModelCommand selects an engine for the model in the service's first input, and sets the command. If
-// defaultGPU is true and the nodes have GPUs, each task gets one.
-func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, defaultGPU bool, engineArgs []string) error {
+// locateHubModel returns the place of the model in the service's first input, which is a hub repository.
+func (p *jobPreparer) locateHubModel(ctx context.Context, spec *pb.JobSpec) (inference.StagedModel, error) {
 	role, queue, input := spec.Roles[0], cmp.Or(spec.Queue, defaultQueueName), p.flags.imports[0]
 	remote, err := p.resolveImport(ctx, jobspec.QueueArtifactName(queue, input.Input.Artifact.Name), p.newInputFetch(spec, role, queue, input))
 	if err != nil {
-		return err
+		return inference.StagedModel{}, err
 	}
+	model := inference.StagedModel{Dir: servedModelDir, GGUFFile: remote.GgufFile}
+	if model.GGUFFile == "" {
+		model.Dir = path.Join(model.Dir, remote.GetHubSelection().GetDirectory())
+	}
+	return model, nil
+}
+
+// setModelCommand selects an engine for the model from url, and sets the command. If defaultGPU is true
+// and the nodes have GPUs, each task gets one.
+func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, url string, model inference.StagedModel, defaultGPU bool, engineArgs []string) (err error) {
+	role := spec.Roles[0]
 	if defaultGPU && role.Resources.Gpus == 0 {
 		callCtx, cancel := context.WithTimeout(ctx, p.timeout)
 		defer cancel()
@@ -103,13 +160,9 @@ func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, def
 			role.Resources.Gpus = 1
 		}
 	}
-	model := inference.StagedModel{Dir: servedModelDir, GGUFFile: remote.GgufFile, Names: spec.Service.Models}
-	if model.GGUFFile == "" {
-		model.Dir = path.Join(model.Dir, remote.GetHubSelection().GetDirectory())
-	}
 	engine, usable := spec.Service.Engine, model.Engines()
 	if engine != "" && !slices.Contains(usable, engine) {
-		return invalidInputf("llmos cannot start the engine %s for %s", engine, input.URL).Hint("use --engine %s, or pass the engine's command after -- and the model with --input", strings.Join(usable, " or "))
+		return invalidInputf("llmos cannot start the engine %s for %s", engine, url).Hint("use --engine %s, or pass the engine's command after -- and the model with --input", strings.Join(usable, " or "))
 	}
 	if engine == "" {
 		if engine, err = p.findEngine(ctx, spec, usable); err != nil {
@@ -117,7 +170,7 @@ func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, def
 		}
 	}
 	if engine == "" {
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the nodes have no inference engine for %s, which needs %s", input.URL, strings.Join(usable, " or ")).
+		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the nodes have no inference engine for %s, which needs %s", url, strings.Join(usable, " or ")).
 			Hint("install the engine on the nodes, select an image that has it with --image, or select the nodes that have it with --where")
 	}
 	role.Command, spec.Service.Traffic = model.Command(engine, role.Resources.Gpus, engineArgs), nil

@@ -16,7 +16,7 @@ var flagBySpecField = map[string]string{
 	"checkpoint": "--checkpoint", "checkpoint.path": "--checkpoint-path", "checkpoint.memory": "--checkpoint-memory", "resume": "--resume", "store": "--store", "reservation": "--reservation", "where": "--where", "within": "--within", "may": "--may",
 	"roles[0].count": "--tasks", "roles[0].env": "--env", "roles[0].workdir": "--workdir", "roles[0].user": "--user",
 	"roles[0].code": "--code", "roles[0].code_limit": "--code-limit", "roles[0].requirements": "--requirements", "roles[0].setup": "--setup",
-	"roles[0].inputs": "--input", "roles[0].extras": "--extras", "roles[0].dependency_groups": "--dependency-groups",
+	"roles[0].inputs": "--input", "roles[0].outputs": "--save", "roles[0].extras": "--extras", "roles[0].dependency_groups": "--dependency-groups",
 	"roles[0].grace": "--grace", "roles[0].stop_signal": "--stop-signal", "roles[0].command": "the command", "roles[0].resources.cpu": "--cpu", "roles[0].resources.memory": "--memory",
 	"roles[0].resources.disk": "--disk", "roles[0].image": "--image", "roles[0].mounts": "--mount", "roles[0].secrets": "--secret", "roles[0].args": "the command", "roles[0].driver": "--image",
 	"roles[0].resources.gpus": "--gpus", "roles[0].resources.gpu_share": "--gpu-share",

@@ -27,6 +27,7 @@ type specFlags struct {
 	mounts        []string
 	secrets       []string
 	inputs        []string
+	outputs       []string
 	env           []string
 	workdir       string
 	user          string
@@ -69,6 +70,7 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&s.mounts, "mount", nil, "mount a directory of the node into the container, given as `SOURCE[:TARGET][:ro]`, such as /datasets:/data:ro (repeatable)")
 	f.StringArrayVar(&s.secrets, "secret", nil, "provide a secret to the tasks as a file (repeatable); `NAME=SECRET` writes the secret SECRET to $LLMOS_SECRETS/NAME; to also set the environment variable NAME, use NAME=SECRET:env")
 	f.StringArrayVar(&s.inputs, "input", nil, "provide `[PATH=]SOURCE` to the tasks in $LLMOS_INPUTS (repeatable); SOURCE is an artifact, hf://ORG/NAME[/PATH], s3://BUCKET/PREFIX or a checkpoint JOB@STEP; the prefix artifact:// or checkpoint:// selects the meaning of NAME@NUMBER")
+	f.StringArrayVar(&s.outputs, "save", nil, "when the job succeeds, store a file or directory as an artifact version, given as `PATH[=ARTIFACT[:TAG]]` (repeatable); in a sweep, the best run gets the tag (default artifact: the job's name and the last element of PATH, such as train-out)")
 	f.StringArrayVarP(&s.env, "env", "e", nil, "set an environment variable in the tasks, given as `NAME=VALUE`; pass only NAME to copy the value from your shell (repeatable)")
 	f.StringVar(&s.workdir, "workdir", "", "run the tasks in the working directory `DIR` (default: your current directory, or the image's working directory with --image)")
 	s.project.addFlags(f)
@@ -134,7 +136,11 @@ func (s *specFlags) applyFlags(a *app, set changedFlags, spec *pb.JobSpec, roles
 	for _, role := range roles {
 		errs = mergeSpecErrors(errs, s.applyRoleFlags(a, set, role))
 	}
-	return append(errs, s.applyJobFlags(a, set, spec)...)
+	errs = append(errs, s.applyJobFlags(a, set, spec)...)
+	if set.Changed("save") {
+		setDefaultOutputNames(spec)
+	}
+	return errs
 }
 
 // applyJobFlags applies the flags that set a field of the whole job.

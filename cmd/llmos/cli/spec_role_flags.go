@@ -6,7 +6,10 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/proto/fault"
+	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/server/jobspec"
@@ -76,6 +79,7 @@ var roleFlags = []struct {
 	{name: "mount", apply: (*roleEditor).mergeMounts},
 	{name: "secret", apply: (*roleEditor).mergeSecrets},
 	{name: "input", apply: (*roleEditor).mergeInputs},
+	{name: "save", apply: (*roleEditor).mergeOutputs},
 	{name: "image", apply: func(e *roleEditor) { e.role.Image = e.flags.image }},
 	{name: "user", apply: func(e *roleEditor) { e.role.User = e.flags.user }},
 	{name: "workdir", apply: (*roleEditor).setWorkdir},
@@ -226,6 +230,46 @@ func (e *roleEditor) mergeInputs() {
 		e.flags.imports = append(e.flags.imports, imports...)
 	}
 	e.role.Inputs = mergeByKey(e.role.Inputs, inputs, target)
+}
+
+// mergeOutputs applies --save PATH[=ARTIFACT[:TAG]]. An output with the same path keeps the fields that
+// the flag does not set.
+func (e *roleEditor) mergeOutputs() {
+	source := func(out *pb.OutputSpec) string { return path.Clean(out.Path) }
+	var outputs []*pb.OutputSpec
+	for _, text := range e.flags.outputs {
+		file, artifact, isNamed := strings.Cut(text, "=")
+		out := &pb.OutputSpec{Path: file}
+		for _, old := range e.role.Outputs {
+			if source(old) == source(out) {
+				out = proto.CloneOf(old)
+			}
+		}
+		if isNamed {
+			if _, err := jobspec.ParseArtifact(artifact); err != nil {
+				e.record("outputs", err)
+				continue
+			}
+			out.Artifact, out.Tag, _ = strings.Cut(artifact, ":")
+		}
+		outputs = append(outputs, out)
+	}
+	e.role.Outputs = mergeByKey(e.role.Outputs, outputs, source)
+}
+
+// invalidArtifactCharsPattern matches the characters that an element of an artifact name cannot contain.
+var invalidArtifactCharsPattern = lazyregexp.New(`[^A-Za-z0-9._-]+`)
+
+// setDefaultOutputNames names each output without an artifact after the job and the output's path.
+func setDefaultOutputNames(spec *pb.JobSpec) {
+	for _, role := range spec.Roles {
+		job := cmp.Or(spec.Name, spec.GenerateName, jobspec.NameFromCommand(role.Command))
+		for _, out := range role.Outputs {
+			if out.Artifact == "" {
+				out.Artifact = invalidArtifactCharsPattern().ReplaceAllString(job+"-"+path.Base(out.Path), "_")
+			}
+		}
+	}
 }
 
 func (e *roleEditor) setWorkdir() {
