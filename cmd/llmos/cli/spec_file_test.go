@@ -63,6 +63,8 @@ var overrideCases = []overrideCase{
 	{"--input=a:v2 --input=c", plainJobFile, "inputs: ['a:v1', b]", "inputs: ['a:v2', b, c]"},
 	{"--input=d=new", "command: [train]\ninputs: [{artifact: @, path: d, shard: by-rank}]", "old", "new"},
 	{"--input=hf://org/model", "command: [ls, '${LLMOS_INPUTS}']\n@", "", "inputs: ['hf://org/model']"},
+	{"--save=out=new:best", "command: [train]\noutputs: [{path: out, size: 1Gi, @}]", "artifact: old", "artifact: new, tag: best"},
+	{"--save=runs/out", "name: tune\ncommand: [train]\n@", "", "outputs: [{path: runs/out, artifact: tune-out}]"},
 	{"--env=A=new -e C=3", plainJobFile, "env: {A: old, B: 2}", "env: {A: new, B: 2, C: 3}"},
 	{"--workdir=/new", evaluatedJobFile, "workdir: .", "workdir: /new"},
 	{"--workdir=.", evaluatedJobFile, "workdir: /old", "workdir: ."},
