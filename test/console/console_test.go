@@ -128,12 +128,21 @@ func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
 }
 
 func TestWebConsoleDiagnosesAndComparesRuns(t *testing.T) {
+	runScriptOnDevCluster(t, "runs")
+}
+
+func TestWebConsoleShowsModelsAndDatasets(t *testing.T) {
+	runScriptOnDevCluster(t, "artifacts")
+}
+
+// runScriptOnDevCluster runs a browser script against a new development cluster with 8 GPUs.
+func runScriptOnDevCluster(t *testing.T, script string) {
 	f := findBrowserTools(t)
 	t.Parallel()
 	clientDir := t.TempDir()
 	link := startAndReadLink(t, exec.Command(filepath.Join(f.bin, "llmos"), "dev", "--data-dir", t.TempDir(), "--client-dir", clientDir, "--devices", "8xH100-80GB",
 		"--listen", fixture.FreeAddr(t), "--agent-listen", fixture.FreeAddr(t), "--gateway", fixture.FreeAddr(t), "--console", fixture.FreeAddr(t)))
-	f.runBrowserScript(t, "runs", link, "PROJECT_DIR="+t.TempDir(), "LLMOS_CLIENT_DIR="+clientDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
+	f.runBrowserScript(t, script, link, "PROJECT_DIR="+t.TempDir(), "LLMOS_CLIENT_DIR="+clientDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 }
 
 func TestWebConsoleWorksInBrowserOnThreeServers(t *testing.T) {

@@ -3,6 +3,7 @@ import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
 import { type Refused, path } from './api';
+import { ChildJobs } from './child_jobs';
 import { count, plain, value, whole } from './format';
 import { type Live, type News, slowly, useLive } from './live';
 import { Failure, Missing, Text } from './parts';
@@ -12,6 +13,7 @@ import { useRunCurves } from './run_curves';
 import { drawnRuns, maxDrawnRuns, runMark, useLineStyles } from './run_selection';
 import { RunTable, bestValue } from './run_table';
 import type { Run, RunList } from './run_types';
+import type { Job } from './types';
 
 const goals = new Map([['min', 'METRIC_GOAL_MIN'], ['max', 'METRIC_GOAL_MAX']]);
 
@@ -93,11 +95,12 @@ function Runs({ list }: { list: RunList }): JSX.Element {
   </section>;
 }
 
-/** Compares the jobs of an array. It shows nothing if they have neither metrics nor parameters. */
-export function ArrayComparison({ id }: { id: string }): JSX.Element | null {
-  const { data, error } = useRuns([id]);
-  if (error && !isUnsupported(error)) return <Failure fault={error.fault} />;
-  return data && (data.metric || data.parameter_names.length > 0) ? <Runs list={data} /> : null;
+/** Compares the jobs of an array. It only lists them if they have neither metrics nor parameters. */
+export function ArrayRuns({ array }: { array: Job }): JSX.Element {
+  const { data, error } = useRuns([array.id]);
+  if (error) return <>{!isUnsupported(error) && <Failure fault={error.fault} />}<ChildJobs parent={array} /></>;
+  if (!data) return <Missing error={null} what="the runs" />;
+  return data.metric || data.parameter_names.length > 0 ? <Runs list={data} /> : <ChildJobs parent={array} />;
 }
 
 function SelectedJobs({ ids }: { ids: string[] }): JSX.Element {

@@ -5,7 +5,7 @@ import { useEffect, useRef } from 'preact/hooks';
 
 import { change, only, path } from './api';
 import { ChildJobs } from './child_jobs';
-import { ArrayComparison } from './comparison';
+import { ArrayRuns } from './comparison';
 import { Failures, ProblemText } from './diagnosis';
 import { ago, bytes, count, now, span, whole, word } from './format';
 import { isDiverged, shownState } from './health';
@@ -158,13 +158,13 @@ export function JobPage({ id }: { id: string }): JSX.Element {
     <Standing view={view} />
     {failures && <Failures view={view} />}
     <TrackerLinks view={view} />
-    {view.job.spec.array && <ArrayComparison id={view.job.id} />}
+    {view.job.spec.array && <ArrayRuns array={view.job} />}
     {service && <ServicePanel view={view} names={names} />}
     <OwnedServices ids={view.service_ids ?? []} />
     <Curves view={view} />
     <Evaluations view={view} />
     {view.tasks.length > 0 && <Ranks view={view} names={names} />}
-    {(view.job.spec.array || view.job.spec.cron) && <ChildJobs parent={view.job} />}
+    {view.job.spec.cron && <ChildJobs parent={view.job} />}
     <Timeline view={view} checkpoints={checkpoints} names={names} />
     <Checkpoints list={checkpoints} />
     <section><h2>Details</h2><JobSource spec={view.job.spec} /><Facts view={view} />

@@ -10,6 +10,8 @@ import './style.css';
 import './runs.css';
 import './overview.css';
 import { faultOf, session, signIn, signOut, signedOut } from './api';
+import { ArtifactPage } from './artifact';
+import { ArtifactsPage } from './artifacts';
 import { ComparePage } from './comparison';
 import { setClock, span } from './format';
 import { JobPage, showsService } from './job';
@@ -28,7 +30,7 @@ import { SignInPage, callbackPath } from './sign_in';
 import type { Status } from './types';
 import { User, currentUser } from './users';
 
-const pages: [path: string, name: string][] = [['/', 'Jobs'], ['/nodes', 'Nodes'], ['/queues', 'Queues'], ['/services', 'Services'], ['/overview', 'Overview'], ['/new', 'New job']];
+const pages: [path: string, name: string][] = [['/', 'Jobs'], ['/nodes', 'Nodes'], ['/queues', 'Queues'], ['/services', 'Services'], ['/artifacts', 'Models'], ['/overview', 'Overview'], ['/new', 'New job']];
 
 /** What is at the address, and its title. */
 function found(): { name: string; tab: string; page: JSX.Element } {
@@ -41,6 +43,8 @@ function found(): { name: string; tab: string; page: JSX.Element } {
   if (first === 'nodes') return { name: 'Nodes', tab: '/nodes', page: <NodesPage /> };
   if (first === 'queues') return { name: 'Queues', tab: '/queues', page: <QueuesPage /> };
   if (first === 'services') return { name: 'Services', tab: '/services', page: <ServicesPage /> };
+  if (first === 'artifacts' && id) return { name: id, tab: '/artifacts', page: <ArtifactPage key={id} name={id} /> };
+  if (first === 'artifacts') return { name: 'Models and datasets', tab: '/artifacts', page: <ArtifactsPage /> };
   if (first === 'overview') return { name: 'Overview', tab: '/overview', page: <OverviewPage /> };
   if (first === 'new') return { name: 'New job', tab: '/new', page: <NewPage /> };
   if (first === 'shell' && id) return { name: `${id}: shell`, tab: '/', page: <ShellPage key={id} id={id} /> };

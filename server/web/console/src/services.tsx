@@ -9,6 +9,7 @@ import { anyJob, status, useLive } from './live';
 import { ended, gpusText, isService, rolloutText, ownerOf, rowFields, stateOf, weightsText } from './model';
 import { Command, Filter, Missing, State, Text, propose, quoted } from './parts';
 import { chosen } from './route';
+import { ServedVersions } from './served_versions';
 import { ReplicaLogs, TrafficCharts } from './service_details';
 import type { JobView, Jobs } from './types';
 import { Message } from './users';
@@ -71,6 +72,7 @@ export function ServicePanel({ view, names }: { view: JobView; names: Map<string
     ['Replicas ready', `${service.ready} of ${wanted}`, service.ready < wanted], ['Requests per second', perSecond(service.requests_per_s), false], ['Tokens per second', perSecond(service.tokens_per_s), false],
     ['In-flight requests', whole(service.outstanding), false], ['Queued requests', whole(service.waiting), service.waiting > 0], ['Error rate (last minute)', `${(service.failed_share * 100).toFixed(1)}%`, service.failed_share > 0.01]] : [];
   return <>
+    <ServedVersions view={view} />
     <div class="figures">{figures.map(([name, text, bad]) => <div key={name} class={bad ? 'warn-text' : ''}><b>{text}</b> {name}</div>)}</div>
     <p class="faint sentence"><Message of={[weightsText(job), job.serving?.rollout === 'ROLLOUT_STATE_DONE' ? '' : job.serving?.reason, service?.next].filter(Boolean).join('; ')} /></p>
     {!ended(job) && <TrafficCharts id={job.id} />}

@@ -6,8 +6,11 @@ export interface Fault { kind: string; message: string; hint: string; field: str
 
 export interface Resources { cpu_milli: string; memory_bytes: string; gpus: number; gpu_share_milli: number; gpu_model: string }
 
+export interface ArtifactRef { name: string; version: string }
+
 export interface Role {
   name: string; count: number; count_min: number; command: string[]; args?: string[]; image: string; resources: Resources | null;
+  inputs?: { artifact: ArtifactRef; path: string; use: string }[];
 }
 
 export interface ServiceSpec { replicas_min: number; replicas_max: number; models: string[]; port: string; engine: string }
@@ -24,6 +27,8 @@ export interface ServiceStatus {
   owner?: { job_id: string; name: string } | null; weights?: WeightsStatus | null;
 }
 
+export interface ReplicaStatus { revision: string; ready: boolean; retire_ms: string; weights?: { loaded: { content: ArtifactRef | null } | null } | null }
+
 export interface EvaluationMetric { name: string; scores: { step: string; value: number; non_finite: string }[] }
 
 export interface Job {
@@ -31,7 +36,7 @@ export interface Job {
   id: string; spec: JobSpec; state: string; user: string; submitted_ms: string; started_ms: string; finished_ms: string;
   exit_code: number; reason: string; epoch: string; earlier_epochs?: string[]; retries_left: number; parent: string; copies: number;
   copies_unfinished: number; copies_failed: number; saved_ms: string; saved_step: string; preemptions: number;
-  serving: ServiceStatus | null; unkept: string; gpu_milli_ms: string; evaluates?: string;
+  serving: ServiceStatus | null; unkept: string; gpu_milli_ms: string; evaluates?: string; replica?: ReplicaStatus | null;
 }
 
 export interface Attempt {
@@ -62,7 +67,7 @@ export interface ServiceView {
   outstanding: number; waiting: number; requests_per_s: number; tokens_per_s: number; failed_share: number; ready: number; next: string;
 }
 
-export interface ReplicaView { job_id: string; state: string; status: { revision: string; ready: boolean } | null; reason: string; node_ids: string[]; epoch: string }
+export interface ReplicaView { job_id: string; state: string; status: ReplicaStatus | null; reason: string; node_ids: string[]; epoch: string }
 
 export interface JobView {
   job: Job; attempt: Attempt | null; tasks: Task[]; allocations: Allocation[]; progress: Progress[]; events: Event[]; index: string;
