@@ -9,11 +9,11 @@ import (
 
 	"google.golang.org/grpc"
 
-	"llmos/fsm/state"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobreport"
 	"llmos/server/jobspec"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
@@ -208,7 +208,7 @@ func listJobOutputs(job *pb.Job) (outputs []*pb.OutputSpec) {
 
 // inspectOutput finds the model in the newest version that a job published for an output.
 func (r storedModelResolver) inspectOutput(ctx context.Context, job *pb.Job, out *pb.OutputSpec) (*storedModel, error) {
-	name := state.OutputArtifactName(out, job.ArrayIndex, 0)
+	name := jobreport.FirstTaskArtifact(job, out)
 	list, err := r.listVersions(ctx, name)
 	if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 		return nil, err
