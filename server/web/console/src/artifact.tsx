@@ -25,11 +25,12 @@ function useProducerMetrics(versions: ArtifactVersion[]): Map<string, MetricSumm
   return new Map(data?.jobs.map((view) => [view.job.id, view.metrics]));
 }
 
+const metricOrder = (metric: Metric): number => (/loss|acc/i.test(metric.name) ? 0 : 1);
+
 /** Shows the last values of a job's metrics. Losses and accuracies come first. */
 function Metrics({ summary }: { summary: MetricSummary | null | undefined }): JSX.Element | null {
   if (!summary?.metrics.length) return null;
-  const order = (metric: Metric): number => (/loss|acc/i.test(metric.name) ? 0 : 1);
-  const shown = summary.metrics.toSorted((a, b) => order(a) - order(b)).slice(0, maxShownMetrics);
+  const shown = summary.metrics.toSorted((a, b) => metricOrder(a) - metricOrder(b)).slice(0, maxShownMetrics);
   const text = shown.map((metric) => `${metric.name} ${latestText(metric)}`).join(', ');
   return <div class="why"><Text of={text} /> at step {whole(Number(summary.step))}</div>;
 }
