@@ -143,6 +143,16 @@ func (s *Server) DryRunJob(ctx context.Context, spec *pb.JobSpec, user, serviceI
 	return plan, err
 }
 
+// DryRunReservation predicts which running jobs would overlap a new reservation.
+func (s *Server) DryRunReservation(ctx context.Context, r *pb.Reservation) (*pb.PlanReservationResponse, error) {
+	var plan *pb.PlanReservationResponse
+	err := s.dryRun(ctx, func(c *controller.Controller) func() {
+		run := c.PrepareReservationDryRun(r)
+		return func() { plan = run() }
+	})
+	return plan, err
+}
+
 // ExplainDryRunWithPools returns the explanation x of a dry run, corrected for the hosts that the node pools
 // can add.
 func (s *Server) ExplainDryRunWithPools(ctx context.Context, spec *pb.JobSpec, user string, x *pb.Explanation) (*pb.Explanation, error) {

@@ -20,8 +20,9 @@ const protoPackage = module + "/proto/llmos/v1"
 func TestProtoFieldsThatAreReadAreAlsoSet(t *testing.T) {
 	uses := protoFieldUses(t)
 	for _, field := range slices.Sorted(maps.Keys(uses.read)) {
-		// Clients of the HTTP API can set any field of a request.
-		if !uses.set[field] && !strings.Contains(field, "Request.") {
+		// Clients of the HTTP API can set any field of a request. The .proto files set the method options.
+		setElsewhere := strings.Contains(field, "Request.") || strings.HasPrefix(field, "MethodCall.")
+		if !uses.set[field] && !setElsewhere {
 			t.Errorf("%s reads %s, but no code outside tests sets that field", uses.read[field], field)
 		}
 	}

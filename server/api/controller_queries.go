@@ -33,6 +33,8 @@ type controllerQueries interface {
 	DryRunJob(ctx context.Context, spec *pb.JobSpec, user, serviceID string) (*pb.PlanJobResponse, error)
 	// ExplainDryRunWithPools corrects the explanation of a dry run for the hosts that node pools can add.
 	ExplainDryRunWithPools(ctx context.Context, spec *pb.JobSpec, user string, x *pb.Explanation) (*pb.Explanation, error)
+	// DryRunReservation predicts which running jobs would overlap a new reservation.
+	DryRunReservation(ctx context.Context, r *pb.Reservation) (*pb.PlanReservationResponse, error)
 	// QueueViews returns every queue with its allocated resources. Parents precede children, and
 	// siblings are sorted by name. Totals include the queue's descendants.
 	QueueViews(ctx context.Context) ([]*pb.QueueView, error)

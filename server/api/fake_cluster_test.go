@@ -431,3 +431,7 @@ func checkErrorKind(t *testing.T, action string, err error, kind pb.ErrorKind) {
 		t.Errorf("%s: the RPC returned %v, want an error of kind %v", action, err, kind)
 	}
 }
+
+func (*fakeBackend) DryRunReservation(context.Context, *pb.Reservation) (*pb.PlanReservationResponse, error) {
+	return &pb.PlanReservationResponse{}, nil
+}

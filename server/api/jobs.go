@@ -14,6 +14,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 	"llmos/server/jobreport"
+	"llmos/server/serviceupdate"
 )
 
 const (
@@ -36,6 +37,15 @@ type clusterService struct {
 // req.Update is set and a service with the same name is running, the spec becomes the service's
 // next revision.
 func (s *clusterService) SubmitJob(ctx context.Context, req *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
+	resp, err := s.commitJob(ctx, req)
+	if err != nil || !req.StopFirst {
+		return resp, err
+	}
+	return resp, serviceupdate.AcceptDowntime(ctx, handlerClient{s}, resp, nil)
+}
+
+// commitJob stores a job or a service's next revision. It stops no replicas.
+func (s *clusterService) commitJob(ctx context.Context, req *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 	if err := confineTaskSubmissions(ctx, s.b, req); err != nil {
 		return nil, err
 	}

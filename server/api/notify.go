@@ -29,7 +29,7 @@ type notifyService struct {
 
 // RegisterNotifyService registers NotifyService with s. The gRPC server must use the interceptors
 // returned by Interceptors.
-func RegisterNotifyService(s *grpc.Server, server SecretsBackend) {
+func RegisterNotifyService(s grpc.ServiceRegistrar, server SecretsBackend) {
 	pb.RegisterNotifyServiceServer(s, &notifyService{server: server})
 }
 

@@ -13,6 +13,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/auth"
 	"llmos/server/jobspec"
 )
 
@@ -55,6 +56,33 @@ func (s *clusterService) CreateReservation(ctx context.Context, req *pb.CreateRe
 	}
 	s.log.Info("reservation created", "name", r.Name, "user", r.User)
 	return &pb.CreateReservationResponse{Index: res.Index}, nil
+}
+
+// PlanReservation returns the running jobs that would overlap a reservation and that the caller may see.
+func (s *clusterService) PlanReservation(ctx context.Context, req *pb.PlanReservationRequest) (*pb.PlanReservationResponse, error) {
+	if err := jobspec.ValidateReservation(req.GetReservation()); err != nil {
+		return nil, err
+	}
+	st, err := s.b.ConsistentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r := proto.CloneOf(req.Reservation)
+	if err := resolveReservationNodes(st, r); err != nil {
+		return nil, err
+	}
+	plan, err := s.b.DryRunReservation(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	isVisible := auth.JobVisibilityFilter(ctx)
+	isHidden := func(id string) bool {
+		job := st.Job(id)
+		return job == nil || !isVisible(job)
+	}
+	plan.StoppedJobIds = slices.DeleteFunc(plan.StoppedJobIds, isHidden)
+	plan.StayingJobIds = slices.DeleteFunc(plan.StayingJobIds, isHidden)
+	return plan, nil
 }
 
 // resolveReservationNodes replaces the node names in r with IDs. It returns an error if r requests

@@ -51,7 +51,7 @@ type secretService struct {
 
 // RegisterSecretServices registers SecretService and SecretKeeper with s. The gRPC server must use
 // the interceptors returned by Interceptors.
-func RegisterSecretServices(s *grpc.Server, server SecretsBackend) {
+func RegisterSecretServices(s grpc.ServiceRegistrar, server SecretsBackend) {
 	v := &secretService{server: server}
 	pb.RegisterSecretServiceServer(s, v)
 	pb.RegisterSecretKeeperServer(s, v)

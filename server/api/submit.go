@@ -147,6 +147,10 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only a service can be updated, and this is a batch job").
 			Hint("submit the job without the update option").At("update", 0)
 	}
+	if req.GetStopFirst() && !req.GetUpdate() {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "stop_first applies only to a service update").
+			Hint("set update, or omit stop_first").At("stop_first", 0)
+	}
 	if keepReplicas {
 		inheritReplicaRange(st, req.Spec)
 	}

@@ -18,6 +18,7 @@ import (
 	"llmos/proto/rankaddr"
 	"llmos/proto/subjobs"
 	"llmos/server/auth"
+	"llmos/server/jobinput"
 	"llmos/server/jobspec"
 )
 
@@ -96,7 +97,7 @@ func (s *taskService) SubmitForTask(ctx context.Context, req *pb.SubmitForTaskRe
 		// The file name has no directory, because relative paths cannot be resolved on the server.
 		file, err := jobspec.ParseFile("the job file", state.JobName(a.job.Spec)+".yaml", req.File)
 		if err == nil {
-			err = file.RejectProjects()
+			err = cmp.Or(jobinput.CheckTaskImports(file.Imports()), file.RejectProjects())
 		}
 		if err != nil {
 			return nil, fault.From(err)

@@ -43,7 +43,7 @@ type auditService struct {
 
 // RegisterService registers AuditService with s. The gRPC server must use the interceptors returned
 // by api.Interceptors. members resolves a user name or an ID to member IDs.
-func RegisterService(s *grpc.Server, id string, log *Log, peers PeerServers, members func(who string) []string) {
+func RegisterService(s grpc.ServiceRegistrar, id string, log *Log, peers PeerServers, members func(who string) []string) {
 	pb.RegisterAuditServiceServer(s, &auditService{id: id, log: log, peers: peers, resolveMembers: members,
 		localSlots: make(chan struct{}, maxConcurrentListings+1), clusterSlots: make(chan struct{}, maxConcurrentListings)})
 }

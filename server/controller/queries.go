@@ -45,6 +45,18 @@ func (c *Controller) PrepareDryRun(spec *pb.JobSpec, user, serviceID string) fun
 	}
 }
 
+// PrepareReservationDryRun is like PrepareDryRun for a new reservation.
+func (c *Controller) PrepareReservationDryRun(r *pb.Reservation) func() *pb.PlanReservationResponse {
+	c.syncView()
+	snapshot := c.schedulerSnapshot(nil)
+	policy := c.schedulerPolicy()
+	reservation := c.guard.ConstrainReservation(c.st, toSchedulerReservation(r))
+	return func() *pb.PlanReservationResponse {
+		found := scheduler.PredictReservationConflicts(snapshot, policy, reservation)
+		return &pb.PlanReservationResponse{StoppedJobIds: found.Stopped, StayingJobIds: found.Staying, StopMs: found.StopMS}
+	}
+}
+
 // dryRunInput returns the job for spec, and the input of a pass in which that job is pending.
 func (c *Controller) dryRunInput(spec *pb.JobSpec, user string) (scheduler.Job, scheduler.Snapshot, scheduler.Policy) {
 	c.syncView()

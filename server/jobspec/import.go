@@ -11,8 +11,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// This file handles inputs that name a URL. The URL is not part of the job spec. The CLI imports the
-// content, and points the input at the resulting artifact version before it submits the job.
+// This file handles inputs that name a URL. The URL is not part of the job spec. Package jobinput
+// imports the content, and points the input at the resulting artifact version before the submission.
 
 // maxImportNameBytes leaves space for the queue in the name of an import's artifact.
 const maxImportNameBytes = 80

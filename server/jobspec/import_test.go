@@ -1,9 +1,6 @@
 package jobspec
 
-import (
-	"strings"
-	"testing"
-)
+import "testing"
 
 func TestURLInputGetsAnArtifactNameAndAPath(t *testing.T) {
 	for text, want := range map[string]string{
@@ -29,7 +26,7 @@ func TestURLInputIsRejectedWithoutTheCLI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := f.RejectProjects(); err == nil || !strings.Contains(err.Error(), "only the llmos command can import") {
-		t.Errorf("RejectProjects() = %v, want an error that only the llmos command can import", err)
+	if err := f.RejectProjects(); err != nil {
+		t.Errorf("RejectProjects() = %v, want no error for a file with imports", err)
 	}
 }

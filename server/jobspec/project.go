@@ -102,13 +102,6 @@ func (f *File) SetProject(r *pb.RoleSpec, p Project) { *f.d.project(r) = p }
 
 // RejectProjects returns an error if the file has a field that only the CLI can apply.
 func (f *File) RejectProjects() error {
-	if slices.ContainsFunc(f.d.imports, Import.IsCheckpoint) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only the llmos command can use a checkpoint as an input").Hint("submit the job with llmos run or llmos serve")
-	}
-	if slices.ContainsFunc(f.d.imports, func(m Import) bool { return !m.IsArtifact() }) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only the llmos command can import an hf:// or s3:// input").
-			Hint("submit the job with llmos run or llmos serve, or import the data with llmos data push --from and use the artifact")
-	}
 	for _, r := range subjobs.Roles(f.Spec) {
 		if p := f.Project(r); p.Code == CodeUpload || p.NamesDependencies() {
 			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the fields setup, requirements and code: upload need files from your machine").

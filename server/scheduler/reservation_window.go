@@ -36,6 +36,14 @@ func (w *reservationWindow) displayName() string {
 // applyReservationWindows closes reserved nodes to jobs that would overlap a window, and evicts
 // running attempts that would overlap.
 func (sp *schedulingPass) applyReservationWindows() {
+	sp.selectReservationWindows()
+	for _, w := range sp.windows {
+		sp.evictForWindow(w)
+	}
+}
+
+// selectReservationWindows selects and closes the nodes of each current or future reservation.
+func (sp *schedulingPass) selectReservationWindows() {
 	var upcoming []*Reservation
 	for i := range sp.snapshot.Reservations {
 		if v := &sp.snapshot.Reservations[i]; v.EndMS > sp.snapshot.NowMS {
@@ -54,9 +62,6 @@ func (sp *schedulingPass) applyReservationWindows() {
 		w.hold = &backfillReservation{bindsFromMS: max(1, v.StartMS), endMS: v.EndMS, closedNodes: w.nodes, window: w}
 		sp.windows = append(sp.windows, w)
 		sp.addReservation(w.hold)
-	}
-	for _, w := range sp.windows {
-		sp.evictForWindow(w)
 	}
 }
 
@@ -154,21 +159,33 @@ func (sp *schedulingPass) nodeOccupancy() map[int32]nodeOccupation {
 }
 
 // evictForWindow evicts the attempts that would overlap a window that starts soon or has started.
-// Non-preemptible attempts are evicted only for maintenance, because the node goes down regardless.
 func (sp *schedulingPass) evictForWindow(w *reservationWindow) {
 	if w.StartMS-sp.snapshot.NowMS > reservationDrainLeadMS {
 		return
 	}
 	for i := range sp.snapshot.Running {
 		run := &sp.snapshot.Running[i]
-		if run.Ending || run.NoPreempt && !w.Maintenance || sp.stopped[run.JobID] || sp.mayUseWindow(w, run.Reservation, run.Queue) ||
-			expectedReleaseTime(run, sp.snapshot.NowMS) <= w.StartMS || !sp.runsOnAnyNode(run, w.nodes) {
+		if sp.stopped[run.JobID] || !w.mayEvict(run) || !sp.overlapsWindow(w, run) {
 			continue
 		}
 		sp.markStopping(i)
 		sp.plan.Evictions = append(sp.plan.Evictions, Eviction{JobID: run.JobID, Epoch: run.Epoch, Kind: EvictDrain,
 			Reason: fmt.Sprintf("the job's node is reserved for %s from %s", w.displayName(), humanize.TimeOfDay(w.StartMS, sp.snapshot.NowMS))})
 	}
+}
+
+// mayEvict reports whether w may stop an attempt that overlaps it.
+// Non-preemptible attempts are evicted only for maintenance, because the node goes down regardless.
+func (w *reservationWindow) mayEvict(run *RunningAttempt) bool {
+	return !run.NoPreempt || w.Maintenance
+}
+
+// overlapsWindow reports whether an attempt from outside w is expected to use w's nodes when w starts.
+func (sp *schedulingPass) overlapsWindow(w *reservationWindow, run *RunningAttempt) bool {
+	if run.Ending || sp.mayUseWindow(w, run.Reservation, run.Queue) {
+		return false
+	}
+	return expectedReleaseTime(run, sp.snapshot.NowMS) > w.StartMS && sp.runsOnAnyNode(run, w.nodes)
 }
 
 func (sp *schedulingPass) runsOnAnyNode(run *RunningAttempt, nodes []int32) bool {

@@ -189,6 +189,9 @@ func unmarshalBody(body []byte, m proto.Message) error {
 		line, _ := strconv.Atoi(found[1]) // 0 if the error has no position
 		f = invalidf("cannot parse the request body: %s", found[2]).At("", line)
 	}
+	if _, isSecret := m.(*pb.SetSecretRequest); isSecret { // the parser's error can quote the value
+		return invalidf("cannot parse the request body").Hint(`send {"queue": "QUEUE", "value": "VALUE"}, with the value encoded in base64`)
+	}
 	f.Hint("send JSON that matches the %s schema in %s/openapi.json, or send a job file with Content-Type: %s", m.ProtoReflect().Descriptor().Name(), apiPrefix, contentTypeYAML)
 	if name := unknownFieldPattern().FindStringSubmatch(err.Error()); name != nil {
 		f.Fault.Field = name[1]

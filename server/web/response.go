@@ -101,11 +101,6 @@ func writeJSON(w http.ResponseWriter, status int, body []byte) {
 	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
 }
 
-// longRunningRPCs are the methods that wait for a node or another server and therefore use
-// longCallTimeout.
-var longRunningRPCs = map[string]bool{pb.ClusterService_DivideGPU_FullMethodName: true, pb.ClusterService_RemoveServer_FullMethodName: true,
-	pb.ClusterService_TestNode_FullMethodName: true}
-
 // serveRoute handles a request by calling the route's RPC method.
 func (ah *apiHandler) serveRoute(w http.ResponseWriter, r *http.Request, at *route) {
 	a := &apiRequest{Request: r, route: at}
@@ -129,7 +124,7 @@ func (ah *apiHandler) serveRoute(w http.ResponseWriter, r *http.Request, at *rou
 		}}
 	}
 	limit := callTimeout
-	if longRunningRPCs[at.fullMethod] {
+	if at.isLongRunning() || a.isJobFile {
 		limit = longCallTimeout
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 	}
@@ -160,19 +155,34 @@ func (ah *apiHandler) callUnary(ctx context.Context, a *apiRequest) (proto.Messa
 		return ah.services.CallUnary(ctx, a.route.fullMethod, a.populateMessage)
 	}
 	var request proto.Message
+	var report importWarnings
 	decode := func() error {
-		select {
-		case ah.parseSlots <- struct{}{}:
-			defer func() { <-ah.parseSlots }()
-			return a.populateMessage(request)
-		case <-ctx.Done():
-			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the server is busy parsing other job files").Hint("retry the request later")
+		if err := ah.parseInSlot(ctx, a, request); err != nil {
+			return err
 		}
+		return ah.resolveInputs(ctx, a, &report)
 	}
-	return ah.services.CallUnary(auth.WithDeferredDecode(ctx, decode), a.route.fullMethod, func(m proto.Message) error {
+	resp, err := ah.services.CallUnary(auth.WithDeferredDecode(ctx, decode), a.route.fullMethod, func(m proto.Message) error {
 		request = m
 		return nil
 	})
+	if submitted, ok := resp.(*pb.SubmitJobResponse); ok {
+		submitted.Warnings = append(submitted.Warnings, report.warnings...)
+	}
+	return resp, err
+}
+
+// parseInSlot waits for a free parse slot, and fills request from a job file.
+func (ah *apiHandler) parseInSlot(ctx context.Context, a *apiRequest, request proto.Message) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	select {
+	case ah.parseSlots <- struct{}{}:
+		defer func() { <-ah.parseSlots }()
+		return a.populateMessage(request)
+	case <-ctx.Done():
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the server is busy parsing other job files").Hint("retry the request later")
+	}
 }
 
 // respondIfNotModified sets an ETag computed from body. If the client already has that ETag, it

@@ -95,6 +95,12 @@ func (r *route) pathParams() (names []string) {
 // acceptsJobFile reports whether the request body may be a job file instead of JSON.
 func (r *route) acceptsJobFile() bool { return r.hasBody && takesJobFile(r.rpc.Input()) }
 
+// isLongRunning reports whether the route's RPC may take minutes.
+func (r *route) isLongRunning() bool {
+	call, _ := proto.GetExtension(r.rpc.Options(), pb.E_Call).(*pb.MethodCall)
+	return call.GetTimeout() == pb.MethodCall_LONG
+}
+
 // isLogStream reports whether the route responds with task logs.
 func (r *route) isLogStream() bool { return r.fullMethod == pb.ClusterService_ReadLogs_FullMethodName }
 
@@ -127,10 +133,10 @@ func (ah *apiHandler) registerRoutes() {
 		})
 	}
 	ah.mux.HandleFunc("GET "+apiPrefix+"/openapi.json", ah.serveOpenAPI)
-	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/ranks/{rank}", ah.serveExec)
-	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/outputs/{artifact...}", ah.serveJobOutput)
-	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/file", ah.serveJobFile)
-	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/users:names", ah.serveUserNames)
+	for _, custom := range customRoutes {
+		pattern, _ := (&route{method: http.MethodGet, path: apiPrefix + custom.path}).muxPattern()
+		ah.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { custom.serve(ah, w, r) })
+	}
 }
 
 // serveNotFound responds with 404, or with 405 if only the HTTP method is wrong. The hint lists

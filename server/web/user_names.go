@@ -13,7 +13,6 @@ import (
 )
 
 // serveUserNames serves the names of the users in the name_ids parameter, and the caller's user ID.
-// ListPeople has no HTTP annotation, and this route exposes only its name lookup.
 func (ah *apiHandler) serveUserNames(w http.ResponseWriter, r *http.Request) {
 	ids := r.URL.Query()["name_ids"]
 	if len(ids) == 0 || slices.ContainsFunc(ids, func(id string) bool { return !utf8.ValidString(id) }) {

@@ -1,5 +1,5 @@
 // Package web serves the public API as HTTP and JSON under /api/v1, on the same port as gRPC. The
-// HTTP annotations in api.proto define the routes and the OpenAPI document. LocalInvoker passes
+// HTTP annotations of the RPCs define the routes and the OpenAPI document. LocalInvoker passes
 // each request to the gRPC handler through the same interceptors, so authorization, forwarding and
 // auditing are identical for both protocols.
 //
@@ -28,7 +28,7 @@ const (
 	idleTimeout           = 2 * time.Minute  // between two requests on a connection
 	writeTimeout          = 30 * time.Second // how long a client may leave response data unread
 	callTimeout           = 30 * time.Second // for a unary call
-	longCallTimeout       = 10 * time.Minute // for the calls in longRunningRPCs
+	longCallTimeout       = 10 * time.Minute // for long-running RPCs, and for job files, whose inputs may need a download
 	pageLoadGrace         = 10 * time.Second // how long an unauthenticated client may reuse an HTTP/2 connection
 	maxHeaderBytes        = 32 << 10
 	maxBodyBytes          = 4 << 20         // per request; larger than any valid job

@@ -113,7 +113,12 @@ func (fakeLeader) SessionKey() []byte                   { return DeriveSessionKe
 func newTestHandler(c *fakeClusterService) http.Handler {
 	services := &LocalInvoker{}
 	services.AddInterceptors(c.interceptUnary, c.interceptStream)
-	pb.RegisterClusterServiceServer(services.TeeRegistrar(grpc.NewServer()), c)
+	registrar := services.TeeRegistrar(grpc.NewServer())
+	pb.RegisterClusterServiceServer(registrar, c)
+	pb.RegisterAccessServiceServer(registrar, pb.UnimplementedAccessServiceServer{})
+	pb.RegisterAuditServiceServer(registrar, pb.UnimplementedAuditServiceServer{})
+	pb.RegisterNotifyServiceServer(registrar, pb.UnimplementedNotifyServiceServer{})
+	pb.RegisterSecretServiceServer(registrar, pb.UnimplementedSecretServiceServer{})
 	return newHandler(services, fakeLeader{fsm.New()})
 }
 

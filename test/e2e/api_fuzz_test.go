@@ -51,6 +51,9 @@ func TestFuzzedAPIRequestsCauseNoServerError(t *testing.T) {
 		all.Go(func() {
 			for ctx.Err() == nil {
 				r := from.Next()
+				if isUnsafeToFuzz(r) {
+					continue
+				}
 				status, output, err := w.send(ctx, r)
 				if err != nil {
 					t.Errorf("%s %s failed: %v", r.Method, r.Path, err)
@@ -70,6 +73,13 @@ func TestFuzzedAPIRequestsCauseNoServerError(t *testing.T) {
 	if status, output := w.do("GET", "/api/v1/status", ""); status != 200 {
 		t.Errorf("GET /api/v1/status after the random requests returned %d %s, want 200", status, output)
 	}
+}
+
+// isUnsafeToFuzz reports whether r could lock the test out of the cluster, or could configure a random
+// host as an identity provider or a receiver of notifications.
+func isUnsafeToFuzz(r apifuzz.Request) bool {
+	path := strings.TrimPrefix(r.Path, "/api/v1/")
+	return r.Method != http.MethodGet && (strings.HasPrefix(path, "access") || strings.HasPrefix(path, "notifications/settings"))
 }
 
 // send returns the status code and the start of the response body. The status is 0 if the request

@@ -98,10 +98,16 @@ func newHTTPAPIClient(t *testing.T, c *testCluster, addr string) *httpAPIClient 
 
 func (w *httpAPIClient) do(method, path, body string) (statusCode int, responseBody []byte) {
 	w.t.Helper()
+	return w.doWithHeader(method, path, body, http.Header{})
+}
+
+func (w *httpAPIClient) doWithHeader(method, path, body string, header http.Header) (statusCode int, responseBody []byte) {
+	w.t.Helper()
 	req, err := http.NewRequest(method, "https://"+w.addr+path, strings.NewReader(body))
 	if err != nil {
 		w.t.Fatal(err)
 	}
+	req.Header = header
 	resp, err := w.client.Do(req)
 	if err != nil {
 		w.t.Fatal(err)
@@ -209,6 +215,26 @@ var apiRequests = []struct {
 	{"FetchContent", apiRequest{"", "", `{}`, 404}},
 	{"ListTransfers", apiRequest{"", "", "", 200}},
 	{"CheckSecurity", apiRequest{"", "", "", 200}},
+	{"RollbackService", apiRequest{"seen-1", "", `{}`, 400}},
+	{"PlanReservation", apiRequest{"", "", `{"reservation": {"name": "r"}}`, 400}},
+	{"ListPeople", apiRequest{"", "", "", 200}},
+	{"GetAccess", apiRequest{"", "", "", 200}},
+	{"SetAccess", apiRequest{"", "", `{"dry_run": true}`, 400}},
+	{"SetRole", apiRequest{"", "", `{"change": {"person": "nobody", "queue": "vision"}}`, 404}},
+	{"RevokeAccess", apiRequest{"nobody", "", `{}`, 404}},
+	{"ListCredentials", apiRequest{"", "", "", 200}},
+	{"RevokeCredential", apiRequest{"nothing", "", "", 404}},
+	{"CloseAccess", apiRequest{"", "", `{"dry_run": true}`, 200}},
+	{"GiveJob", apiRequest{"nothing", "", `{"person": "nobody"}`, 404}},
+	{"SetSecret", apiRequest{"token", "", `{"queue": "nowhere", "value": "dmFsdWU="}`, 404}},
+	{"ListSecrets", apiRequest{"", "", "", 200}},
+	{"RemoveSecret", apiRequest{"token", "", "", 404}},
+	{"SetNotifySettings", apiRequest{"", "", `{"remove_smtp": true}`, 200}},
+	{"AddDestination", apiRequest{"", "", `{}`, 400}},
+	{"ListDestinations", apiRequest{"", "", "", 200}},
+	{"TestDestination", apiRequest{"nothing", "", `{}`, 404}},
+	{"RemoveDestination", apiRequest{"nothing", "", "", 404}},
+	{"ListAudit", apiRequest{"", "", "", 200}},
 	{"HoldUpgrade", apiRequest{"", "", `{"release": true}`, 200}},
 	{"FinishUpgrade", apiRequest{"", "", `{}`, 200}},
 	{"RemoveServer", apiRequest{"nowhere", "", `{}`, 404}},
@@ -272,6 +298,12 @@ func TestHTTPAPIMatchesOpenAPIAndGRPC(t *testing.T) {
 			}
 			continue
 		}
+		if r.operation == "ListAudit" { // the order of the servers depends on the server that responds
+			for line := range bytes.Lines(body) {
+				schemas.validate(schema, line)
+			}
+			continue
+		}
 		for again := maxCompareRetries; ; again-- {
 			last := ""
 			for line := range bytes.Lines(body) {
@@ -298,11 +330,14 @@ func TestHTTPAPIMatchesOpenAPIAndGRPC(t *testing.T) {
 
 func findMethod(t *testing.T, name string) protoreflect.MethodDescriptor {
 	t.Helper()
-	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName("llmos.v1.ClusterService." + name))
-	if err != nil {
-		t.Fatal(err)
+	for _, service := range []string{"Cluster", "Access", "Audit", "Notify", "Secret"} {
+		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName("llmos.v1." + service + "Service." + name))
+		if err == nil {
+			return d.(protoreflect.MethodDescriptor)
+		}
 	}
-	return d.(protoreflect.MethodDescriptor)
+	t.Fatalf("no service has the method %s", name)
+	return nil
 }
 
 // schemaValidator validates responses against strict versions of the OpenAPI schemas, which reject
@@ -377,8 +412,8 @@ func callGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflec
 	if m.Name() == "ReadLogs" {
 		req.Set(m.Input().Fields().ByName("rank"), protoreflect.ValueOfInt32(-1))
 	}
-	if r.pathParam != "" { // the path parameter is the request's first field
-		req.Set(cmp.Or(m.Input().Fields().ByNumber(1), m.Input().Fields().Get(0)), protoreflect.ValueOfString(r.pathParam))
+	if r.pathParam != "" { // the path parameter is the request's name or first field
+		req.Set(cmp.Or(m.Input().Fields().ByName("name"), m.Input().Fields().ByNumber(1), m.Input().Fields().Get(0)), protoreflect.ValueOfString(r.pathParam))
 	}
 	name, output := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()), ""
 	show := func() {

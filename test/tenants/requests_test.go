@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/grpc"
@@ -50,7 +51,9 @@ func validRequestsForRedObjects(node string) map[string]proto.Message {
 
 		"ListNodes": &pb.ListNodesRequest{Node: node, Detail: true}, "GetStatus": &pb.GetStatusRequest{Events: true}, "ListQueues": &pb.ListQueuesRequest{},
 		"SetQueues": &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red/lab", Parent: "red", Weight: 1}}}, "ListUsage": &pb.ListUsageRequest{},
-		"ListPools": &pb.ListPoolsRequest{}, "ListReservations": &pb.ListReservationsRequest{}, "GetSchedulerConfig": &pb.GetSchedulerConfigRequest{}, "ListTransfers": &pb.ListTransfersRequest{},
+		"RollbackService": &pb.RollbackServiceRequest{JobId: "older"},
+		"PlanReservation": &pb.PlanReservationRequest{Reservation: &pb.Reservation{Name: "all", Nodes: 1, StartMs: time.Now().UnixMilli(), EndMs: time.Now().Add(time.Hour).UnixMilli()}},
+		"ListPools":       &pb.ListPoolsRequest{}, "ListReservations": &pb.ListReservationsRequest{}, "GetSchedulerConfig": &pb.GetSchedulerConfigRequest{}, "ListTransfers": &pb.ListTransfersRequest{},
 
 		"ListArtifacts": &pb.ListArtifactsRequest{}, "ReadContent": &pb.ReadContentRequest{Artifact: own, Manifest: true, Chunks: &pb.ContentRanges{Ranges: []*pb.ContentRange{{To: 1}}}},
 		"ResolveInput":   &pb.ResolveInputRequest{Queue: "red", Artifact: &pb.ArtifactRef{Name: "wide", Version: 1}},
@@ -93,6 +96,7 @@ var endlessRPCs = []string{"WatchJob", "WatchChanges"}
 var extraRoutes = map[string][]string{
 	"/api/v1/jobs/{job_id}/outputs/{artifact}": {"/api/v1/jobs/export/outputs/weights", "/api/v1/jobs/done/outputs/weights"},
 	"/api/v1/jobs/{job_id}/ranks/{rank}":       {"/api/v1/jobs/work/ranks/0"},
+	"/api/v1/usage:csv":                        {"/api/v1/usage:csv", "/api/v1/usage:csv?queue=blue"},
 }
 
 var allMethods = sync.OnceValue(func() map[string]protoreflect.MethodDescriptor {

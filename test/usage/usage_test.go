@@ -149,7 +149,7 @@ func checkReport(t *testing.T, c *fixture.Cluster) {
 	if err == nil {
 		t.Error("a report with missing prices succeeded")
 	}
-	checkMatch(t, string(out), "there is no price for idle-8GB and silent-8GB")
+	checkMatch(t, string(out), "there is no price for idle-8GB, silent-8GB")
 	out, err = c.Command(c.Ctx, "queue", "usage", "--price", "1", "--price", "other=2").CombinedOutput()
 	c.Must(err)
 	checkMatch(t, string(out), `the price for "other" was not used`)

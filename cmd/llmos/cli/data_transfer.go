@@ -323,6 +323,13 @@ func (b *transferProgressBar) update(p clienttransfer.Progress) {
 	b.setText(formatTransferProgress(p, took))
 }
 
+// restart makes the next update the start of a new transfer.
+func (b *transferProgressBar) restart() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.startTime = time.Time{}
+}
+
 // readCounter returns a function that adds to the shown number of bytes that were read from disk.
 func (b *transferProgressBar) readCounter() func(bytes int64) {
 	var read atomic.Int64

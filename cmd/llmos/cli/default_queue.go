@@ -10,7 +10,7 @@ import (
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/auth"
+	"llmos/server/jobinput"
 )
 
 // This file selects the queue of a job that names none. The context's default queue comes first. If
@@ -31,15 +31,7 @@ func (s *session) defaultQueue(ctx context.Context) (string, error) {
 	if queue := s.contextQueue(); queue != "" || s.taskSocket != "" {
 		return queue, nil
 	}
-	users, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{})
-	if err != nil {
-		return "", err
-	}
-	i := slices.IndexFunc(users.People, func(v *pb.PersonView) bool { return v.GetPerson().GetId() == users.Caller })
-	if i < 0 {
-		return "", nil
-	}
-	return auth.OnlyQueue(users.People[i].Roles), nil
+	return jobinput.DefaultQueue(ctx, s)
 }
 
 // resolveQueue sets an empty spec.Queue to the user's default queue. A job that uploads files needs

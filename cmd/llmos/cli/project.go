@@ -24,6 +24,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
+	"llmos/server/jobinput"
 	"llmos/server/jobspec"
 )
 
@@ -108,7 +109,9 @@ type jobPreparer struct {
 	warnings  []string                              // already printed
 	inspected map[string]*pb.InspectWorkdirResponse // by request, without the probe
 	projects  map[string]*localProject              // by request
-	imported  map[string]*pb.ArtifactRef            // by request
+
+	resolver  *jobinput.Resolver // see inputResolver
+	importBar *transferProgressBar
 
 	sharedGitStates map[string]gitState // by directory
 	roles           map[*pb.RoleSpec]preparedRole

@@ -174,7 +174,7 @@ func (r *environmentRequest) checkInputs(ctx context.Context, key string, record
 // findEnvironment returns the caller's environment with the given name, or else the caller's unfinished build.
 func (p *jobPreparer) findEnvironment(ctx context.Context, r *environmentRequest, name string) (*pb.ResolveInputResponse, error) {
 	req := &pb.ResolveInputRequest{Queue: r.queue(), Artifact: &pb.ArtifactRef{Name: name}, Use: pb.InputUse_INPUT_USE_ENVIRONMENT, UnixUser: r.role.User}
-	return p.resolveInput(ctx, req, r.nodes.GetCaller())
+	return p.inputResolver().ResolveName(ctx, req, r.nodes.GetCaller())
 }
 
 // findOrStartBuild returns a valid environment. If none exists, ref has only a name, and build is the ID of

@@ -82,9 +82,9 @@ func TestResolveInputFallsBackOnOlderServer(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			got, err := newStubPreparer(t, responses, failures).resolveInput(t.Context(), req, "u-1")
+			got, err := newStubPreparer(t, responses, failures).inputResolver().ResolveName(t.Context(), req, "u-1")
 			if err != nil || !proto.Equal(got, want) {
-				t.Errorf("resolveInput() = {%v}, %v; want {%v}", got, err, want)
+				t.Errorf("ResolveName() = {%v}, %v; want {%v}", got, err, want)
 			}
 		})
 	}
@@ -98,9 +98,9 @@ func TestResolveInputReturnsServerErrors(t *testing.T) {
 		"older server":   {"ResolveInput": grpcstatus.Error(codes.Unimplemented, "unknown method"), "ListArtifacts": rejection},
 	} {
 		req := &pb.ResolveInputRequest{Queue: "red", Artifact: &pb.ArtifactRef{Name: "train", Version: 2}}
-		got, err := newStubPreparer(t, nil, failures).resolveInput(t.Context(), req, "u-1")
+		got, err := newStubPreparer(t, nil, failures).inputResolver().ResolveName(t.Context(), req, "u-1")
 		if err == nil || !proto.Equal(fault.From(err).Fault, rejection.Fault) {
-			t.Errorf("%s: resolveInput() = {%v}, %v; want the error %v", name, got, err, rejection)
+			t.Errorf("%s: ResolveName() = {%v}, %v; want the error %v", name, got, err, rejection)
 		}
 	}
 }

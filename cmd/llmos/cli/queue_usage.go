@@ -8,12 +8,10 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/usagereport"
 )
 
-const (
-	millisPerDay  = 24 * 60 * 60 * 1000
-	milliMSInHour = 1000 * 60 * 60 * 1000 // one device-hour, in milli-device milliseconds
-)
+const millisPerDay = 24 * 60 * 60 * 1000
 
 // usagePeriodFlags holds the flags that select the days of a usage report.
 type usagePeriodFlags struct {
@@ -48,7 +46,7 @@ updated every 5 minutes. Dates are in UTC. JSON output contains the daily record
 			if f.json && len(by)+len(prices) > 0 {
 				return invalidInputf("--by and --price cannot be used with -o json, which prints the daily records").Hint("use -o csv")
 			}
-			layout, err := parseUsageLayout(by, prices)
+			layout, err := usagereport.ParseLayout(by, prices)
 			if err != nil {
 				return err
 			}
@@ -57,17 +55,17 @@ updated every 5 minutes. Dates are in UTC. JSON output contains the daily record
 				if err != nil {
 					return err
 				}
-				if err := layout.prices.checkComplete(resp.Days); err != nil {
+				if err := layout.Prices.CheckComplete(resp.Days); err != nil {
 					return err
 				}
 				return a.printResult(&f, resp, func() {
 					replaceUserIDs(ctx, s, resp.Days, func(d *pb.UsageDay) *string { return &d.User })
 					if f.csv {
-						a.printData("%s", formatUsageCSV(resp.Days, layout))
+						a.printData("%s", usagereport.CSV(resp.Days, layout))
 					} else {
 						a.showQueueUsage(resp.Days, layout)
 					}
-					for _, model := range layout.prices.unusedModels(resp.Days) {
+					for _, model := range layout.Prices.UnusedModels(resp.Days) {
 						a.eprintf("note: the price for %s was not used, because the report has no GPU of that model\n", fault.Quoted(model))
 					}
 				})
@@ -132,7 +130,3 @@ func parseUsageDate(flag, text string) (int64, error) {
 
 // dayNumber returns the number of days since 1970-01-01 UTC.
 func dayNumber(t time.Time) int64 { return t.UnixMilli() / millisPerDay }
-
-func formatDayNumber(day int64) string {
-	return time.UnixMilli(day * millisPerDay).UTC().Format(time.DateOnly)
-}

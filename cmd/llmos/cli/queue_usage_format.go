@@ -1,100 +1,97 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/csv"
 	"fmt"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/usagereport"
 )
 
-func (a *app) showQueueUsage(days []*pb.UsageDay, l usageLayout) {
+func (a *app) showQueueUsage(days []*pb.UsageDay, l usagereport.Layout) {
 	if len(days) == 0 {
 		a.eprintf("no usage has been recorded in this period\n")
 		return
 	}
 	a.printTable(queueUsageTable(days, l))
-	a.eprintf("usage from %s to %s (UTC)\n", formatDayNumber(days[0].Day), formatDayNumber(days[len(days)-1].Day))
+	a.eprintf("usage from %s to %s (UTC)\n", usagereport.FormatDay(days[0].Day), usagereport.FormatDay(days[len(days)-1].Day))
 }
 
 // usageColumn is a column of values in the usage table.
 type usageColumn struct {
 	header string
-	format func(*usageSum) string
+	format func(*usagereport.Row) string
 }
 
 // usageTableColumns returns the columns that follow the group columns.
-func usageTableColumns(l usageLayout, total *usageSum) []usageColumn {
-	measured := func(format func(*usageSum) string) func(*usageSum) string {
-		return func(s *usageSum) string {
+func usageTableColumns(l usagereport.Layout, total *usagereport.Row) []usageColumn {
+	measured := func(format func(*usagereport.Row) string) func(*usagereport.Row) string {
+		return func(s *usagereport.Row) string {
 			switch {
-			case s.measuredHours > 0:
+			case s.MeasuredHours > 0:
 				return format(s)
-			case s.gpuHours > 0:
+			case s.GPUHours > 0:
 				return "unknown"
 			}
 			return "-"
 		}
 	}
 	columns := []usageColumn{
-		{"GPU HOURS", func(s *usageSum) string { return formatHours(s.gpuHours) }},
-		{"MEASURED", func(s *usageSum) string { return formatHours(s.measuredHours) }},
-		{"USED", measured(func(s *usageSum) string {
-			if s.usedHours == 0 {
+		{"GPU HOURS", func(s *usagereport.Row) string { return formatHours(s.GPUHours) }},
+		{"MEASURED", func(s *usagereport.Row) string { return formatHours(s.MeasuredHours) }},
+		{"USED", measured(func(s *usagereport.Row) string {
+			if s.UsedHours == 0 {
 				return "0"
 			}
-			return formatHours(s.usedHours)
+			return formatHours(s.UsedHours)
 		})},
-		{"UTILIZATION", measured(func(s *usageSum) string { return formatPercent(s.usedHours / s.measuredHours) })},
+		{"UTILIZATION", measured(func(s *usagereport.Row) string { return formatPercent(s.UsedHours / s.MeasuredHours) })},
 	}
-	if len(l.prices) > 0 {
+	if len(l.Prices) > 0 {
 		columns = append(columns,
-			usageColumn{"COST", func(s *usageSum) string { return fmt.Sprintf("%.2f", s.cost) }},
-			usageColumn{"USED COST", measured(func(s *usageSum) string { return fmt.Sprintf("%.2f", s.usedCost) })})
+			usageColumn{"COST", func(s *usagereport.Row) string { return fmt.Sprintf("%.2f", s.Cost) }},
+			usageColumn{"USED COST", measured(func(s *usagereport.Row) string { return fmt.Sprintf("%.2f", s.UsedCost) })})
 	}
-	if !l.isByModel() {
+	if !l.IsByModel() {
 		columns = append(columns,
-			usageColumn{"CPU HOURS", func(s *usageSum) string { return formatHours(s.cpuHours) }},
-			usageColumn{"JOBS", func(s *usageSum) string { return fmt.Sprint(s.jobs) }},
+			usageColumn{"CPU HOURS", func(s *usagereport.Row) string { return formatHours(s.CPUHours) }},
+			usageColumn{"JOBS", func(s *usagereport.Row) string { return fmt.Sprint(s.Jobs) }},
 			usageColumn{"MEAN WAIT", formatMeanWait})
 	}
-	if total.requests > 0 {
+	if total.Requests > 0 {
 		columns = append(columns,
-			usageColumn{"REQUESTS", func(s *usageSum) string { return formatCount(s.requests) }},
-			usageColumn{"PROMPT TOKENS", func(s *usageSum) string { return formatCount(s.promptTokens) }},
-			usageColumn{"ANSWER TOKENS", func(s *usageSum) string { return formatCount(s.completionTokens) }})
+			usageColumn{"REQUESTS", func(s *usagereport.Row) string { return formatCount(s.Requests) }},
+			usageColumn{"PROMPT TOKENS", func(s *usagereport.Row) string { return formatCount(s.PromptTokens) }},
+			usageColumn{"ANSWER TOKENS", func(s *usagereport.Row) string { return formatCount(s.CompletionTokens) }})
 	}
 	return columns
 }
 
-func formatMeanWait(s *usageSum) string {
-	if s.waits == 0 {
+func formatMeanWait(s *usagereport.Row) string {
+	if s.Waits == 0 {
 		return "-"
 	}
-	return (time.Duration(s.waitMS/s.waits) * time.Millisecond).Round(time.Second).String()
+	return (time.Duration(s.WaitMS/s.Waits) * time.Millisecond).Round(time.Second).String()
 }
 
 // queueUsageTable returns one row for each group, and a total if there are several groups.
-func queueUsageTable(days []*pb.UsageDay, l usageLayout) *table {
-	rows, total := sumUsage(days, l)
+func queueUsageTable(days []*pb.UsageDay, l usagereport.Layout) *table {
+	rows, total := usagereport.Sum(days, l)
 	columns := usageTableColumns(l, total)
 	t := &table{rightAligned: map[int]bool{}}
-	for _, name := range l.by {
+	for _, name := range l.By {
 		t.header = append(t.header, strings.ToUpper(name))
 	}
 	for _, c := range columns {
 		t.rightAligned[len(t.header)] = true
 		t.header = append(t.header, c.header)
 	}
-	addRow := func(s *usageSum, empty string) {
+	addRow := func(s *usagereport.Row, empty string) {
 		var cells []tableCell
-		for i := range l.by {
-			cells = append(cells, plainCell(cmp.Or(s.group[i], empty)))
+		for i := range l.By {
+			cells = append(cells, plainCell(cmp.Or(s.Group[i], empty)))
 		}
 		for _, c := range columns {
 			cells = append(cells, plainCell(c.format(s)))
@@ -105,50 +102,8 @@ func queueUsageTable(days []*pb.UsageDay, l usageLayout) *table {
 		addRow(s, "-")
 	}
 	if len(rows) > 1 {
-		total.group[0] = "all"
+		total.Group[0] = "all"
 		addRow(total, "")
 	}
 	return t
-}
-
-// formatUsageCSV returns one row for each group. The columns depend only on the layout, and an
-// unknown value is an empty cell.
-func formatUsageCSV(days []*pb.UsageDay, l usageLayout) []byte {
-	header := slices.Concat(l.by, []string{"gpu_hours", "measured_gpu_hours", "used_gpu_hours", "gpu_utilization"})
-	if len(l.prices) > 0 {
-		header = append(header, "cost", "used_cost")
-	}
-	if !l.isByModel() {
-		header = append(header, "cpu_hours", "jobs", "started_jobs", "wait_seconds", "requests", "prompt_tokens", "completion_tokens")
-	}
-	records := [][]string{header}
-	rows, _ := sumUsage(days, l)
-	for _, s := range rows {
-		records = append(records, usageCSVRow(s, l))
-	}
-	var text bytes.Buffer
-	_ = csv.NewWriter(&text).WriteAll(records) // writing to a buffer cannot fail
-	return text.Bytes()
-}
-
-func usageCSVRow(s *usageSum, l usageLayout) (cells []string) {
-	decimal := func(v float64) string { return strconv.FormatFloat(v, 'f', 6, 64) }
-	measured := func(v float64) string {
-		if s.measuredHours == 0 {
-			return ""
-		}
-		return decimal(v)
-	}
-	for i := range l.by {
-		cells = append(cells, escapeFormula(s.group[i]))
-	}
-	cells = append(cells, decimal(s.gpuHours), decimal(s.measuredHours), measured(s.usedHours), measured(s.usedHours/s.measuredHours))
-	if len(l.prices) > 0 {
-		cells = append(cells, decimal(s.cost), measured(s.usedCost))
-	}
-	if !l.isByModel() {
-		cells = append(cells, decimal(s.cpuHours), fmt.Sprint(s.jobs), fmt.Sprint(s.waits), fmt.Sprintf("%.3f", float64(s.waitMS)/1000),
-			fmt.Sprint(s.requests), fmt.Sprint(s.promptTokens), fmt.Sprint(s.completionTokens))
-	}
-	return cells
 }

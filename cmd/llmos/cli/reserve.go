@@ -55,10 +55,12 @@ func (a *app) reserveCommand() *cobra.Command {
 				return err
 			}
 			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
-				stops, err := describeReservationConflicts(ctx, s, r, a.now().UnixMilli(), a.formatLocalTime)
-				if err != nil {
-					return err
+				plan, err := s.PlanReservation(ctx, &pb.PlanReservationRequest{Reservation: r})
+				// A server of an earlier release cannot plan a reservation, but can create it.
+				if err != nil && o.dryRun {
+					return mapReservationErrorToFlag(err)
 				}
+				stops := a.describeReservationConflicts(plan)
 				if o.dryRun {
 					a.printf("%s\n", cmp.Or(stops, "no running job is expected to overlap the reservation"))
 					a.eprintf("dry run: the reservation was not created\n")
@@ -132,6 +134,23 @@ func (a *app) reservationFromFlags(o *reserveFlags, name string) (*pb.Reservatio
 var flagByReservationField = map[string]string{"name": "", "start": "--start", "end": "--for", "nodes": "--nodes, --gpus, --node", "gpus": "--gpus",
 	"node": "--node", "where": "--where", "queue": "--queue", "reason": "--reason",
 	"start_ms": "--start", "end_ms": "--for", "node_ids": "--node"}
+
+// describeReservationConflicts describes the jobs that would overlap a reservation. It returns "" if
+// there are none or plan is nil.
+func (a *app) describeReservationConflicts(plan *pb.PlanReservationResponse) string {
+	var lines []string
+	if len(plan.GetStoppedJobIds()) > 0 {
+		at := "now"
+		if plan.StopMs > a.now().UnixMilli() {
+			at = "at " + a.formatLocalTime(plan.StopMs)
+		}
+		lines = append(lines, "the reservation stops these jobs "+at+", unless they finish first: "+strings.Join(plan.GetStoppedJobIds(), ", "))
+	}
+	if len(plan.GetStayingJobIds()) > 0 {
+		lines = append(lines, "these jobs are not preemptible and stay on the reserved nodes until they finish: "+strings.Join(plan.GetStayingJobIds(), ", "))
+	}
+	return strings.Join(lines, "\n")
+}
 
 // mapReservationErrorToFlag replaces the field name in a reservation error with the corresponding
 // flag.

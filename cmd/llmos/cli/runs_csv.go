@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"encoding/csv"
 	"strconv"
-	"strings"
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
+	"llmos/server/usagereport"
 )
 
 // formatRunsCSV returns one row for each run. Users choose the names of parameters and metrics, so
@@ -44,17 +44,7 @@ func runCSVRow(resp *pb.ListRunsResponse, run *pb.Run) []string {
 	}
 	row = append(row, runNote(resp, run))
 	for i := range row {
-		row[i] = escapeFormula(row[i])
+		row[i] = usagereport.EscapeFormula(row[i])
 	}
 	return row
-}
-
-// escapeFormula puts an apostrophe before text that a spreadsheet would evaluate, as OWASP's page
-// "CSV Injection" recommends. A signed number stays unchanged.
-func escapeFormula(cell string) string {
-	text := strings.TrimSpace(cell)
-	if _, err := strconv.ParseFloat(cell, 64); err == nil || text == "" || !strings.Contains("=+-@", text[:1]) {
-		return cell
-	}
-	return "'" + cell
 }

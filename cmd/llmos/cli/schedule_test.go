@@ -8,6 +8,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/usagereport"
 )
 
 // The following methods implement the scheduling RPCs of fakeServer.
@@ -144,7 +145,7 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 	}
 	part("queue ls", func() { a.printTable(queueTable(exampleQueues(), false)) })
 	part("queue ls --stale", func() { a.printTable(queueTable(exampleQueues(), true)) })
-	part("queue usage", func() { a.showQueueUsage(exampleUsageDays(), usageLayout{by: []string{"queue", "user"}}) })
+	part("queue usage", func() { a.showQueueUsage(exampleUsageDays(), usagereport.Layout{By: []string{"queue", "user"}}) })
 	part("reserve ls", func() { a.showReservations(exampleReservations(), map[string]string{"n-a": "gpu-1"}) })
 	part("config get", func() {
 		a.showSchedulerSettings(&pb.SchedulerConfig{Backfill: "none", HoldAfterMs: 90_000, ElasticEveryMs: -1, NoPreempt: true}, nil)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -14,6 +13,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/serviceupdate"
 )
 
 // serveFlags holds the flags of `llmos serve`.
@@ -148,9 +148,11 @@ func (a *app) runServe(cmd *cobra.Command, o *serveFlags, args []string) error {
 // endpoints. shown is the spec to display, which keeps the default replica count that the submitted
 // spec omits.
 func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFlags, b *submission, shown *pb.JobSpec) error {
-	gap, err := predictUpdateDowntime(ctx, s, b.specs[0], o.conn.timeout)
+	callCtx, cancel := context.WithTimeout(ctx, o.conn.timeout)
+	defer cancel()
+	gap, err := serviceupdate.PredictDowntime(callCtx, s, b.specs[0].Name, b.specs[0])
 	if gap != nil && !o.stopFirst {
-		err = gap.confirmWithUser(a.in, a.messageErrOut(), a.errTTY)
+		err = confirmDowntime(gap, a.in, a.messageErrOut(), a.errTTY)
 	}
 	if err != nil {
 		return s.diagnoseError(err)
@@ -159,12 +161,8 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	if err != nil {
 		return b.addErrorLocation(err, 0)
 	}
-	acceptsDowntime := o.stopFirst || gap != nil
-	// A server of an earlier release does not set RequiresDowntime.
-	requiresDowntime := resp.RequiresDowntime || gap != nil && gap.Blocked == nil
-	if acceptsDowntime && requiresDowntime {
-		resp.Warnings = slices.DeleteFunc(resp.Warnings, func(w string) bool { return strings.Contains(w, "--stop-first") })
-		err = stopOldReplicas(ctx, s, resp)
+	if o.stopFirst || gap != nil {
+		err = serviceupdate.AcceptDowntime(ctx, s, resp, gap)
 	}
 	a.printWarnings(resp.Warnings)
 	if err == nil && !o.noWait {

@@ -133,8 +133,7 @@ func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineAr
 
 // locateHubModel returns the place of the model in the service's first input, which is a hub repository.
 func (p *jobPreparer) locateHubModel(ctx context.Context, spec *pb.JobSpec) (inference.StagedModel, error) {
-	role, queue, input := spec.Roles[0], cmp.Or(spec.Queue, defaultQueueName), p.flags.imports[0]
-	remote, err := p.resolveImport(ctx, jobspec.QueueArtifactName(queue, input.Input.Artifact.Name), p.newInputFetch(spec, role, queue, input))
+	remote, err := p.inputResolver().Describe(ctx, spec, spec.Roles[0], p.flags.imports[0])
 	if err != nil {
 		return inference.StagedModel{}, err
 	}

@@ -1,21 +1,5 @@
 package cli
 
-import (
-	"runtime"
-	"strings"
+import "llmos/proto/shellword"
 
-	"llmos/proto/lazyregexp"
-)
-
-var plainShellWordPattern = lazyregexp.New(`^[\w./:][\w./:@%+=,-]*$`)
-
-// quoteShellWord returns text as one word of a command line for the user's shell.
-func quoteShellWord(text string) string {
-	switch {
-	case plainShellWordPattern().MatchString(text):
-		return text
-	case runtime.GOOS == "windows": // cmd.exe has no single quotes
-		return `"` + text + `"`
-	}
-	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
-}
+func quoteShellWord(text string) string { return shellword.Quote(text) }

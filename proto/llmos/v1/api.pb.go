@@ -193,7 +193,10 @@ type SubmitJobRequest struct {
 	// next revision.
 	Update bool `protobuf:"varint,3,opt,name=update,proto3" json:"update,omitempty"`
 	// For a Slurm batch job: a SlurmPayload, compressed with zstd.
-	Payload       []byte `protobuf:"bytes,1800,opt,name=payload,proto3" json:"payload,omitempty"`
+	Payload []byte `protobuf:"bytes,1800,opt,name=payload,proto3" json:"payload,omitempty"`
+	// With update: if a new replica fits only after all current replicas stop, stop those replicas
+	// first. The service is then unavailable until a new replica is ready.
+	StopFirst     bool `protobuf:"varint,2500,opt,name=stop_first,json=stopFirst,proto3" json:"stop_first,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -256,6 +259,77 @@ func (x *SubmitJobRequest) GetPayload() []byte {
 	return nil
 }
 
+func (x *SubmitJobRequest) GetStopFirst() bool {
+	if x != nil {
+		return x.StopFirst
+	}
+	return false
+}
+
+type RollbackServiceRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // ID or name of the service.
+	// Idempotency key. A request that repeats a key does not roll the service back again.
+	RequestId string `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// If a replica of the previous revision fits only after all current replicas stop, stop those
+	// replicas first. Without this field, such a rollback of a service with one replica fails with a
+	// conflict whose field is "stop_first".
+	StopFirst     bool `protobuf:"varint,3,opt,name=stop_first,json=stopFirst,proto3" json:"stop_first,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RollbackServiceRequest) Reset() {
+	*x = RollbackServiceRequest{}
+	mi := &file_llmos_v1_api_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RollbackServiceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RollbackServiceRequest) ProtoMessage() {}
+
+func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RollbackServiceRequest.ProtoReflect.Descriptor instead.
+func (*RollbackServiceRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *RollbackServiceRequest) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *RollbackServiceRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *RollbackServiceRequest) GetStopFirst() bool {
+	if x != nil {
+		return x.StopFirst
+	}
+	return false
+}
+
 type SubmitJobResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
@@ -279,7 +353,7 @@ type SubmitJobResponse struct {
 
 func (x *SubmitJobResponse) Reset() {
 	*x = SubmitJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[1]
+	mi := &file_llmos_v1_api_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -291,7 +365,7 @@ func (x *SubmitJobResponse) String() string {
 func (*SubmitJobResponse) ProtoMessage() {}
 
 func (x *SubmitJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[1]
+	mi := &file_llmos_v1_api_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -304,7 +378,7 @@ func (x *SubmitJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitJobResponse.ProtoReflect.Descriptor instead.
 func (*SubmitJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *SubmitJobResponse) GetJobId() string {
@@ -372,7 +446,7 @@ type SubmitJobsRequest struct {
 
 func (x *SubmitJobsRequest) Reset() {
 	*x = SubmitJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[2]
+	mi := &file_llmos_v1_api_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -384,7 +458,7 @@ func (x *SubmitJobsRequest) String() string {
 func (*SubmitJobsRequest) ProtoMessage() {}
 
 func (x *SubmitJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[2]
+	mi := &file_llmos_v1_api_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -397,7 +471,7 @@ func (x *SubmitJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitJobsRequest.ProtoReflect.Descriptor instead.
 func (*SubmitJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SubmitJobsRequest) GetJobs() []*SubmitJobRequest {
@@ -416,7 +490,7 @@ type SubmitJobsResponse struct {
 
 func (x *SubmitJobsResponse) Reset() {
 	*x = SubmitJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[3]
+	mi := &file_llmos_v1_api_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -428,7 +502,7 @@ func (x *SubmitJobsResponse) String() string {
 func (*SubmitJobsResponse) ProtoMessage() {}
 
 func (x *SubmitJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[3]
+	mi := &file_llmos_v1_api_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -441,7 +515,7 @@ func (x *SubmitJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitJobsResponse.ProtoReflect.Descriptor instead.
 func (*SubmitJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SubmitJobsResponse) GetJobs() []*SubmittedJob {
@@ -464,7 +538,7 @@ type SubmittedJob struct {
 
 func (x *SubmittedJob) Reset() {
 	*x = SubmittedJob{}
-	mi := &file_llmos_v1_api_proto_msgTypes[4]
+	mi := &file_llmos_v1_api_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -476,7 +550,7 @@ func (x *SubmittedJob) String() string {
 func (*SubmittedJob) ProtoMessage() {}
 
 func (x *SubmittedJob) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[4]
+	mi := &file_llmos_v1_api_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -489,7 +563,7 @@ func (x *SubmittedJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmittedJob.ProtoReflect.Descriptor instead.
 func (*SubmittedJob) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SubmittedJob) GetJob() *SubmitJobResponse {
@@ -518,7 +592,7 @@ type GetJobRequest struct {
 
 func (x *GetJobRequest) Reset() {
 	*x = GetJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[5]
+	mi := &file_llmos_v1_api_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +604,7 @@ func (x *GetJobRequest) String() string {
 func (*GetJobRequest) ProtoMessage() {}
 
 func (x *GetJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[5]
+	mi := &file_llmos_v1_api_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +617,7 @@ func (x *GetJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetJobRequest.ProtoReflect.Descriptor instead.
 func (*GetJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetJobRequest) GetJobId() string {
@@ -606,7 +680,7 @@ type JobView struct {
 
 func (x *JobView) Reset() {
 	*x = JobView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[6]
+	mi := &file_llmos_v1_api_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -618,7 +692,7 @@ func (x *JobView) String() string {
 func (*JobView) ProtoMessage() {}
 
 func (x *JobView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[6]
+	mi := &file_llmos_v1_api_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -631,7 +705,7 @@ func (x *JobView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobView.ProtoReflect.Descriptor instead.
 func (*JobView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *JobView) GetJob() *Job {
@@ -780,7 +854,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_llmos_v1_api_proto_msgTypes[7]
+	mi := &file_llmos_v1_api_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -792,7 +866,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[7]
+	mi := &file_llmos_v1_api_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -805,7 +879,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Problem) GetKind() ProblemKind {
@@ -854,7 +928,7 @@ type ReplicaView struct {
 
 func (x *ReplicaView) Reset() {
 	*x = ReplicaView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[8]
+	mi := &file_llmos_v1_api_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +940,7 @@ func (x *ReplicaView) String() string {
 func (*ReplicaView) ProtoMessage() {}
 
 func (x *ReplicaView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[8]
+	mi := &file_llmos_v1_api_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +953,7 @@ func (x *ReplicaView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaView.ProtoReflect.Descriptor instead.
 func (*ReplicaView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReplicaView) GetJobId() string {
@@ -942,7 +1016,7 @@ type Stall struct {
 
 func (x *Stall) Reset() {
 	*x = Stall{}
-	mi := &file_llmos_v1_api_proto_msgTypes[9]
+	mi := &file_llmos_v1_api_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -954,7 +1028,7 @@ func (x *Stall) String() string {
 func (*Stall) ProtoMessage() {}
 
 func (x *Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[9]
+	mi := &file_llmos_v1_api_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -967,7 +1041,7 @@ func (x *Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stall.ProtoReflect.Descriptor instead.
 func (*Stall) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Stall) GetRank() int32 {
@@ -1047,7 +1121,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[10]
+	mi := &file_llmos_v1_api_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1059,7 +1133,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[10]
+	mi := &file_llmos_v1_api_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1072,7 +1146,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListJobsRequest) GetAll() bool {
@@ -1198,7 +1272,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[11]
+	mi := &file_llmos_v1_api_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1210,7 +1284,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[11]
+	mi := &file_llmos_v1_api_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1223,7 +1297,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListJobsResponse) GetJobs() []*JobView {
@@ -1257,7 +1331,7 @@ type StopJobRequest struct {
 
 func (x *StopJobRequest) Reset() {
 	*x = StopJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	mi := &file_llmos_v1_api_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1343,7 @@ func (x *StopJobRequest) String() string {
 func (*StopJobRequest) ProtoMessage() {}
 
 func (x *StopJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	mi := &file_llmos_v1_api_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1356,7 @@ func (x *StopJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobRequest.ProtoReflect.Descriptor instead.
 func (*StopJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StopJobRequest) GetJobId() string {
@@ -1311,7 +1385,7 @@ type StopJobResponse struct {
 
 func (x *StopJobResponse) Reset() {
 	*x = StopJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[13]
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1323,7 +1397,7 @@ func (x *StopJobResponse) String() string {
 func (*StopJobResponse) ProtoMessage() {}
 
 func (x *StopJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[13]
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1336,7 +1410,7 @@ func (x *StopJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobResponse.ProtoReflect.Descriptor instead.
 func (*StopJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StopJobResponse) GetJobId() string {
@@ -1374,7 +1448,7 @@ type StopJobsRequest struct {
 
 func (x *StopJobsRequest) Reset() {
 	*x = StopJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1386,7 +1460,7 @@ func (x *StopJobsRequest) String() string {
 func (*StopJobsRequest) ProtoMessage() {}
 
 func (x *StopJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1399,7 +1473,7 @@ func (x *StopJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobsRequest.ProtoReflect.Descriptor instead.
 func (*StopJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StopJobsRequest) GetJobIds() []string {
@@ -1432,7 +1506,7 @@ type StopJobsResponse struct {
 
 func (x *StopJobsResponse) Reset() {
 	*x = StopJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +1518,7 @@ func (x *StopJobsResponse) String() string {
 func (*StopJobsResponse) ProtoMessage() {}
 
 func (x *StopJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +1531,7 @@ func (x *StopJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobsResponse.ProtoReflect.Descriptor instead.
 func (*StopJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StopJobsResponse) GetJobs() []*StopJobResponse {
@@ -1479,7 +1553,7 @@ type ExplainJobRequest struct {
 
 func (x *ExplainJobRequest) Reset() {
 	*x = ExplainJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1491,7 +1565,7 @@ func (x *ExplainJobRequest) String() string {
 func (*ExplainJobRequest) ProtoMessage() {}
 
 func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1504,7 +1578,7 @@ func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainJobRequest.ProtoReflect.Descriptor instead.
 func (*ExplainJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ExplainJobRequest) GetJobId() string {
@@ -1558,7 +1632,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1570,7 +1644,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1583,7 +1657,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Explanation) GetJobId() string {
@@ -1707,7 +1781,7 @@ type FailureGroup struct {
 
 func (x *FailureGroup) Reset() {
 	*x = FailureGroup{}
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1793,7 @@ func (x *FailureGroup) String() string {
 func (*FailureGroup) ProtoMessage() {}
 
 func (x *FailureGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1806,7 @@ func (x *FailureGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureGroup.ProtoReflect.Descriptor instead.
 func (*FailureGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *FailureGroup) GetJobId() string {
@@ -1793,7 +1867,7 @@ type PlanJobRequest struct {
 
 func (x *PlanJobRequest) Reset() {
 	*x = PlanJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1805,7 +1879,7 @@ func (x *PlanJobRequest) String() string {
 func (*PlanJobRequest) ProtoMessage() {}
 
 func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1818,7 +1892,7 @@ func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobRequest.ProtoReflect.Descriptor instead.
 func (*PlanJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlanJobRequest) GetSpec() *JobSpec {
@@ -1854,7 +1928,7 @@ type PlanJobResponse struct {
 
 func (x *PlanJobResponse) Reset() {
 	*x = PlanJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1866,7 +1940,7 @@ func (x *PlanJobResponse) String() string {
 func (*PlanJobResponse) ProtoMessage() {}
 
 func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1879,7 +1953,7 @@ func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobResponse.ProtoReflect.Descriptor instead.
 func (*PlanJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlanJobResponse) GetStartsNow() bool {
@@ -1952,7 +2026,7 @@ type PlannedTask struct {
 
 func (x *PlannedTask) Reset() {
 	*x = PlannedTask{}
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1964,7 +2038,7 @@ func (x *PlannedTask) String() string {
 func (*PlannedTask) ProtoMessage() {}
 
 func (x *PlannedTask) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1977,7 +2051,7 @@ func (x *PlannedTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedTask.ProtoReflect.Descriptor instead.
 func (*PlannedTask) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlannedTask) GetNodeId() string {
@@ -2025,7 +2099,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2037,7 +2111,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2050,7 +2124,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListQueuesRequest) GetStale() bool {
@@ -2069,7 +2143,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2081,7 +2155,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2094,7 +2168,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListQueuesResponse) GetQueues() []*QueueView {
@@ -2132,7 +2206,7 @@ type QueueView struct {
 
 func (x *QueueView) Reset() {
 	*x = QueueView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2144,7 +2218,7 @@ func (x *QueueView) String() string {
 func (*QueueView) ProtoMessage() {}
 
 func (x *QueueView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2157,7 +2231,7 @@ func (x *QueueView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueView.ProtoReflect.Descriptor instead.
 func (*QueueView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *QueueView) GetQueue() *Queue {
@@ -2240,7 +2314,7 @@ type SetQueuesRequest struct {
 
 func (x *SetQueuesRequest) Reset() {
 	*x = SetQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2252,7 +2326,7 @@ func (x *SetQueuesRequest) String() string {
 func (*SetQueuesRequest) ProtoMessage() {}
 
 func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2265,7 +2339,7 @@ func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesRequest.ProtoReflect.Descriptor instead.
 func (*SetQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SetQueuesRequest) GetQueues() []*Queue {
@@ -2293,7 +2367,7 @@ type SetQueuesResponse struct {
 
 func (x *SetQueuesResponse) Reset() {
 	*x = SetQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2379,7 @@ func (x *SetQueuesResponse) String() string {
 func (*SetQueuesResponse) ProtoMessage() {}
 
 func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2392,7 @@ func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesResponse.ProtoReflect.Descriptor instead.
 func (*SetQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SetQueuesResponse) GetIndex() uint64 {
@@ -2345,7 +2419,7 @@ type ListUsageRequest struct {
 
 func (x *ListUsageRequest) Reset() {
 	*x = ListUsageRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2357,7 +2431,7 @@ func (x *ListUsageRequest) String() string {
 func (*ListUsageRequest) ProtoMessage() {}
 
 func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2370,7 +2444,7 @@ func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
 func (*ListUsageRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListUsageRequest) GetFromDay() int64 {
@@ -2396,7 +2470,7 @@ type ListUsageResponse struct {
 
 func (x *ListUsageResponse) Reset() {
 	*x = ListUsageResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2408,7 +2482,7 @@ func (x *ListUsageResponse) String() string {
 func (*ListUsageResponse) ProtoMessage() {}
 
 func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2421,7 +2495,7 @@ func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
 func (*ListUsageResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListUsageResponse) GetDays() []*UsageDay {
@@ -2429,6 +2503,113 @@ func (x *ListUsageResponse) GetDays() []*UsageDay {
 		return x.Days
 	}
 	return nil
+}
+
+type PlanReservationRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Reservation   *Reservation           `protobuf:"bytes,1,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanReservationRequest) Reset() {
+	*x = PlanReservationRequest{}
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanReservationRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanReservationRequest) ProtoMessage() {}
+
+func (x *PlanReservationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanReservationRequest.ProtoReflect.Descriptor instead.
+func (*PlanReservationRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *PlanReservationRequest) GetReservation() *Reservation {
+	if x != nil {
+		return x.Reservation
+	}
+	return nil
+}
+
+// PlanReservationResponse is a prediction that relies on the estimated end times of jobs.
+type PlanReservationResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Jobs that would be stopped and requeued at stop_ms, sorted.
+	StoppedJobIds []string `protobuf:"bytes,1,rep,name=stopped_job_ids,json=stoppedJobIds,proto3" json:"stopped_job_ids,omitempty"`
+	// Jobs that are not preemptible and would keep their nodes until they finish, sorted.
+	StayingJobIds []string `protobuf:"bytes,2,rep,name=staying_job_ids,json=stayingJobIds,proto3" json:"staying_job_ids,omitempty"`
+	StopMs        int64    `protobuf:"varint,3,opt,name=stop_ms,json=stopMs,proto3" json:"stop_ms,omitempty"` // When the jobs would be stopped, in Unix milliseconds.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanReservationResponse) Reset() {
+	*x = PlanReservationResponse{}
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanReservationResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanReservationResponse) ProtoMessage() {}
+
+func (x *PlanReservationResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanReservationResponse.ProtoReflect.Descriptor instead.
+func (*PlanReservationResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *PlanReservationResponse) GetStoppedJobIds() []string {
+	if x != nil {
+		return x.StoppedJobIds
+	}
+	return nil
+}
+
+func (x *PlanReservationResponse) GetStayingJobIds() []string {
+	if x != nil {
+		return x.StayingJobIds
+	}
+	return nil
+}
+
+func (x *PlanReservationResponse) GetStopMs() int64 {
+	if x != nil {
+		return x.StopMs
+	}
+	return 0
 }
 
 type CreateReservationRequest struct {
@@ -2440,7 +2621,7 @@ type CreateReservationRequest struct {
 
 func (x *CreateReservationRequest) Reset() {
 	*x = CreateReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2452,7 +2633,7 @@ func (x *CreateReservationRequest) String() string {
 func (*CreateReservationRequest) ProtoMessage() {}
 
 func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2465,7 +2646,7 @@ func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationRequest.ProtoReflect.Descriptor instead.
 func (*CreateReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CreateReservationRequest) GetReservation() *Reservation {
@@ -2484,7 +2665,7 @@ type CreateReservationResponse struct {
 
 func (x *CreateReservationResponse) Reset() {
 	*x = CreateReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2677,7 @@ func (x *CreateReservationResponse) String() string {
 func (*CreateReservationResponse) ProtoMessage() {}
 
 func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2690,7 @@ func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationResponse.ProtoReflect.Descriptor instead.
 func (*CreateReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CreateReservationResponse) GetIndex() uint64 {
@@ -2528,7 +2709,7 @@ type RemoveReservationRequest struct {
 
 func (x *RemoveReservationRequest) Reset() {
 	*x = RemoveReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2540,7 +2721,7 @@ func (x *RemoveReservationRequest) String() string {
 func (*RemoveReservationRequest) ProtoMessage() {}
 
 func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2553,7 +2734,7 @@ func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationRequest.ProtoReflect.Descriptor instead.
 func (*RemoveReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RemoveReservationRequest) GetName() string {
@@ -2572,7 +2753,7 @@ type RemoveReservationResponse struct {
 
 func (x *RemoveReservationResponse) Reset() {
 	*x = RemoveReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2584,7 +2765,7 @@ func (x *RemoveReservationResponse) String() string {
 func (*RemoveReservationResponse) ProtoMessage() {}
 
 func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2597,7 +2778,7 @@ func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationResponse.ProtoReflect.Descriptor instead.
 func (*RemoveReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RemoveReservationResponse) GetIndex() uint64 {
@@ -2615,7 +2796,7 @@ type ListReservationsRequest struct {
 
 func (x *ListReservationsRequest) Reset() {
 	*x = ListReservationsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2627,7 +2808,7 @@ func (x *ListReservationsRequest) String() string {
 func (*ListReservationsRequest) ProtoMessage() {}
 
 func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2640,7 +2821,7 @@ func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsRequest.ProtoReflect.Descriptor instead.
 func (*ListReservationsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
 }
 
 type ListReservationsResponse struct {
@@ -2652,7 +2833,7 @@ type ListReservationsResponse struct {
 
 func (x *ListReservationsResponse) Reset() {
 	*x = ListReservationsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +2845,7 @@ func (x *ListReservationsResponse) String() string {
 func (*ListReservationsResponse) ProtoMessage() {}
 
 func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +2858,7 @@ func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsResponse.ProtoReflect.Descriptor instead.
 func (*ListReservationsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListReservationsResponse) GetReservations() []*Reservation {
@@ -2704,7 +2885,7 @@ type EffectiveQueueRules struct {
 
 func (x *EffectiveQueueRules) Reset() {
 	*x = EffectiveQueueRules{}
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2716,7 +2897,7 @@ func (x *EffectiveQueueRules) String() string {
 func (*EffectiveQueueRules) ProtoMessage() {}
 
 func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2729,7 +2910,7 @@ func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectiveQueueRules.ProtoReflect.Descriptor instead.
 func (*EffectiveQueueRules) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *EffectiveQueueRules) GetPriorityMax() int32 {
@@ -2785,7 +2966,7 @@ type ServerSecurity struct {
 
 func (x *ServerSecurity) Reset() {
 	*x = ServerSecurity{}
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +2978,7 @@ func (x *ServerSecurity) String() string {
 func (*ServerSecurity) ProtoMessage() {}
 
 func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +2991,7 @@ func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerSecurity.ProtoReflect.Descriptor instead.
 func (*ServerSecurity) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ServerSecurity) GetHost() string {
@@ -2884,7 +3065,7 @@ type CheckSecurityRequest struct {
 
 func (x *CheckSecurityRequest) Reset() {
 	*x = CheckSecurityRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2896,7 +3077,7 @@ func (x *CheckSecurityRequest) String() string {
 func (*CheckSecurityRequest) ProtoMessage() {}
 
 func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2909,7 +3090,7 @@ func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSecurityRequest.ProtoReflect.Descriptor instead.
 func (*CheckSecurityRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
 }
 
 // SecurityReport is the result of CheckSecurity.
@@ -2924,7 +3105,7 @@ type SecurityReport struct {
 
 func (x *SecurityReport) Reset() {
 	*x = SecurityReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +3117,7 @@ func (x *SecurityReport) String() string {
 func (*SecurityReport) ProtoMessage() {}
 
 func (x *SecurityReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3130,7 @@ func (x *SecurityReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityReport.ProtoReflect.Descriptor instead.
 func (*SecurityReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SecurityReport) GetFindings() []*SecurityFinding {
@@ -2992,7 +3173,7 @@ type SecurityFinding struct {
 
 func (x *SecurityFinding) Reset() {
 	*x = SecurityFinding{}
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3004,7 +3185,7 @@ func (x *SecurityFinding) String() string {
 func (*SecurityFinding) ProtoMessage() {}
 
 func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3017,7 +3198,7 @@ func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityFinding.ProtoReflect.Descriptor instead.
 func (*SecurityFinding) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SecurityFinding) GetId() string {
@@ -3084,7 +3265,7 @@ type GetSchedulerConfigRequest struct {
 
 func (x *GetSchedulerConfigRequest) Reset() {
 	*x = GetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3096,7 +3277,7 @@ func (x *GetSchedulerConfigRequest) String() string {
 func (*GetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3109,7 +3290,7 @@ func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
 }
 
 type SetSchedulerConfigRequest struct {
@@ -3121,7 +3302,7 @@ type SetSchedulerConfigRequest struct {
 
 func (x *SetSchedulerConfigRequest) Reset() {
 	*x = SetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3133,7 +3314,7 @@ func (x *SetSchedulerConfigRequest) String() string {
 func (*SetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3146,7 +3327,7 @@ func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SetSchedulerConfigRequest) GetConfig() *SchedulerConfig {
@@ -3166,7 +3347,7 @@ type SetSchedulerConfigResponse struct {
 
 func (x *SetSchedulerConfigResponse) Reset() {
 	*x = SetSchedulerConfigResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3178,7 +3359,7 @@ func (x *SetSchedulerConfigResponse) String() string {
 func (*SetSchedulerConfigResponse) ProtoMessage() {}
 
 func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3191,7 +3372,7 @@ func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigResponse.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetSchedulerConfigResponse) GetIndex() uint64 {
@@ -3227,7 +3408,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3239,7 +3420,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3252,7 +3433,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DrainNodeRequest) GetNodeId() string {
@@ -3303,7 +3484,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3315,7 +3496,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3328,7 +3509,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DrainNodeResponse) GetIndex() uint64 {
@@ -3371,7 +3552,7 @@ type ListCheckpointsRequest struct {
 
 func (x *ListCheckpointsRequest) Reset() {
 	*x = ListCheckpointsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3564,7 @@ func (x *ListCheckpointsRequest) String() string {
 func (*ListCheckpointsRequest) ProtoMessage() {}
 
 func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3396,7 +3577,7 @@ func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListCheckpointsRequest) GetJobId() string {
@@ -3437,7 +3618,7 @@ type ListCheckpointsResponse struct {
 
 func (x *ListCheckpointsResponse) Reset() {
 	*x = ListCheckpointsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3449,7 +3630,7 @@ func (x *ListCheckpointsResponse) String() string {
 func (*ListCheckpointsResponse) ProtoMessage() {}
 
 func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3462,7 +3643,7 @@ func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListCheckpointsResponse) GetJobId() string {
@@ -3538,7 +3719,7 @@ type CheckpointProtection struct {
 
 func (x *CheckpointProtection) Reset() {
 	*x = CheckpointProtection{}
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +3731,7 @@ func (x *CheckpointProtection) String() string {
 func (*CheckpointProtection) ProtoMessage() {}
 
 func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +3744,7 @@ func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointProtection.ProtoReflect.Descriptor instead.
 func (*CheckpointProtection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CheckpointProtection) GetNodeLoss() *ProtectedCheckpoint {
@@ -3603,7 +3784,7 @@ type ProtectedCheckpoint struct {
 
 func (x *ProtectedCheckpoint) Reset() {
 	*x = ProtectedCheckpoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3615,7 +3796,7 @@ func (x *ProtectedCheckpoint) String() string {
 func (*ProtectedCheckpoint) ProtoMessage() {}
 
 func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3628,7 +3809,7 @@ func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProtectedCheckpoint.ProtoReflect.Descriptor instead.
 func (*ProtectedCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ProtectedCheckpoint) GetStep() int64 {
@@ -3691,7 +3872,7 @@ type CheckpointView struct {
 
 func (x *CheckpointView) Reset() {
 	*x = CheckpointView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3703,7 +3884,7 @@ func (x *CheckpointView) String() string {
 func (*CheckpointView) ProtoMessage() {}
 
 func (x *CheckpointView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3716,7 +3897,7 @@ func (x *CheckpointView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointView.ProtoReflect.Descriptor instead.
 func (*CheckpointView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CheckpointView) GetEpoch() uint64 {
@@ -3813,7 +3994,7 @@ type GetForecastRequest struct {
 
 func (x *GetForecastRequest) Reset() {
 	*x = GetForecastRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3825,7 +4006,7 @@ func (x *GetForecastRequest) String() string {
 func (*GetForecastRequest) ProtoMessage() {}
 
 func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3838,7 +4019,7 @@ func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForecastRequest.ProtoReflect.Descriptor instead.
 func (*GetForecastRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetForecastRequest) GetJobId() string {
@@ -3866,7 +4047,7 @@ type Forecast struct {
 
 func (x *Forecast) Reset() {
 	*x = Forecast{}
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3878,7 +4059,7 @@ func (x *Forecast) String() string {
 func (*Forecast) ProtoMessage() {}
 
 func (x *Forecast) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3891,7 +4072,7 @@ func (x *Forecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forecast.ProtoReflect.Descriptor instead.
 func (*Forecast) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Forecast) GetJobId() string {
@@ -3936,7 +4117,7 @@ type ForecastSeries struct {
 
 func (x *ForecastSeries) Reset() {
 	*x = ForecastSeries{}
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4129,7 @@ func (x *ForecastSeries) String() string {
 func (*ForecastSeries) ProtoMessage() {}
 
 func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4142,7 @@ func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastSeries.ProtoReflect.Descriptor instead.
 func (*ForecastSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ForecastSeries) GetResource() string {
@@ -4041,7 +4222,7 @@ type ForecastPoint struct {
 
 func (x *ForecastPoint) Reset() {
 	*x = ForecastPoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4053,7 +4234,7 @@ func (x *ForecastPoint) String() string {
 func (*ForecastPoint) ProtoMessage() {}
 
 func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4066,7 +4247,7 @@ func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastPoint.ProtoReflect.Descriptor instead.
 func (*ForecastPoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ForecastPoint) GetTimeMs() int64 {
@@ -4108,7 +4289,7 @@ type WatchChangesRequest struct {
 
 func (x *WatchChangesRequest) Reset() {
 	*x = WatchChangesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4120,7 +4301,7 @@ func (x *WatchChangesRequest) String() string {
 func (*WatchChangesRequest) ProtoMessage() {}
 
 func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4133,7 +4314,7 @@ func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
 func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WatchChangesRequest) GetAfterIndex() uint64 {
@@ -4163,7 +4344,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4175,7 +4356,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4188,7 +4369,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Changes) GetIndex() uint64 {
@@ -4240,7 +4421,7 @@ type UpdateJobsRequest struct {
 
 func (x *UpdateJobsRequest) Reset() {
 	*x = UpdateJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4252,7 +4433,7 @@ func (x *UpdateJobsRequest) String() string {
 func (*UpdateJobsRequest) ProtoMessage() {}
 
 func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4265,7 +4446,7 @@ func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *UpdateJobsRequest) GetJobIds() []string {
@@ -4300,7 +4481,7 @@ type UpdateJobsResponse struct {
 
 func (x *UpdateJobsResponse) Reset() {
 	*x = UpdateJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4493,7 @@ func (x *UpdateJobsResponse) String() string {
 func (*UpdateJobsResponse) ProtoMessage() {}
 
 func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4506,7 @@ func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *UpdateJobsResponse) GetJobs() []*JobView {
@@ -4361,7 +4542,7 @@ type GetSeriesRequest struct {
 
 func (x *GetSeriesRequest) Reset() {
 	*x = GetSeriesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4373,7 +4554,7 @@ func (x *GetSeriesRequest) String() string {
 func (*GetSeriesRequest) ProtoMessage() {}
 
 func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4386,7 +4567,7 @@ func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetSeriesRequest) GetJobId() string {
@@ -4440,7 +4621,7 @@ type GetSeriesResponse struct {
 
 func (x *GetSeriesResponse) Reset() {
 	*x = GetSeriesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4452,7 +4633,7 @@ func (x *GetSeriesResponse) String() string {
 func (*GetSeriesResponse) ProtoMessage() {}
 
 func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4465,7 +4646,7 @@ func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetSeriesResponse) GetFromMs() int64 {
@@ -4508,7 +4689,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4520,7 +4701,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4533,7 +4714,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Series) GetName() string {
@@ -4615,7 +4796,7 @@ type ListRunsRequest struct {
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4627,7 +4808,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4640,7 +4821,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListRunsRequest) GetJobIds() []string {
@@ -4682,7 +4863,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4694,7 +4875,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4707,7 +4888,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListRunsResponse) GetRuns() []*Run {
@@ -4769,7 +4950,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4781,7 +4962,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4794,7 +4975,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Run) GetJobId() string {
@@ -4862,7 +5043,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4874,7 +5055,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4887,7 +5068,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetReportRequest) GetJobId() string {
@@ -4926,7 +5107,7 @@ type JobReport struct {
 
 func (x *JobReport) Reset() {
 	*x = JobReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4938,7 +5119,7 @@ func (x *JobReport) String() string {
 func (*JobReport) ProtoMessage() {}
 
 func (x *JobReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4951,7 +5132,7 @@ func (x *JobReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobReport.ProtoReflect.Descriptor instead.
 func (*JobReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *JobReport) GetJobId() string {
@@ -5048,7 +5229,7 @@ type TimePart struct {
 
 func (x *TimePart) Reset() {
 	*x = TimePart{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5060,7 +5241,7 @@ func (x *TimePart) String() string {
 func (*TimePart) ProtoMessage() {}
 
 func (x *TimePart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5073,7 +5254,7 @@ func (x *TimePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimePart.ProtoReflect.Descriptor instead.
 func (*TimePart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *TimePart) GetName() string {
@@ -5115,7 +5296,7 @@ type TimeLoss struct {
 
 func (x *TimeLoss) Reset() {
 	*x = TimeLoss{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5127,7 +5308,7 @@ func (x *TimeLoss) String() string {
 func (*TimeLoss) ProtoMessage() {}
 
 func (x *TimeLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5140,7 +5321,7 @@ func (x *TimeLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeLoss.ProtoReflect.Descriptor instead.
 func (*TimeLoss) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *TimeLoss) GetEpoch() uint64 {
@@ -5188,7 +5369,7 @@ type WatchJobRequest struct {
 
 func (x *WatchJobRequest) Reset() {
 	*x = WatchJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5200,7 +5381,7 @@ func (x *WatchJobRequest) String() string {
 func (*WatchJobRequest) ProtoMessage() {}
 
 func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5213,7 +5394,7 @@ func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WatchJobRequest) GetJobId() string {
@@ -5248,7 +5429,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5260,7 +5441,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5273,7 +5454,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListNodesRequest) GetStale() bool {
@@ -5347,7 +5528,7 @@ type NodeView struct {
 
 func (x *NodeView) Reset() {
 	*x = NodeView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5359,7 +5540,7 @@ func (x *NodeView) String() string {
 func (*NodeView) ProtoMessage() {}
 
 func (x *NodeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5372,7 +5553,7 @@ func (x *NodeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeView.ProtoReflect.Descriptor instead.
 func (*NodeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *NodeView) GetNode() *Node {
@@ -5479,7 +5660,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5491,7 +5672,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5504,7 +5685,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListNodesResponse) GetNodes() []*NodeView {
@@ -5550,7 +5731,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5562,7 +5743,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5575,7 +5756,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() string {
@@ -5611,7 +5792,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5623,7 +5804,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5636,7 +5817,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
@@ -5670,7 +5851,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5682,7 +5863,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5695,7 +5876,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -5736,7 +5917,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5748,7 +5929,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5761,7 +5942,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -5811,7 +5992,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5823,7 +6004,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5836,7 +6017,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -6025,7 +6206,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6037,7 +6218,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6050,7 +6231,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -6384,7 +6565,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6396,7 +6577,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6409,7 +6590,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -6455,7 +6636,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6467,7 +6648,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6480,7 +6661,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -6502,7 +6683,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6514,7 +6695,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6527,7 +6708,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -6573,7 +6754,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6585,7 +6766,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6598,7 +6779,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -6632,7 +6813,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6644,7 +6825,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6657,7 +6838,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -6702,7 +6883,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6714,7 +6895,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6727,7 +6908,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -6807,7 +6988,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6819,7 +7000,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6832,7 +7013,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -6874,13 +7055,21 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\x91\x01\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\xb1\x01\n" +
 	"\x10SubmitJobRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12\x16\n" +
 	"\x06update\x18\x03 \x01(\bR\x06update\x12\x1f\n" +
-	"\apayload\x18\x88\x0e \x01(\fB\x04\xc0\x8c\x19\x01R\apayload\"\x9a\x02\n" +
+	"\apayload\x18\x88\x0e \x01(\fB\x04\xc0\x8c\x19\x01R\apayload\x12\x1e\n" +
+	"\n" +
+	"stop_first\x18\xc4\x13 \x01(\bR\tstopFirst\"m\n" +
+	"\x16RollbackServiceRequest\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x02 \x01(\tR\trequestId\x12\x1d\n" +
+	"\n" +
+	"stop_first\x18\x03 \x01(\bR\tstopFirst\"\x9a\x02\n" +
 	"\x11SubmitJobResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12)\n" +
@@ -7055,7 +7244,13 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bfrom_day\x18\x01 \x01(\x03R\afromDay\x12\x15\n" +
 	"\x06to_day\x18\x02 \x01(\x03R\x05toDay\";\n" +
 	"\x11ListUsageResponse\x12&\n" +
-	"\x04days\x18\x01 \x03(\v2\x12.llmos.v1.UsageDayR\x04days\"S\n" +
+	"\x04days\x18\x01 \x03(\v2\x12.llmos.v1.UsageDayR\x04days\"Q\n" +
+	"\x16PlanReservationRequest\x127\n" +
+	"\vreservation\x18\x01 \x01(\v2\x15.llmos.v1.ReservationR\vreservation\"\x82\x01\n" +
+	"\x17PlanReservationResponse\x12&\n" +
+	"\x0fstopped_job_ids\x18\x01 \x03(\tR\rstoppedJobIds\x12&\n" +
+	"\x0fstaying_job_ids\x18\x02 \x03(\tR\rstayingJobIds\x12\x17\n" +
+	"\astop_ms\x18\x03 \x01(\x03R\x06stopMs\"S\n" +
 	"\x18CreateReservationRequest\x127\n" +
 	"\vreservation\x18\x01 \x01(\v2\x15.llmos.v1.ReservationR\vreservation\"1\n" +
 	"\x19CreateReservationResponse\x12\x14\n" +
@@ -7443,7 +7638,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xc29\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xd7;\n" +
 	"\x0eClusterService\x12i\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"#\xe2\x92\x19\x04\b\x01\x10\f\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12s\n" +
 	"\n" +
@@ -7481,7 +7676,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\tSetQueues\x12\x1a.llmos.v1.SetQueuesRequest\x1a\x1b.llmos.v1.SetQueuesResponse\"%\xe2\x92\x19\x04\b\x01\x10\b\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x0f:\x01*\x1a\n" +
 	"/v1/queues\x12g\n" +
 	"\tListUsage\x12\x1a.llmos.v1.ListUsageRequest\x1a\x1b.llmos.v1.ListUsageResponse\"!\xe2\x92\x19\x04\b\x01\x10\x16\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02\v\x12\t/v1/usage\x12\x89\x01\n" +
-	"\x11CreateReservation\x12\".llmos.v1.CreateReservationRequest\x1a#.llmos.v1.CreateReservationResponse\"+\xe2\x92\x19\x04\b\x01\x10\a\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x15:\x01*\"\x10/v1/reservations\x12\x8d\x01\n" +
+	"\x11CreateReservation\x12\".llmos.v1.CreateReservationRequest\x1a#.llmos.v1.CreateReservationResponse\"+\xe2\x92\x19\x04\b\x01\x10\a\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x15:\x01*\"\x10/v1/reservations\x12\x88\x01\n" +
+	"\x0fPlanReservation\x12 .llmos.v1.PlanReservationRequest\x1a!.llmos.v1.PlanReservationResponse\"0\xe2\x92\x19\x04\b\x01\x10\x11\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/reservations:plan\x12\x8d\x01\n" +
 	"\x11RemoveReservation\x12\".llmos.v1.RemoveReservationRequest\x1a#.llmos.v1.RemoveReservationResponse\"/\xe2\x92\x19\x04\b\x01\x10\a\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x19*\x17/v1/reservations/{name}\x12\x83\x01\n" +
 	"\x10ListReservations\x12!.llmos.v1.ListReservationsRequest\x1a\".llmos.v1.ListReservationsResponse\"(\xe2\x92\x19\x04\b\x01\x10\x13\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02\x12\x12\x10/v1/reservations\x12d\n" +
 	"\aSetPool\x12\x18.llmos.v1.SetPoolRequest\x1a\x19.llmos.v1.SetPoolResponse\"$\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/pools\x12q\n" +
@@ -7511,7 +7707,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"RepairNode\x12\x1b.llmos.v1.RepairNodeRequest\x1a\x1c.llmos.v1.RepairNodeResponse\"5\xe2\x92\x19\x04\b\x01\x10\a\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/nodes/{node_id}:repair\x12x\n" +
 	"\bTestNode\x12\x19.llmos.v1.TestNodeRequest\x1a\x1a.llmos.v1.TestNodeResponse\"5\xe2\x92\x19\x04\b\x01\x10\a\xea\x92\x19\x06\b\x02\x10\x02\x18\x01\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/v1/nodes/{node_id}:test\x12\x81\x01\n" +
 	"\vRunNodeHook\x12\x1c.llmos.v1.RunNodeHookRequest\x1a\x1d.llmos.v1.RunNodeHookResponse\"5\xe2\x92\x19\x04\b\x01\x10\a\xea\x92\x19\x06\b\x02\x10\x03\x18\x01\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/v1/nodes/{node_id}:hook\x12\x81\x01\n" +
-	"\fScaleService\x12\x1d.llmos.v1.ScaleServiceRequest\x1a\x1e.llmos.v1.ScaleServiceResponse\"2\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x1c:\x01*\"\x17/v1/jobs/{job_id}:scale\x12{\n" +
+	"\fScaleService\x12\x1d.llmos.v1.ScaleServiceRequest\x1a\x1e.llmos.v1.ScaleServiceResponse\"2\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x1c:\x01*\"\x17/v1/jobs/{job_id}:scale\x12\x87\x01\n" +
+	"\x0fRollbackService\x12 .llmos.v1.RollbackServiceRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"5\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/jobs/{job_id}:rollback\x12{\n" +
 	"\x0fCreateAccessKey\x12 .llmos.v1.CreateAccessKeyRequest\x1a!.llmos.v1.CreateAccessKeyResponse\"#\xe2\x92\x19\x04\b\x01\x10\x06\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/keys\x12u\n" +
 	"\x0eListAccessKeys\x12\x1f.llmos.v1.ListAccessKeysRequest\x1a .llmos.v1.ListAccessKeysResponse\" \xe2\x92\x19\x04\b\x01\x10\x06\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02\n" +
 	"\x12\b/v1/keys\x12}\n" +
@@ -7539,417 +7736,425 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 90)
 var file_llmos_v1_api_proto_goTypes = []any{
 	(ProblemKind)(0),                   // 0: llmos.v1.ProblemKind
 	(SecuritySeverity)(0),              // 1: llmos.v1.SecuritySeverity
 	(CheckpointState)(0),               // 2: llmos.v1.CheckpointState
 	(*SubmitJobRequest)(nil),           // 3: llmos.v1.SubmitJobRequest
-	(*SubmitJobResponse)(nil),          // 4: llmos.v1.SubmitJobResponse
-	(*SubmitJobsRequest)(nil),          // 5: llmos.v1.SubmitJobsRequest
-	(*SubmitJobsResponse)(nil),         // 6: llmos.v1.SubmitJobsResponse
-	(*SubmittedJob)(nil),               // 7: llmos.v1.SubmittedJob
-	(*GetJobRequest)(nil),              // 8: llmos.v1.GetJobRequest
-	(*JobView)(nil),                    // 9: llmos.v1.JobView
-	(*Problem)(nil),                    // 10: llmos.v1.Problem
-	(*ReplicaView)(nil),                // 11: llmos.v1.ReplicaView
-	(*Stall)(nil),                      // 12: llmos.v1.Stall
-	(*ListJobsRequest)(nil),            // 13: llmos.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),           // 14: llmos.v1.ListJobsResponse
-	(*StopJobRequest)(nil),             // 15: llmos.v1.StopJobRequest
-	(*StopJobResponse)(nil),            // 16: llmos.v1.StopJobResponse
-	(*StopJobsRequest)(nil),            // 17: llmos.v1.StopJobsRequest
-	(*StopJobsResponse)(nil),           // 18: llmos.v1.StopJobsResponse
-	(*ExplainJobRequest)(nil),          // 19: llmos.v1.ExplainJobRequest
-	(*Explanation)(nil),                // 20: llmos.v1.Explanation
-	(*FailureGroup)(nil),               // 21: llmos.v1.FailureGroup
-	(*PlanJobRequest)(nil),             // 22: llmos.v1.PlanJobRequest
-	(*PlanJobResponse)(nil),            // 23: llmos.v1.PlanJobResponse
-	(*PlannedTask)(nil),                // 24: llmos.v1.PlannedTask
-	(*ListQueuesRequest)(nil),          // 25: llmos.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),         // 26: llmos.v1.ListQueuesResponse
-	(*QueueView)(nil),                  // 27: llmos.v1.QueueView
-	(*SetQueuesRequest)(nil),           // 28: llmos.v1.SetQueuesRequest
-	(*SetQueuesResponse)(nil),          // 29: llmos.v1.SetQueuesResponse
-	(*ListUsageRequest)(nil),           // 30: llmos.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),          // 31: llmos.v1.ListUsageResponse
-	(*CreateReservationRequest)(nil),   // 32: llmos.v1.CreateReservationRequest
-	(*CreateReservationResponse)(nil),  // 33: llmos.v1.CreateReservationResponse
-	(*RemoveReservationRequest)(nil),   // 34: llmos.v1.RemoveReservationRequest
-	(*RemoveReservationResponse)(nil),  // 35: llmos.v1.RemoveReservationResponse
-	(*ListReservationsRequest)(nil),    // 36: llmos.v1.ListReservationsRequest
-	(*ListReservationsResponse)(nil),   // 37: llmos.v1.ListReservationsResponse
-	(*EffectiveQueueRules)(nil),        // 38: llmos.v1.EffectiveQueueRules
-	(*ServerSecurity)(nil),             // 39: llmos.v1.ServerSecurity
-	(*CheckSecurityRequest)(nil),       // 40: llmos.v1.CheckSecurityRequest
-	(*SecurityReport)(nil),             // 41: llmos.v1.SecurityReport
-	(*SecurityFinding)(nil),            // 42: llmos.v1.SecurityFinding
-	(*GetSchedulerConfigRequest)(nil),  // 43: llmos.v1.GetSchedulerConfigRequest
-	(*SetSchedulerConfigRequest)(nil),  // 44: llmos.v1.SetSchedulerConfigRequest
-	(*SetSchedulerConfigResponse)(nil), // 45: llmos.v1.SetSchedulerConfigResponse
-	(*DrainNodeRequest)(nil),           // 46: llmos.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 47: llmos.v1.DrainNodeResponse
-	(*ListCheckpointsRequest)(nil),     // 48: llmos.v1.ListCheckpointsRequest
-	(*ListCheckpointsResponse)(nil),    // 49: llmos.v1.ListCheckpointsResponse
-	(*CheckpointProtection)(nil),       // 50: llmos.v1.CheckpointProtection
-	(*ProtectedCheckpoint)(nil),        // 51: llmos.v1.ProtectedCheckpoint
-	(*CheckpointView)(nil),             // 52: llmos.v1.CheckpointView
-	(*GetForecastRequest)(nil),         // 53: llmos.v1.GetForecastRequest
-	(*Forecast)(nil),                   // 54: llmos.v1.Forecast
-	(*ForecastSeries)(nil),             // 55: llmos.v1.ForecastSeries
-	(*ForecastPoint)(nil),              // 56: llmos.v1.ForecastPoint
-	(*WatchChangesRequest)(nil),        // 57: llmos.v1.WatchChangesRequest
-	(*Changes)(nil),                    // 58: llmos.v1.Changes
-	(*UpdateJobsRequest)(nil),          // 59: llmos.v1.UpdateJobsRequest
-	(*UpdateJobsResponse)(nil),         // 60: llmos.v1.UpdateJobsResponse
-	(*GetSeriesRequest)(nil),           // 61: llmos.v1.GetSeriesRequest
-	(*GetSeriesResponse)(nil),          // 62: llmos.v1.GetSeriesResponse
-	(*Series)(nil),                     // 63: llmos.v1.Series
-	(*ListRunsRequest)(nil),            // 64: llmos.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 65: llmos.v1.ListRunsResponse
-	(*Run)(nil),                        // 66: llmos.v1.Run
-	(*GetReportRequest)(nil),           // 67: llmos.v1.GetReportRequest
-	(*JobReport)(nil),                  // 68: llmos.v1.JobReport
-	(*TimePart)(nil),                   // 69: llmos.v1.TimePart
-	(*TimeLoss)(nil),                   // 70: llmos.v1.TimeLoss
-	(*WatchJobRequest)(nil),            // 71: llmos.v1.WatchJobRequest
-	(*ListNodesRequest)(nil),           // 72: llmos.v1.ListNodesRequest
-	(*NodeView)(nil),                   // 73: llmos.v1.NodeView
-	(*ListNodesResponse)(nil),          // 74: llmos.v1.ListNodesResponse
-	(*RemoveNodeRequest)(nil),          // 75: llmos.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 76: llmos.v1.RemoveNodeResponse
-	(*ContentHealth)(nil),              // 77: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),           // 78: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 79: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 80: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 81: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 82: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 83: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 84: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 85: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 86: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 87: llmos.v1.CreateJoinTokenResponse
-	nil,                                // 88: llmos.v1.Run.ParametersEntry
-	nil,                                // 89: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                    // 90: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 91: llmos.v1.Fault
-	(*Job)(nil),                        // 92: llmos.v1.Job
-	(*Attempt)(nil),                    // 93: llmos.v1.Attempt
-	(*Task)(nil),                       // 94: llmos.v1.Task
-	(*Allocation)(nil),                 // 95: llmos.v1.Allocation
-	(*Progress)(nil),                   // 96: llmos.v1.Progress
-	(*Event)(nil),                      // 97: llmos.v1.Event
-	(*ServiceView)(nil),                // 98: llmos.v1.ServiceView
-	(*MetricSummary)(nil),              // 99: llmos.v1.MetricSummary
-	(JobState)(0),                      // 100: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 101: llmos.v1.ReplicaStatus
-	(*Queue)(nil),                      // 102: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 103: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 104: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 105: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 106: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 107: llmos.v1.SchedulerConfig
-	(*ContentSummary)(nil),             // 108: llmos.v1.ContentSummary
-	(*HookFailure)(nil),                // 109: llmos.v1.HookFailure
-	(*RemovalLoss)(nil),                // 110: llmos.v1.RemovalLoss
-	(*JobStoreStatus)(nil),             // 111: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 112: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 113: llmos.v1.JobChange
-	(MetricGoal)(0),                    // 114: llmos.v1.MetricGoal
-	(*Node)(nil),                       // 115: llmos.v1.Node
-	(*NodeAccount)(nil),                // 116: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 117: llmos.v1.NodeSample
-	(*PoolView)(nil),                   // 118: llmos.v1.PoolView
-	(*HookStatus)(nil),                 // 119: llmos.v1.HookStatus
-	(MemberRole)(0),                    // 120: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 121: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 122: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 123: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 124: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 125: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 126: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),             // 127: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),          // 128: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),           // 129: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),       // 130: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 131: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 132: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 133: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 134: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 135: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 136: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 137: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 138: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 139: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 140: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 141: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 142: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 143: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 144: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 145: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 146: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 147: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 148: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 149: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 150: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 151: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 152: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 153: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 154: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 155: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 156: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 157: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 158: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 159: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 160: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 161: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 162: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 163: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 164: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 165: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 166: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 167: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 168: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 169: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 170: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 171: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 172: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 173: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 174: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 175: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 176: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 177: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 178: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 179: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 180: llmos.v1.ReportTrafficResponse
+	(*RollbackServiceRequest)(nil),     // 4: llmos.v1.RollbackServiceRequest
+	(*SubmitJobResponse)(nil),          // 5: llmos.v1.SubmitJobResponse
+	(*SubmitJobsRequest)(nil),          // 6: llmos.v1.SubmitJobsRequest
+	(*SubmitJobsResponse)(nil),         // 7: llmos.v1.SubmitJobsResponse
+	(*SubmittedJob)(nil),               // 8: llmos.v1.SubmittedJob
+	(*GetJobRequest)(nil),              // 9: llmos.v1.GetJobRequest
+	(*JobView)(nil),                    // 10: llmos.v1.JobView
+	(*Problem)(nil),                    // 11: llmos.v1.Problem
+	(*ReplicaView)(nil),                // 12: llmos.v1.ReplicaView
+	(*Stall)(nil),                      // 13: llmos.v1.Stall
+	(*ListJobsRequest)(nil),            // 14: llmos.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),           // 15: llmos.v1.ListJobsResponse
+	(*StopJobRequest)(nil),             // 16: llmos.v1.StopJobRequest
+	(*StopJobResponse)(nil),            // 17: llmos.v1.StopJobResponse
+	(*StopJobsRequest)(nil),            // 18: llmos.v1.StopJobsRequest
+	(*StopJobsResponse)(nil),           // 19: llmos.v1.StopJobsResponse
+	(*ExplainJobRequest)(nil),          // 20: llmos.v1.ExplainJobRequest
+	(*Explanation)(nil),                // 21: llmos.v1.Explanation
+	(*FailureGroup)(nil),               // 22: llmos.v1.FailureGroup
+	(*PlanJobRequest)(nil),             // 23: llmos.v1.PlanJobRequest
+	(*PlanJobResponse)(nil),            // 24: llmos.v1.PlanJobResponse
+	(*PlannedTask)(nil),                // 25: llmos.v1.PlannedTask
+	(*ListQueuesRequest)(nil),          // 26: llmos.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),         // 27: llmos.v1.ListQueuesResponse
+	(*QueueView)(nil),                  // 28: llmos.v1.QueueView
+	(*SetQueuesRequest)(nil),           // 29: llmos.v1.SetQueuesRequest
+	(*SetQueuesResponse)(nil),          // 30: llmos.v1.SetQueuesResponse
+	(*ListUsageRequest)(nil),           // 31: llmos.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),          // 32: llmos.v1.ListUsageResponse
+	(*PlanReservationRequest)(nil),     // 33: llmos.v1.PlanReservationRequest
+	(*PlanReservationResponse)(nil),    // 34: llmos.v1.PlanReservationResponse
+	(*CreateReservationRequest)(nil),   // 35: llmos.v1.CreateReservationRequest
+	(*CreateReservationResponse)(nil),  // 36: llmos.v1.CreateReservationResponse
+	(*RemoveReservationRequest)(nil),   // 37: llmos.v1.RemoveReservationRequest
+	(*RemoveReservationResponse)(nil),  // 38: llmos.v1.RemoveReservationResponse
+	(*ListReservationsRequest)(nil),    // 39: llmos.v1.ListReservationsRequest
+	(*ListReservationsResponse)(nil),   // 40: llmos.v1.ListReservationsResponse
+	(*EffectiveQueueRules)(nil),        // 41: llmos.v1.EffectiveQueueRules
+	(*ServerSecurity)(nil),             // 42: llmos.v1.ServerSecurity
+	(*CheckSecurityRequest)(nil),       // 43: llmos.v1.CheckSecurityRequest
+	(*SecurityReport)(nil),             // 44: llmos.v1.SecurityReport
+	(*SecurityFinding)(nil),            // 45: llmos.v1.SecurityFinding
+	(*GetSchedulerConfigRequest)(nil),  // 46: llmos.v1.GetSchedulerConfigRequest
+	(*SetSchedulerConfigRequest)(nil),  // 47: llmos.v1.SetSchedulerConfigRequest
+	(*SetSchedulerConfigResponse)(nil), // 48: llmos.v1.SetSchedulerConfigResponse
+	(*DrainNodeRequest)(nil),           // 49: llmos.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 50: llmos.v1.DrainNodeResponse
+	(*ListCheckpointsRequest)(nil),     // 51: llmos.v1.ListCheckpointsRequest
+	(*ListCheckpointsResponse)(nil),    // 52: llmos.v1.ListCheckpointsResponse
+	(*CheckpointProtection)(nil),       // 53: llmos.v1.CheckpointProtection
+	(*ProtectedCheckpoint)(nil),        // 54: llmos.v1.ProtectedCheckpoint
+	(*CheckpointView)(nil),             // 55: llmos.v1.CheckpointView
+	(*GetForecastRequest)(nil),         // 56: llmos.v1.GetForecastRequest
+	(*Forecast)(nil),                   // 57: llmos.v1.Forecast
+	(*ForecastSeries)(nil),             // 58: llmos.v1.ForecastSeries
+	(*ForecastPoint)(nil),              // 59: llmos.v1.ForecastPoint
+	(*WatchChangesRequest)(nil),        // 60: llmos.v1.WatchChangesRequest
+	(*Changes)(nil),                    // 61: llmos.v1.Changes
+	(*UpdateJobsRequest)(nil),          // 62: llmos.v1.UpdateJobsRequest
+	(*UpdateJobsResponse)(nil),         // 63: llmos.v1.UpdateJobsResponse
+	(*GetSeriesRequest)(nil),           // 64: llmos.v1.GetSeriesRequest
+	(*GetSeriesResponse)(nil),          // 65: llmos.v1.GetSeriesResponse
+	(*Series)(nil),                     // 66: llmos.v1.Series
+	(*ListRunsRequest)(nil),            // 67: llmos.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),           // 68: llmos.v1.ListRunsResponse
+	(*Run)(nil),                        // 69: llmos.v1.Run
+	(*GetReportRequest)(nil),           // 70: llmos.v1.GetReportRequest
+	(*JobReport)(nil),                  // 71: llmos.v1.JobReport
+	(*TimePart)(nil),                   // 72: llmos.v1.TimePart
+	(*TimeLoss)(nil),                   // 73: llmos.v1.TimeLoss
+	(*WatchJobRequest)(nil),            // 74: llmos.v1.WatchJobRequest
+	(*ListNodesRequest)(nil),           // 75: llmos.v1.ListNodesRequest
+	(*NodeView)(nil),                   // 76: llmos.v1.NodeView
+	(*ListNodesResponse)(nil),          // 77: llmos.v1.ListNodesResponse
+	(*RemoveNodeRequest)(nil),          // 78: llmos.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 79: llmos.v1.RemoveNodeResponse
+	(*ContentHealth)(nil),              // 80: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),           // 81: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),               // 82: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),              // 83: llmos.v1.ClusterStatus
+	(*Upgrade)(nil),                    // 84: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 85: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 86: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 87: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 88: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 89: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 90: llmos.v1.CreateJoinTokenResponse
+	nil,                                // 91: llmos.v1.Run.ParametersEntry
+	nil,                                // 92: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                    // 93: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 94: llmos.v1.Fault
+	(*Job)(nil),                        // 95: llmos.v1.Job
+	(*Attempt)(nil),                    // 96: llmos.v1.Attempt
+	(*Task)(nil),                       // 97: llmos.v1.Task
+	(*Allocation)(nil),                 // 98: llmos.v1.Allocation
+	(*Progress)(nil),                   // 99: llmos.v1.Progress
+	(*Event)(nil),                      // 100: llmos.v1.Event
+	(*ServiceView)(nil),                // 101: llmos.v1.ServiceView
+	(*MetricSummary)(nil),              // 102: llmos.v1.MetricSummary
+	(JobState)(0),                      // 103: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 104: llmos.v1.ReplicaStatus
+	(*Queue)(nil),                      // 105: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 106: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 107: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 108: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 109: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 110: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),             // 111: llmos.v1.ContentSummary
+	(*HookFailure)(nil),                // 112: llmos.v1.HookFailure
+	(*RemovalLoss)(nil),                // 113: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),             // 114: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 115: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 116: llmos.v1.JobChange
+	(MetricGoal)(0),                    // 117: llmos.v1.MetricGoal
+	(*Node)(nil),                       // 118: llmos.v1.Node
+	(*NodeAccount)(nil),                // 119: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 120: llmos.v1.NodeSample
+	(*PoolView)(nil),                   // 121: llmos.v1.PoolView
+	(*HookStatus)(nil),                 // 122: llmos.v1.HookStatus
+	(MemberRole)(0),                    // 123: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 124: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 125: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 126: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 127: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 128: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 129: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),             // 130: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),          // 131: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),           // 132: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),       // 133: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 134: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 135: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 136: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 137: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 138: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 139: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 140: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 141: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 142: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 143: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 144: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 145: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 146: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 147: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 148: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 149: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 150: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 151: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 152: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 153: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 154: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 155: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 156: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 157: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 158: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 159: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 160: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 161: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 162: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 163: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 164: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 165: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 166: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 167: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 168: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 169: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 170: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 171: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 172: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 173: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 174: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 175: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 176: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 177: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 178: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 179: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 180: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 181: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 182: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 183: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	90,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	93,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
 	3,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
-	7,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
-	4,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	91,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	92,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	93,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	94,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	95,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	96,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	97,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	98,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
-	11,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
-	12,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
-	10,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
-	99,  // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	8,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
+	5,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
+	94,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	95,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	96,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	97,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	98,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	99,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	100, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	101, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	12,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
+	13,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
+	11,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
+	102, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
 	0,   // 16: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	100, // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	101, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	100, // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
-	9,   // 20: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	16,  // 21: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
-	100, // 22: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	97,  // 23: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	50,  // 24: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
-	10,  // 25: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
-	21,  // 26: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
-	20,  // 27: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	90,  // 28: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	24,  // 29: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	20,  // 30: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	20,  // 31: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	27,  // 32: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	102, // 33: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	103, // 34: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	38,  // 35: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	102, // 36: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	104, // 37: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	105, // 38: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	105, // 39: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	106, // 40: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	42,  // 41: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	1,   // 42: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	107, // 43: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	108, // 44: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	109, // 45: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	110, // 46: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	52,  // 47: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	97,  // 48: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	111, // 49: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	50,  // 50: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	51,  // 51: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	51,  // 52: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	2,   // 53: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	112, // 54: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	55,  // 55: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	56,  // 56: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	56,  // 57: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	113, // 58: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	9,   // 59: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	63,  // 60: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	114, // 61: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	66,  // 62: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	114, // 63: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	100, // 64: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	88,  // 65: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	99,  // 66: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	10,  // 67: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	69,  // 68: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	70,  // 69: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	69,  // 70: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	115, // 71: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	116, // 72: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	117, // 73: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	95,  // 74: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	97,  // 75: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	108, // 76: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	110, // 77: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
-	73,  // 78: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	108, // 79: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	110, // 80: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	108, // 81: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	108, // 82: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	108, // 83: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	39,  // 84: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	79,  // 85: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	81,  // 86: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	97,  // 87: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	77,  // 88: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	89,  // 89: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	118, // 90: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	119, // 91: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	120, // 92: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	121, // 93: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	122, // 94: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 95: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	5,   // 96: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	8,   // 97: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	13,  // 98: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	15,  // 99: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	17,  // 100: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	123, // 101: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	59,  // 102: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	19,  // 103: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	71,  // 104: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	57,  // 105: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	124, // 106: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	61,  // 107: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	64,  // 108: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	67,  // 109: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	125, // 110: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	126, // 111: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	72,  // 112: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	75,  // 113: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	78,  // 114: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	86,  // 115: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	22,  // 116: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	25,  // 117: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	28,  // 118: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	30,  // 119: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	32,  // 120: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	34,  // 121: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	36,  // 122: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	127, // 123: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	128, // 124: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	129, // 125: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	43,  // 126: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	44,  // 127: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	40,  // 128: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	46,  // 129: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	130, // 130: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	48,  // 131: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	131, // 132: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	132, // 133: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	133, // 134: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	134, // 135: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	135, // 136: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	136, // 137: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	137, // 138: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	138, // 139: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	139, // 140: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	140, // 141: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	141, // 142: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	53,  // 143: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	142, // 144: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	143, // 145: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	144, // 146: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	145, // 147: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	146, // 148: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	147, // 149: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	148, // 150: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	149, // 151: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	82,  // 152: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	85,  // 153: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	83,  // 154: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	150, // 155: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	126, // 156: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	151, // 157: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	4,   // 158: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	6,   // 159: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	9,   // 160: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	14,  // 161: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	16,  // 162: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	18,  // 163: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	152, // 164: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	60,  // 165: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	20,  // 166: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	9,   // 167: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	58,  // 168: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	153, // 169: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	62,  // 170: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	65,  // 171: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	68,  // 172: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	154, // 173: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	155, // 174: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	74,  // 175: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	76,  // 176: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	80,  // 177: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	87,  // 178: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	23,  // 179: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	26,  // 180: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	29,  // 181: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	31,  // 182: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	33,  // 183: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	35,  // 184: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	37,  // 185: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	156, // 186: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	157, // 187: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	158, // 188: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	107, // 189: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	45,  // 190: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	41,  // 191: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	47,  // 192: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	159, // 193: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	49,  // 194: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	160, // 195: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	161, // 196: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	162, // 197: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	163, // 198: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	164, // 199: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	165, // 200: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	166, // 201: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	167, // 202: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	168, // 203: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	169, // 204: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	170, // 205: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	54,  // 206: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	171, // 207: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	172, // 208: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	173, // 209: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	174, // 210: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	175, // 211: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	176, // 212: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	177, // 213: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	178, // 214: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	81,  // 215: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	81,  // 216: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	84,  // 217: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	179, // 218: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	155, // 219: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	180, // 220: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	158, // [158:221] is the sub-list for method output_type
-	95,  // [95:158] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	103, // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	104, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	103, // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	10,  // 20: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
+	17,  // 21: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
+	103, // 22: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	100, // 23: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	53,  // 24: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
+	11,  // 25: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
+	22,  // 26: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
+	21,  // 27: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
+	93,  // 28: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	25,  // 29: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	21,  // 30: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	21,  // 31: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	28,  // 32: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	105, // 33: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	106, // 34: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	41,  // 35: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	105, // 36: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	107, // 37: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	108, // 38: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	108, // 39: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	108, // 40: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	109, // 41: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	45,  // 42: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	1,   // 43: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	110, // 44: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	111, // 45: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	112, // 46: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	113, // 47: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	55,  // 48: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	100, // 49: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	114, // 50: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	53,  // 51: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	54,  // 52: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	54,  // 53: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	2,   // 54: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	115, // 55: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	58,  // 56: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	59,  // 57: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	59,  // 58: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	116, // 59: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	10,  // 60: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	66,  // 61: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	117, // 62: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	69,  // 63: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	117, // 64: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	103, // 65: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	91,  // 66: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	102, // 67: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	11,  // 68: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	72,  // 69: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	73,  // 70: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	72,  // 71: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	118, // 72: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	119, // 73: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	120, // 74: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	98,  // 75: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	100, // 76: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	111, // 77: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	113, // 78: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	76,  // 79: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	111, // 80: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	113, // 81: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	111, // 82: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	111, // 83: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	111, // 84: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	42,  // 85: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	82,  // 86: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	84,  // 87: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	100, // 88: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	80,  // 89: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	92,  // 90: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	121, // 91: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	122, // 92: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	123, // 93: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	124, // 94: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	125, // 95: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 96: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	6,   // 97: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	9,   // 98: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	14,  // 99: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	16,  // 100: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	18,  // 101: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	126, // 102: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	62,  // 103: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	20,  // 104: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	74,  // 105: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	60,  // 106: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	127, // 107: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	64,  // 108: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	67,  // 109: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	70,  // 110: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	128, // 111: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	129, // 112: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	75,  // 113: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	78,  // 114: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	81,  // 115: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	89,  // 116: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	23,  // 117: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	26,  // 118: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	29,  // 119: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	31,  // 120: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	35,  // 121: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	33,  // 122: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
+	37,  // 123: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	39,  // 124: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	130, // 125: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	131, // 126: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	132, // 127: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	46,  // 128: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	47,  // 129: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	43,  // 130: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	49,  // 131: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	133, // 132: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	51,  // 133: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	134, // 134: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	135, // 135: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	136, // 136: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	137, // 137: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	138, // 138: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	139, // 139: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	140, // 140: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	141, // 141: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	142, // 142: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	143, // 143: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	144, // 144: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	56,  // 145: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	145, // 146: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	146, // 147: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	147, // 148: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	148, // 149: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	149, // 150: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	4,   // 151: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	150, // 152: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	151, // 153: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	152, // 154: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	85,  // 155: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	88,  // 156: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	86,  // 157: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	153, // 158: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	129, // 159: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	154, // 160: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	5,   // 161: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	7,   // 162: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	10,  // 163: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	15,  // 164: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	17,  // 165: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	19,  // 166: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	155, // 167: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	63,  // 168: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	21,  // 169: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	10,  // 170: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	61,  // 171: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	156, // 172: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	65,  // 173: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	68,  // 174: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	71,  // 175: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	157, // 176: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	158, // 177: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	77,  // 178: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	79,  // 179: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	83,  // 180: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	90,  // 181: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	24,  // 182: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	27,  // 183: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	30,  // 184: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	32,  // 185: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	36,  // 186: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	34,  // 187: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	38,  // 188: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	40,  // 189: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	159, // 190: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	160, // 191: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	161, // 192: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	110, // 193: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	48,  // 194: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	44,  // 195: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	50,  // 196: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	162, // 197: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	52,  // 198: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	163, // 199: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	164, // 200: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	165, // 201: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	166, // 202: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	167, // 203: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	168, // 204: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	169, // 205: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	170, // 206: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	171, // 207: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	172, // 208: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	173, // 209: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	57,  // 210: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	174, // 211: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	175, // 212: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	176, // 213: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	177, // 214: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	178, // 215: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	5,   // 216: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	179, // 217: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	180, // 218: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	181, // 219: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	84,  // 220: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	84,  // 221: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	87,  // 222: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	182, // 223: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	158, // 224: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	183, // 225: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	161, // [161:226] is the sub-list for method output_type
+	96,  // [96:161] is the sub-list for method input_type
+	96,  // [96:96] is the sub-list for extension type_name
+	96,  // [96:96] is the sub-list for extension extendee
+	0,   // [0:96] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -7973,14 +8178,14 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_workdir_proto_init()
-	file_llmos_v1_api_proto_msgTypes[58].OneofWrappers = []any{}
+	file_llmos_v1_api_proto_msgTypes[61].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   87,
+			NumMessages:   90,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

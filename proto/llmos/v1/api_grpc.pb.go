@@ -48,6 +48,7 @@ const (
 	ClusterService_SetQueues_FullMethodName          = "/llmos.v1.ClusterService/SetQueues"
 	ClusterService_ListUsage_FullMethodName          = "/llmos.v1.ClusterService/ListUsage"
 	ClusterService_CreateReservation_FullMethodName  = "/llmos.v1.ClusterService/CreateReservation"
+	ClusterService_PlanReservation_FullMethodName    = "/llmos.v1.ClusterService/PlanReservation"
 	ClusterService_RemoveReservation_FullMethodName  = "/llmos.v1.ClusterService/RemoveReservation"
 	ClusterService_ListReservations_FullMethodName   = "/llmos.v1.ClusterService/ListReservations"
 	ClusterService_SetPool_FullMethodName            = "/llmos.v1.ClusterService/SetPool"
@@ -76,6 +77,7 @@ const (
 	ClusterService_TestNode_FullMethodName           = "/llmos.v1.ClusterService/TestNode"
 	ClusterService_RunNodeHook_FullMethodName        = "/llmos.v1.ClusterService/RunNodeHook"
 	ClusterService_ScaleService_FullMethodName       = "/llmos.v1.ClusterService/ScaleService"
+	ClusterService_RollbackService_FullMethodName    = "/llmos.v1.ClusterService/RollbackService"
 	ClusterService_CreateAccessKey_FullMethodName    = "/llmos.v1.ClusterService/CreateAccessKey"
 	ClusterService_ListAccessKeys_FullMethodName     = "/llmos.v1.ClusterService/ListAccessKeys"
 	ClusterService_RemoveAccessKey_FullMethodName    = "/llmos.v1.ClusterService/RemoveAccessKey"
@@ -94,7 +96,7 @@ const (
 // ClusterService manages jobs, nodes, queues, artifacts and the cluster itself. Any server accepts
 // any request.
 type ClusterServiceClient interface {
-	// SubmitJob submits a job.
+	// SubmitJob submits a job, or deploys or updates a service.
 	SubmitJob(ctx context.Context, in *SubmitJobRequest, opts ...grpc.CallOption) (*SubmitJobResponse, error)
 	// SubmitJobs submits several jobs in order, in a single write. If any job is invalid, no job is
 	// submitted.
@@ -149,6 +151,9 @@ type ClusterServiceClient interface {
 	ListUsage(ctx context.Context, in *ListUsageRequest, opts ...grpc.CallOption) (*ListUsageResponse, error)
 	// CreateReservation reserves capacity for a period of time.
 	CreateReservation(ctx context.Context, in *CreateReservationRequest, opts ...grpc.CallOption) (*CreateReservationResponse, error)
+	// PlanReservation reports which running jobs would overlap a reservation, without creating the
+	// reservation.
+	PlanReservation(ctx context.Context, in *PlanReservationRequest, opts ...grpc.CallOption) (*PlanReservationResponse, error)
 	// RemoveReservation removes a reservation.
 	RemoveReservation(ctx context.Context, in *RemoveReservationRequest, opts ...grpc.CallOption) (*RemoveReservationResponse, error)
 	// ListReservations returns the cluster's reservations.
@@ -207,6 +212,8 @@ type ClusterServiceClient interface {
 	RunNodeHook(ctx context.Context, in *RunNodeHookRequest, opts ...grpc.CallOption) (*RunNodeHookResponse, error)
 	// ScaleService sets the minimum and maximum number of replicas of a service.
 	ScaleService(ctx context.Context, in *ScaleServiceRequest, opts ...grpc.CallOption) (*ScaleServiceResponse, error)
+	// RollbackService returns a service to its previous revision.
+	RollbackService(ctx context.Context, in *RollbackServiceRequest, opts ...grpc.CallOption) (*SubmitJobResponse, error)
 	// CreateAccessKey creates an API key for calling services through a gateway.
 	CreateAccessKey(ctx context.Context, in *CreateAccessKeyRequest, opts ...grpc.CallOption) (*CreateAccessKeyResponse, error)
 	// ListAccessKeys returns API keys.
@@ -529,6 +536,16 @@ func (c *clusterServiceClient) CreateReservation(ctx context.Context, in *Create
 	return out, nil
 }
 
+func (c *clusterServiceClient) PlanReservation(ctx context.Context, in *PlanReservationRequest, opts ...grpc.CallOption) (*PlanReservationResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PlanReservationResponse)
+	err := c.cc.Invoke(ctx, ClusterService_PlanReservation_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) RemoveReservation(ctx context.Context, in *RemoveReservationRequest, opts ...grpc.CallOption) (*RemoveReservationResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RemoveReservationResponse)
@@ -830,6 +847,16 @@ func (c *clusterServiceClient) ScaleService(ctx context.Context, in *ScaleServic
 	return out, nil
 }
 
+func (c *clusterServiceClient) RollbackService(ctx context.Context, in *RollbackServiceRequest, opts ...grpc.CallOption) (*SubmitJobResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SubmitJobResponse)
+	err := c.cc.Invoke(ctx, ClusterService_RollbackService_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) CreateAccessKey(ctx context.Context, in *CreateAccessKeyRequest, opts ...grpc.CallOption) (*CreateAccessKeyResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CreateAccessKeyResponse)
@@ -939,7 +966,7 @@ func (c *clusterServiceClient) ReportTraffic(ctx context.Context, in *ReportTraf
 // ClusterService manages jobs, nodes, queues, artifacts and the cluster itself. Any server accepts
 // any request.
 type ClusterServiceServer interface {
-	// SubmitJob submits a job.
+	// SubmitJob submits a job, or deploys or updates a service.
 	SubmitJob(context.Context, *SubmitJobRequest) (*SubmitJobResponse, error)
 	// SubmitJobs submits several jobs in order, in a single write. If any job is invalid, no job is
 	// submitted.
@@ -994,6 +1021,9 @@ type ClusterServiceServer interface {
 	ListUsage(context.Context, *ListUsageRequest) (*ListUsageResponse, error)
 	// CreateReservation reserves capacity for a period of time.
 	CreateReservation(context.Context, *CreateReservationRequest) (*CreateReservationResponse, error)
+	// PlanReservation reports which running jobs would overlap a reservation, without creating the
+	// reservation.
+	PlanReservation(context.Context, *PlanReservationRequest) (*PlanReservationResponse, error)
 	// RemoveReservation removes a reservation.
 	RemoveReservation(context.Context, *RemoveReservationRequest) (*RemoveReservationResponse, error)
 	// ListReservations returns the cluster's reservations.
@@ -1052,6 +1082,8 @@ type ClusterServiceServer interface {
 	RunNodeHook(context.Context, *RunNodeHookRequest) (*RunNodeHookResponse, error)
 	// ScaleService sets the minimum and maximum number of replicas of a service.
 	ScaleService(context.Context, *ScaleServiceRequest) (*ScaleServiceResponse, error)
+	// RollbackService returns a service to its previous revision.
+	RollbackService(context.Context, *RollbackServiceRequest) (*SubmitJobResponse, error)
 	// CreateAccessKey creates an API key for calling services through a gateway.
 	CreateAccessKey(context.Context, *CreateAccessKeyRequest) (*CreateAccessKeyResponse, error)
 	// ListAccessKeys returns API keys.
@@ -1159,6 +1191,9 @@ func (UnimplementedClusterServiceServer) ListUsage(context.Context, *ListUsageRe
 func (UnimplementedClusterServiceServer) CreateReservation(context.Context, *CreateReservationRequest) (*CreateReservationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateReservation not implemented")
 }
+func (UnimplementedClusterServiceServer) PlanReservation(context.Context, *PlanReservationRequest) (*PlanReservationResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PlanReservation not implemented")
+}
 func (UnimplementedClusterServiceServer) RemoveReservation(context.Context, *RemoveReservationRequest) (*RemoveReservationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveReservation not implemented")
 }
@@ -1242,6 +1277,9 @@ func (UnimplementedClusterServiceServer) RunNodeHook(context.Context, *RunNodeHo
 }
 func (UnimplementedClusterServiceServer) ScaleService(context.Context, *ScaleServiceRequest) (*ScaleServiceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ScaleService not implemented")
+}
+func (UnimplementedClusterServiceServer) RollbackService(context.Context, *RollbackServiceRequest) (*SubmitJobResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RollbackService not implemented")
 }
 func (UnimplementedClusterServiceServer) CreateAccessKey(context.Context, *CreateAccessKeyRequest) (*CreateAccessKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateAccessKey not implemented")
@@ -1712,6 +1750,24 @@ func _ClusterService_CreateReservation_Handler(srv interface{}, ctx context.Cont
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).CreateReservation(ctx, req.(*CreateReservationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_PlanReservation_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PlanReservationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).PlanReservation(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_PlanReservation_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).PlanReservation(ctx, req.(*PlanReservationRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2195,6 +2251,24 @@ func _ClusterService_ScaleService_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_RollbackService_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RollbackServiceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).RollbackService(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_RollbackService_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).RollbackService(ctx, req.(*RollbackServiceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_CreateAccessKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CreateAccessKeyRequest)
 	if err := dec(in); err != nil {
@@ -2431,6 +2505,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _ClusterService_CreateReservation_Handler,
 		},
 		{
+			MethodName: "PlanReservation",
+			Handler:    _ClusterService_PlanReservation_Handler,
+		},
+		{
 			MethodName: "RemoveReservation",
 			Handler:    _ClusterService_RemoveReservation_Handler,
 		},
@@ -2529,6 +2607,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ScaleService",
 			Handler:    _ClusterService_ScaleService_Handler,
+		},
+		{
+			MethodName: "RollbackService",
+			Handler:    _ClusterService_RollbackService_Handler,
 		},
 		{
 			MethodName: "CreateAccessKey",

@@ -10,6 +10,7 @@
 package llmosv1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -419,7 +420,7 @@ var File_llmos_v1_audit_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_audit_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/audit.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"\x99\x01\n" +
+	"\x14llmos/v1/audit.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"\x99\x01\n" +
 	"\x06Caller\x12\x17\n" +
 	"\x06member\x18\x90\x03 \x01(\tR\x06member\x12)\n" +
 	"\x04role\x18\x91\x03 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x19\n" +
@@ -450,9 +451,9 @@ const file_llmos_v1_audit_proto_rawDesc = "" +
 	"\bAuditGap\x12\x13\n" +
 	"\x04from\x18\x90\x03 \x01(\x04R\x04from\x12\x0f\n" +
 	"\x02to\x18\x91\x03 \x01(\x04R\x02to\x12\x11\n" +
-	"\x03why\x18\x92\x03 \x01(\tR\x03why2`\n" +
-	"\fAuditService\x12P\n" +
-	"\tListAudit\x12\x1a.llmos.v1.ListAuditRequest\x1a\x13.llmos.v1.AuditPart\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x01\x10\x010\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\x03why\x18\x92\x03 \x01(\tR\x03why2q\n" +
+	"\fAuditService\x12a\n" +
+	"\tListAudit\x12\x1a.llmos.v1.ListAuditRequest\x1a\x13.llmos.v1.AuditPart\"!\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x01\x10\x01\x82\xd3\xe4\x93\x02\v\x12\t/v1/audit0\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_audit_proto_rawDescOnce sync.Once

@@ -10,6 +10,7 @@
 package llmosv1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -1573,7 +1574,7 @@ var File_llmos_v1_notify_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/notify.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x92\x04\n" +
+	"\x15llmos/v1/notify.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x92\x04\n" +
 	"\vDestination\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12-\n" +
@@ -1699,13 +1700,13 @@ const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\x1cDELIVERY_OUTCOME_UNSPECIFIED\x10\x00\x12\x1e\n" +
 	"\x1aDELIVERY_OUTCOME_DELIVERED\x10\x01\x12\x1c\n" +
 	"\x18DELIVERY_OUTCOME_EXPIRED\x10\x02\x12\x1d\n" +
-	"\x19DELIVERY_OUTCOME_WITHHELD\x10\x032\xaf\x04\n" +
-	"\rNotifyService\x12e\n" +
-	"\x0eAddDestination\x12\x1f.llmos.v1.AddDestinationRequest\x1a .llmos.v1.AddDestinationResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x0e\xea\x92\x19\x04\b\x02\x10\x03\x12k\n" +
-	"\x10ListDestinations\x12!.llmos.v1.ListDestinationsRequest\x1a\".llmos.v1.ListDestinationsResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x0e\xea\x92\x19\x04\b\x02\x10\x01\x12n\n" +
-	"\x11RemoveDestination\x12\".llmos.v1.RemoveDestinationRequest\x1a#.llmos.v1.RemoveDestinationResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x0e\xea\x92\x19\x04\b\x02\x10\x03\x12j\n" +
-	"\x0fTestDestination\x12 .llmos.v1.TestDestinationRequest\x1a!.llmos.v1.TestDestinationResponse\"\x12\xe2\x92\x19\x04\b\x01\x10\x0e\xea\x92\x19\x06\b\x02\x10\x03\x18\x01\x12n\n" +
-	"\x11SetNotifySettings\x12\".llmos.v1.SetNotifySettingsRequest\x1a#.llmos.v1.SetNotifySettingsResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x02B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\x19DELIVERY_OUTCOME_WITHHELD\x10\x032\x8a\x06\n" +
+	"\rNotifyService\x12\x8e\x01\n" +
+	"\x0eAddDestination\x12\x1f.llmos.v1.AddDestinationRequest\x1a .llmos.v1.AddDestinationResponse\"9\xe2\x92\x19\x04\b\x01\x10\x0e\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02#:\x01*\"\x1e/v1/notifications/destinations\x12\x91\x01\n" +
+	"\x10ListDestinations\x12!.llmos.v1.ListDestinationsRequest\x1a\".llmos.v1.ListDestinationsResponse\"6\xe2\x92\x19\x04\b\x01\x10\x0e\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02 \x12\x1e/v1/notifications/destinations\x12\x9b\x01\n" +
+	"\x11RemoveDestination\x12\".llmos.v1.RemoveDestinationRequest\x1a#.llmos.v1.RemoveDestinationResponse\"=\xe2\x92\x19\x04\b\x01\x10\x0e\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02'*%/v1/notifications/destinations/{name}\x12\x9f\x01\n" +
+	"\x0fTestDestination\x12 .llmos.v1.TestDestinationRequest\x1a!.llmos.v1.TestDestinationResponse\"G\xe2\x92\x19\x04\b\x01\x10\x0e\xea\x92\x19\x06\b\x02\x10\x03\x18\x01\x82\xd3\xe4\x93\x02/:\x01*\"*/v1/notifications/destinations/{name}:test\x12\x93\x01\n" +
+	"\x11SetNotifySettings\x12\".llmos.v1.SetNotifySettingsRequest\x1a#.llmos.v1.SetNotifySettingsResponse\"5\xe2\x92\x19\x04\b\x01\x10\x02\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x1f:\x01*2\x1a/v1/notifications/settingsB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_notify_proto_rawDescOnce sync.Once

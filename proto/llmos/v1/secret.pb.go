@@ -10,6 +10,7 @@
 package llmosv1
 
 import (
+	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -758,7 +759,7 @@ var File_llmos_v1_secret_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_secret_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/secret.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\"\xcf\x01\n" +
+	"\x15llmos/v1/secret.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\"\xcf\x01\n" +
 	"\x06Secret\x12\x15\n" +
 	"\x05queue\x18\xe0\x03 \x01(\tR\x05queue\x12\x13\n" +
 	"\x04name\x18\xe1\x03 \x01(\tR\x04name\x12\x19\n" +
@@ -807,11 +808,11 @@ const file_llmos_v1_secret_proto_rawDesc = "" +
 	"\x04name\x18\xe0\x03 \x01(\tR\x04name\x12\x1b\n" +
 	"\x05value\x18\xe1\x03 \x01(\fB\x04\xc0\x8c\x19\x01R\x05value\x12\x11\n" +
 	"\x03env\x18\xe2\x03 \x01(\bR\x03env\x12\x13\n" +
-	"\x04hide\x18\xe3\x03 \x01(\bR\x04hide2\xa6\x02\n" +
-	"\rSecretService\x12V\n" +
-	"\tSetSecret\x12\x1a.llmos.v1.SetSecretRequest\x1a\x1b.llmos.v1.SetSecretResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\v\xea\x92\x19\x04\b\x02\x10\x03\x12\\\n" +
-	"\vListSecrets\x12\x1c.llmos.v1.ListSecretsRequest\x1a\x1d.llmos.v1.ListSecretsResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\x14\xea\x92\x19\x04\b\x02\x10\x01\x12_\n" +
-	"\fRemoveSecret\x12\x1d.llmos.v1.RemoveSecretRequest\x1a\x1e.llmos.v1.RemoveSecretResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\v\xea\x92\x19\x04\b\x02\x10\x032g\n" +
+	"\x04hide\x18\xe3\x03 \x01(\bR\x04hide2\xf0\x02\n" +
+	"\rSecretService\x12s\n" +
+	"\tSetSecret\x12\x1a.llmos.v1.SetSecretRequest\x1a\x1b.llmos.v1.SetSecretResponse\"-\xe2\x92\x19\x04\b\x01\x10\v\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x17:\x01*\x1a\x12/v1/secrets/{name}\x12o\n" +
+	"\vListSecrets\x12\x1c.llmos.v1.ListSecretsRequest\x1a\x1d.llmos.v1.ListSecretsResponse\"#\xe2\x92\x19\x04\b\x01\x10\x14\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02\r\x12\v/v1/secrets\x12y\n" +
+	"\fRemoveSecret\x12\x1d.llmos.v1.RemoveSecretRequest\x1a\x1e.llmos.v1.RemoveSecretResponse\"*\xe2\x92\x19\x04\b\x01\x10\v\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x14*\x12/v1/secrets/{name}2g\n" +
 	"\fSecretKeeper\x12W\n" +
 	"\n" +
 	"GetSecrets\x12\x1b.llmos.v1.GetSecretsRequest\x1a\x1c.llmos.v1.GetSecretsResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"

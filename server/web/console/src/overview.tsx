@@ -2,7 +2,7 @@
 import type { JSX } from 'preact';
 import { useMemo, useState } from 'preact/hooks';
 
-import { faultOf } from './api';
+import { faultOf, getText } from './api';
 import { count, now, plain } from './format';
 import { slowly, useLive } from './live';
 import { Choice, Command, Failure, Missing, Text } from './parts';
@@ -10,10 +10,9 @@ import { choose, chosen, go } from './route';
 import type { Fault, QueueView, UsageDay } from './types';
 import { type UsageSum, allocated, emptySum, hoursText, idle, isInQueue, meanWait, queueOf, sumAll, sumBy, used, utilization } from './usage';
 import { type Day, UsageCharts } from './usage_charts';
-import { type GroupColumn, usageCSV } from './usage_csv';
 import { type Period, chosenRange, dateOf, dayMS, parsePeriod, rangeOptions } from './usage_period';
-import { UsageTable } from './usage_table';
-import { fetchUserNames, userName } from './users';
+import { type GroupColumn, UsageTable } from './usage_table';
+import { userName } from './users';
 
 const hourMS = 3_600_000;
 const keepDownloadMS = 60_000; // the browser reads the file after the click
@@ -27,7 +26,7 @@ function chosenColumns(): GroupColumn[] {
   return by.split(',') as GroupColumn[];
 }
 
-function Export({ records, period }: { records: UsageDay[]; period: Period }): JSX.Element {
+function Export({ period }: { period: Period }): JSX.Element {
   const [busy, setBusy] = useState(false);
   const [fault, setFault] = useState<Fault | null>(null);
   const download = async (): Promise<void> => {
@@ -36,8 +35,9 @@ function Export({ records, period }: { records: UsageDay[]; period: Period }): J
     const by = chosenColumns();
     const link = document.createElement('a');
     link.download = `${['usage', chosen('queue').replaceAll('/', '-'), dateOf(period.from), dateOf(period.to)].filter(Boolean).join('_')}.csv`;
-    const names = await fetchUserNames(by.includes('user') ? records.map((record) => record.user) : []);
-    link.href = URL.createObjectURL(new Blob([usageCSV(records, by, names)], { type: 'text/csv' }));
+    const query = new URLSearchParams({ from_day: String(period.from), to_day: String(period.to), by: by.join(','), queue: chosen('queue') });
+    const csv = await getText(`/usage:csv?${query}`);
+    link.href = URL.createObjectURL(new Blob([csv], { type: 'text/csv' }));
     link.click();
     setTimeout(() => URL.revokeObjectURL(link.href), keepDownloadMS);
   };
@@ -118,7 +118,7 @@ export function OverviewPage(): JSX.Element {
   const queue = chosen('queue');
   const records = useMemo(() => data?.days.filter((record) => isInQueue(record, queue)), [data, queue]);
   return <main class="overview">
-    <div class="head"><h1>Overview</h1>{period && records && <Export records={records} period={period} />}</div>
+    <div class="head"><h1>Overview</h1>{period && records && <Export period={period} />}</div>
     <div class="filters">
       <RangeControls today={today} />
       <QueueChoice records={data?.days} />

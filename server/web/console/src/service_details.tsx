@@ -49,7 +49,7 @@ export function ReplicaLogs({ view }: { view: JobView }): JSX.Element | null {
   </section>;
 }
 
-/** Submits the previous revision as an update, as llmos rollback does. */
+/** Rolls the service back after a confirmation. */
 export function RollbackButton({ view }: { view: JobView }): JSX.Element {
   const { id, serving } = view.job;
   const previous = serving?.previous;
@@ -58,12 +58,17 @@ export function RollbackButton({ view }: { view: JobView }): JSX.Element {
     return <button type="button" disabled title={reason}>Roll back</button>;
   }
   const confirm = (): void => {
-    const spec = { ...previous, service: { ...previous.service, replicas_min: 0, replicas_max: 0 } }; // 0 keeps the current replica range
-    const request = { spec, update: true, request_id: crypto.randomUUID() };
+    const request = { request_id: crypto.randomUUID(), stop_first: false };
     propose({
       title: `Roll back ${id}?`, verb: 'Roll back', line: `llmos rollback ${quoted(id)}`,
-      ends: <p>The service returns from revision {serving.revision} to the configuration of revision {serving.previous_revision}. In-flight requests finish before a replica stops.</p>,
-      run: () => change('/jobs', request),
+      ends: <>
+        <p>The service returns from revision {serving.revision} to the configuration of revision {serving.previous_revision}. In-flight requests finish before a replica stops.</p>
+        <label>
+          <input type="checkbox" onChange={(e) => { request.stop_first = e.currentTarget.checked; }} />
+          {' '}Stop first: accept downtime if the cluster has no capacity for another replica
+        </label>
+      </>,
+      run: () => change(`/jobs/${path(id)}:rollback`, request),
     });
   };
   return <button type="button" onClick={confirm}>Roll back</button>;

@@ -1,4 +1,4 @@
-// Sums daily usage records. The sums must match those of cmd/llmos/cli/queue_usage_sums.go.
+// Sums daily usage records. The sums must match those of server/usagereport.
 import { span, whole } from './format';
 import type { ModelUsage, UsageDay } from './types';
 
@@ -6,11 +6,10 @@ const milliMSPerHour = 3.6e9;
 
 /** The usage of a group of records. Resource times are in hours. */
 export interface UsageSum {
-  allocated: number; measured: number; used: number; cpu: number;
-  jobs: number; waits: number; waitMS: number; requests: number; promptTokens: number; completionTokens: number;
+  allocated: number; measured: number; used: number; waits: number; waitMS: number;
 }
 
-export const emptySum = (): UsageSum => ({ allocated: 0, measured: 0, used: 0, cpu: 0, jobs: 0, waits: 0, waitMS: 0, requests: 0, promptTokens: 0, completionTokens: 0 });
+export const emptySum = (): UsageSum => ({ allocated: 0, measured: 0, used: 0, waits: 0, waitMS: 0 });
 
 export const queueOf = (record: UsageDay): string => record.queue || 'default';
 
@@ -29,13 +28,8 @@ function add(sum: UsageSum, record: UsageDay): UsageSum {
     sum.measured += Number(model.measured_milli_ms) / milliMSPerHour;
     sum.used += Number(model.used_milli_ms) / milliMSPerHour;
   }
-  sum.cpu += Number(record.cpu_milli_ms ?? 0) / milliMSPerHour;
-  sum.jobs += Number(record.jobs);
   sum.waits += Number(record.waits ?? 0);
   sum.waitMS += Number(record.wait_ms ?? 0);
-  sum.requests += Number(record.requests ?? 0);
-  sum.promptTokens += Number(record.prompt_tokens ?? 0);
-  sum.completionTokens += Number(record.completion_tokens ?? 0);
   return sum;
 }
 

@@ -5,7 +5,8 @@ import { capitalize } from './format';
 import { choose, chosen, go } from './route';
 import { Pager, SortHeader, type SortKey, chosenPage, compareKeys } from './table';
 import { type Measure, type UsageSum, allocated, allocatedParts, idle, meanWait, started, unmeasured, used, utilization } from './usage';
-import type { GroupColumn } from './usage_csv';
+
+export type GroupColumn = 'day' | 'queue' | 'user';
 
 const pageSize = 20;
 const lowUtilizationPercent = 50;

@@ -21,20 +21,6 @@ function requestNames(ids: string[]): Promise<{ caller: string; names: Record<st
   return call('GET', `/users:names?${new URLSearchParams(ids.map((id) => ['name_ids', id]))}`);
 }
 
-/** Returns the current names of all given users. It throws after a temporary error, and omits names after any other error. */
-export async function fetchUserNames(ids: string[]): Promise<Map<string, string>> {
-  const found = new Map<string, string>();
-  const remaining = [...new Set(ids)].filter(Boolean);
-  try {
-    while (remaining.length > 0) {
-      for (const [id, name] of Object.entries((await requestNames(remaining.splice(0, idsPerRequest))).names)) found.set(id, name);
-    }
-  } catch (err) {
-    if (!(err instanceof Refused) || err.passing) throw err;
-  }
-  return found;
-}
-
 async function fetchQueuedNames(): Promise<void> {
   while (queued.length > 0) {
     const ids = queued.splice(0, idsPerRequest);

@@ -102,11 +102,6 @@ async function checkUnknownAndEscaping(page: Page, serve: (records: (day: number
   checkEqual('the points and unknown days of the chart', [await chart.locator('circle').count(), await chart.locator('.unknown rect').count()], [2, 1]);
   await chart.hover();
   await page.getByText('Mar 2: utilization unknown').waitFor();
-  checkEqual('the exported rows', (await exportCSV(page)).split('\n').slice(1, -1), [
-    `a,"'=SUM(1,""2"")",10.000000,8.000000,2.000000,0.250000,0.000000,2,2,360.000,0,0,0`,
-    'ab,-1,6.000000,0.000000,,,0.000000,0,0,0.000,0,0,0',
-    "default,'@ci,4.000000,4.000000,0.000000,0.000000,0.000000,1,1,540.000,0,0,0",
-    'a/b,<b>x</b>,0.007812,0.000000,,,0.000000,0,0,0.000,0,0,0']);
   await page.getByRole('region', { name: 'Usage by user' }).getByRole('button', { name: 'Idle' }).click();
   await page.locator('[aria-label="Usage by user"] [aria-sort=ascending]').waitFor();
   checkEqual('the idle hours in ascending order', await column(page, 'user', 5).allInnerTexts(), ['4.0', '6.0', 'unknown', 'unknown']);

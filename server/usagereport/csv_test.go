@@ -1,4 +1,4 @@
-package cli
+package usagereport
 
 import (
 	"testing"
@@ -13,7 +13,7 @@ func TestUsageCSVEscapesFormulasAndLeavesUnknownValuesEmpty(t *testing.T) {
 		{Day: 20_001, Queue: "new", User: "ann", GpuMilliMs: 4 * hour, Waits: 2, WaitMs: 1500,
 			GpuModels: []*pb.GpuModelUsage{{Model: "H100", AllocatedMilliMs: 4 * hour, MeasuredMilliMs: 2 * hour, UsedMilliMs: hour}}},
 	}
-	layout, err := parseUsageLayout(nil, []string{"h100=2.5", "1"})
+	layout, err := ParseLayout(nil, []string{"h100=2.5", "1"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -21,10 +21,10 @@ func TestUsageCSVEscapesFormulasAndLeavesUnknownValuesEmpty(t *testing.T) {
 new,ann,4.000000,2.000000,1.000000,0.500000,10.000000,2.500000,0.000000,0,2,1.500,0,0,0
 old,'=1+1,1.000000,0.000000,,,1.000000,,0.000000,0,0,0.000,0,0,0
 `
-	if got := string(formatUsageCSV(days, layout)); got != want {
+	if got := string(CSV(days, layout)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
-	if err := (gpuPrices{"h100": 1}).checkComplete(days); err == nil {
+	if err := (Prices{"h100": 1}).CheckComplete(days); err == nil {
 		t.Error("GPU hours without a model were accepted without a price")
 	}
 }

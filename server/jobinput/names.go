@@ -1,4 +1,4 @@
-package cli
+package jobinput
 
 import (
 	"context"
@@ -13,15 +13,15 @@ import (
 // This file asks the servers what the name of an input means, and approximates the answer for servers of
 // releases that lack ResolveInput.
 
-// resolveInput returns what req means for the user with the ID caller.
-func (p *jobPreparer) resolveInput(ctx context.Context, req *pb.ResolveInputRequest, caller string) (*pb.ResolveInputResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+// ResolveName returns what req means for the user with the ID caller.
+func (r *Resolver) ResolveName(ctx context.Context, req *pb.ResolveInputRequest, caller string) (*pb.ResolveInputResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
-	resp, err := p.s.ResolveInput(ctx, req)
+	resp, err := r.API.ResolveInput(ctx, req)
 	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT { // the kind of an unknown method; ResolveInput has no conflicts
 		return resp, err
 	}
-	list, err := p.s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: req.Artifact.Name, AsQueue: req.Queue})
+	list, err := r.API.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: req.Artifact.Name, AsQueue: req.Queue})
 	if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 		return nil, err
 	}
@@ -29,7 +29,7 @@ func (p *jobPreparer) resolveInput(ctx context.Context, req *pb.ResolveInputRequ
 		if err == nil {
 			return &pb.ResolveInputResponse{Artifact: req.Artifact}, nil
 		}
-		checkpoints, _ := p.s.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: req.Artifact.Name})
+		checkpoints, _ := r.API.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: req.Artifact.Name})
 		return &pb.ResolveInputResponse{JobId: checkpoints.GetJobId()}, nil
 	}
 	for _, view := range list.GetArtifacts() {
@@ -39,7 +39,7 @@ func (p *jobPreparer) resolveInput(ctx context.Context, req *pb.ResolveInputRequ
 			return &pb.ResolveInputResponse{Artifact: &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}}, nil
 		}
 	}
-	view, _ := p.s.GetJob(ctx, &pb.GetJobRequest{JobId: jobspec.BuildJobName(req.Artifact.Name)})
+	view, _ := r.API.GetJob(ctx, &pb.GetJobRequest{JobId: jobspec.BuildJobName(req.Artifact.Name)})
 	if build := view.GetJob(); build != nil && build.User == caller && !build.Limit.GetOtherAuthor() && !client.Finished(build.State) {
 		return &pb.ResolveInputResponse{JobId: build.Id}, nil
 	}

@@ -1,4 +1,4 @@
-package cli
+package jobinput
 
 import (
 	"testing"
@@ -15,8 +15,8 @@ func TestHubImportOnAnOlderNodePrintsAWarning(t *testing.T) {
 		"hf://datasets/acme/rows": "",
 		"s3://bucket/rows":        "",
 	} {
-		if got := describeOmittedFiles(url, &pb.FetchProgress{Source: "import " + url}); got != want {
-			t.Errorf("describeOmittedFiles(%q) = %q, want %q", url, got, want)
+		if got := DescribeOmittedFiles(url, &pb.FetchProgress{Source: "import " + url}); got != want {
+			t.Errorf("DescribeOmittedFiles(%q) = %q, want %q", url, got, want)
 		}
 	}
 }

@@ -1,0 +1,22 @@
+// Package shellword quotes the arguments of suggested commands.
+package shellword
+
+import (
+	"runtime"
+	"strings"
+
+	"llmos/proto/lazyregexp"
+)
+
+var plainShellWordPattern = lazyregexp.New(`^[\w./:][\w./:@%+=,-]*$`)
+
+// Quote returns text as one word of a command line for the user's shell.
+func Quote(text string) string {
+	switch {
+	case plainShellWordPattern().MatchString(text):
+		return text
+	case runtime.GOOS == "windows": // cmd.exe has no single quotes
+		return `"` + text + `"`
+	}
+	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
+}

@@ -1,0 +1,161 @@
+// Package serviceupdate selects the revision for a rollback, and handles updates on a cluster without
+// spare capacity. The package uses only the public API, so every step has the caller's rights. The
+// server's handlers run the steps in process. The CLI runs the same steps over gRPC, which lets the
+// CLI prompt the user and use servers of earlier releases.
+package serviceupdate
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm/state"
+	"llmos/proto/client"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobspec"
+)
+
+// Querier is the read-only subset of the cluster API that service updates use.
+type Querier interface {
+	GetJob(context.Context, *pb.GetJobRequest, ...grpc.CallOption) (*pb.JobView, error)
+	PlanJob(context.Context, *pb.PlanJobRequest, ...grpc.CallOption) (*pb.PlanJobResponse, error)
+}
+
+// Downtime describes an update in which the only replica must stop before the new replica can
+// be placed.
+type Downtime struct {
+	Service  string        // job ID
+	Revision uint64        // revision of the replica
+	Duration time.Duration // the replica's time from placement to ready; 0 if unknown
+	// Blocked is the reason why the new replica would not start even after the old replica has
+	// stopped. It is nil if stopping the old replica helps.
+	Blocked *pb.Explanation
+}
+
+// A downtime estimate is shown only within these bounds. A shorter time is not worth mentioning. A
+// longer time probably means that the replica became ready again after an outage, so it does not
+// measure startup.
+const (
+	minDowntimeEstimate = time.Second
+	maxDowntimeEstimate = time.Hour
+)
+
+// PredictDowntime returns the downtime that deploying spec would cause. It returns nil if the
+// service does not exist, has other replicas, keeps its replica, or has capacity for a second
+// replica. An invalid spec is not an error here, because the submission reports it.
+// service is the ID or the name of the service.
+func PredictDowntime(ctx context.Context, c Querier, service string, spec *pb.JobSpec) (*Downtime, error) {
+	view, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: service}, client.DiscardNotices())
+	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND || service == "" {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	job := view.GetJob()
+	if job.GetSpec().GetService() == nil || client.Finished(job.State) || state.JobQueue(job.Spec) != cmp.Or(spec.GetQueue(), state.DefaultQueue) || job.GetServing().GetReplicas() != 1 {
+		return nil, nil
+	}
+	var only *pb.ReplicaView
+	for _, r := range view.Replicas {
+		if r.State == pb.JobState_JOB_STATE_PENDING || r.GetStatus().GetRetireMs() > 0 {
+			continue
+		}
+		if only != nil { // a second replica is already placed
+			return nil, nil
+		}
+		only = r
+	}
+	if !only.GetStatus().GetReady() || only.Status.Revision == job.Serving.Revision && !requiresNewReplicas(job.Spec, spec) {
+		return nil, nil
+	}
+	if only.Status.Revision == job.Serving.PreviousRevision && !requiresNewReplicas(job.Serving.Previous, spec) {
+		return nil, nil // a rollback keeps the replica
+	}
+	plan, err := c.PlanJob(ctx, &pb.PlanJobRequest{Spec: proto.CloneOf(spec)})
+	if err != nil || plan.GetStartsNow() || plan.GetUsesNewHosts() {
+		return nil, nil
+	}
+	gap := &Downtime{Service: job.Id, Revision: only.Status.Revision, Blocked: plan.GetBlockedAfterStop()}
+	if replica, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: only.JobId}); err == nil && replica.GetAttempt().GetPlacedMs() > 0 {
+		gap.Duration = time.Duration(only.Status.ReadyMs-replica.Attempt.PlacedMs) * time.Millisecond
+	}
+	return gap, nil
+}
+
+// Cluster is a Querier that can also stop replicas.
+type Cluster interface {
+	Querier
+	StopJob(context.Context, *pb.StopJobRequest, ...grpc.CallOption) (*pb.StopJobResponse, error)
+}
+
+// AcceptDowntime stops the older replicas if the submitted revision needs their capacity. It then
+// removes the warning about the downtime from resp. predicted may be nil.
+func AcceptDowntime(ctx context.Context, c Cluster, resp *pb.SubmitJobResponse, predicted *Downtime) error {
+	// A server of an earlier release does not set RequiresDowntime.
+	required := resp.RequiresDowntime || predicted != nil && predicted.Blocked == nil
+	if !required {
+		return nil
+	}
+	resp.Warnings = slices.DeleteFunc(resp.Warnings, func(w string) bool { return strings.Contains(w, "--stop-first") })
+	view, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: resp.JobId})
+	if err != nil {
+		return err
+	}
+	for _, r := range view.Replicas {
+		if r.GetStatus().GetRevision() >= resp.Revision || r.GetStatus().GetRetireMs() > 0 {
+			continue
+		}
+		_, err := c.StopJob(ctx, &pb.StopJobRequest{JobId: r.JobId, Reason: "stopped to free capacity for the new revision"})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// requiresNewReplicas reports whether an update replaces the replicas, as far as the client can
+// determine.
+func requiresNewReplicas(was, next *pb.JobSpec) bool {
+	return !proto.Equal(replicaTemplate(was), replicaTemplate(next))
+}
+
+// replicaTemplate returns a copy of spec without the fields that can change without replacing
+// replicas.
+func replicaTemplate(spec *pb.JobSpec) *pb.JobSpec {
+	spec = proto.CloneOf(spec)
+	jobspec.ApplyDefaults(spec)
+	v := spec.Service
+	v.ReplicasMin, v.ReplicasMax, v.Models, v.Rollout, v.Scale, v.Traffic, v.DrainMs = 0, 0, nil, nil, nil, nil, 0
+	for _, r := range spec.Roles {
+		for _, in := range r.Inputs { // ignore artifact versions, which the server resolves
+			in.Artifact = &pb.ArtifactRef{Name: in.GetArtifact().GetName(), Tag: in.GetArtifact().GetTag()}
+		}
+	}
+	return spec
+}
+
+// Warning describes the downtime in one sentence.
+func (d *Downtime) Warning() string {
+	text := fmt.Sprintf("the cluster has no capacity for a second replica of %s, so the only replica must stop first, and the service will be unavailable until the new replica is ready", d.Service)
+	if d.Duration >= minDowntimeEstimate && d.Duration <= maxDowntimeEstimate {
+		text += fmt.Sprintf(" (about %s)", d.Duration.Round(time.Second))
+	}
+	return text
+}
+
+// BlockedError returns the error for an update that downtime would not help, or nil.
+func (d *Downtime) BlockedError() error {
+	if d.Blocked == nil {
+		return nil
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the new replica of %s cannot start, even if the current replica stops first: %s", d.Service, d.Blocked.Reason).
+		Hint("no changes were made; %s", cmp.Or(d.Blocked.Remedy, "request fewer resources"))
+}
