@@ -454,7 +454,7 @@ APPTAINER ?= /opt/llmos-test/apptainer
 
 e2e-pyxis: programs frameworks ## run Slurm steps with PyTorch and MPI in real Apptainer containers; needs root, micromamba and mpicc
 	[ -x $(APPTAINER)/bin/apptainer ] || micromamba create -y -q -p $(APPTAINER) -c conda-forge apptainer squashfs-tools squashfuse
-	LLMOS_TEST_APPTAINER=$(APPTAINER)/bin $(GO_TEST) -v -p 1 -run 'TestContainerSteps|TestTeamsCannotAccessEachOthersData/container_steps' ./test/sbatch ./test/tenants
+	LLMOS_TEST_APPTAINER_DIR=$(APPTAINER)/bin $(GO_TEST) -v -p 1 -run 'TestContainerSteps|TestTeamsCannotAccessEachOthersData/container_steps' ./test/sbatch ./test/tenants
 
 EMULATED_TEST = ACCEL=$(ACCEL) go test -count=1 -v -p 1 -timeout 30m -exec $(CURDIR)/test/unified/run
 # Container runtimes take minutes under emulation, so their tests run only if TESTS selects them.
