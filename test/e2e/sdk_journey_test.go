@@ -53,7 +53,7 @@ def ask(service):
 sweep = train([0.5, 0.25])
 best, other = llmos.runs(sweep)
 assert (best.parameters, best.metrics["loss"], best.best, other.best) == ({"lr": "0.25"}, 0.25, True, False), best
-assert [j.job for j in llmos.jobs(state=["succeeded"], queue="default")] == [sweep] and not llmos.jobs(labels={"a": "b"})
+assert [j.job for j in llmos.jobs(state=["succeeded"], queue="default") if not j.parent] == [sweep] and not llmos.jobs(labels={"a": "b"})
 chat = serve(sweep)
 ask(chat)
 ask(serve(train([0.125, 1])))

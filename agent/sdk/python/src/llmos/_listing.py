@@ -22,6 +22,8 @@ class JobInfo:
     """The job's queue."""
     labels: Dict[str, str]
     """The job's labels."""
+    parent: str
+    """The ID of the sweep, job array, cron job or service that created the job, or an empty string."""
 
 
 @dataclass(frozen=True)
@@ -50,7 +52,7 @@ def jobs(
 ) -> List[JobInfo]:
     """Return the newest `limit` jobs and services that match all filters, including finished jobs.
 
-    A sweep or job array counts as one job. `state` is one state or several, such as `["pending", "running"]`.
+    The list includes each run of a sweep. `state` is one state or several, such as `["pending", "running"]`.
     """
     if state is not None and not isinstance(state, str):
         state = ",".join(state)
@@ -60,7 +62,7 @@ def jobs(
 
 def _parse_job(job: Mapping[str, Any]) -> JobInfo:
     spec = job["spec"]
-    return JobInfo(Job(job["id"]), _parse_state(job["state"]), spec["queue"] or "default", spec["labels"])
+    return JobInfo(Job(job["id"]), _parse_state(job["state"]), spec["queue"] or "default", spec["labels"], job["parent"])
 
 
 def runs(*jobs: Union[Job, str], metric: Optional[str] = None, goal: Optional[str] = None) -> List[Run]:
