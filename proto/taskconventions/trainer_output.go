@@ -92,7 +92,13 @@ func (s *TrainerScanner) convertDictionary(text []byte) string {
 		line = strconv.AppendInt(append(line, " step="...), s.training.step, 10)
 		line = strconv.AppendInt(append(line, " steps="...), s.training.steps, 10)
 	}
+	depth := 0
 	for item := range strings.SplitSeq(string(text[2:len(text)-1]), ", '") {
+		isNested := depth > 0 // such as the score of one class
+		depth += strings.Count(item, "{") - strings.Count(item, "}")
+		if isNested {
+			continue
+		}
 		name, value, _ := strings.Cut(item, "': ")
 		value = strings.Trim(value, "'")
 		if _, err := strconv.ParseFloat(value, 64); err == nil && isTrainerMetric(name) {

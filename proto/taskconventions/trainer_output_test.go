@@ -13,7 +13,7 @@ func TestTrainerScannerReadsMetricsAndSteps(t *testing.T) {
 		{true, "\rMap: 100%|██████████| 64/64 [00:00<00:00]\n\r  0%|          | 0/10 [00:00<?, ?it/s]\r 20%|██        | 2/10 [00:01<00:04,  1.9it/s]"},
 		{false, "{'lr': 0.1, 'epoch': 3}\n{'loss': '2.5', 'grad_norm': 'nan', 'note': 'a, b', 'epoch': '0.2'}\n"},
 		{true, "\r 40%|████      | 4/10 [00:02<00:03]\n\r 50%|█████     | 1/2 [00:00<00:00]\x1b[A\r"},
-		{false, "{'eval_loss': 1e-05, 'eval_runtime': 0.3, 'epoch': 0.4}\n[0] {'loss': 9, 'epoch': 1}\n"},
+		{false, "{'eval_loss': 1e-05, 'eval_PER': {'recall': 0.1, 'f1': 0.2, 'number': 3}, 'eval_runtime': 0.3, 'epoch': 0.4}\n[0] {'loss': 9, 'epoch': 1}\n"},
 		{true, "\r100%|██████████| 10/10 [00:05<00:00]\n\r100%|██████████| 2/2 [00:00<00:00]\n"},
 	}
 	want := []string{"@llmos auto step=2 steps=10 loss=2.5 grad_norm=nan epoch=0.2", "@llmos auto step=4 steps=10 eval_loss=1e-05 epoch=0.4"}
