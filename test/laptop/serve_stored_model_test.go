@@ -60,5 +60,6 @@ func TestServeRejectsContentWithoutModel(t *testing.T) {
 	for _, value := range []string{"", "out=", "out=chat:", "out=chat@2", "../out"} {
 		l.runCLI("run", "--save="+value, "--", "true").checkOutput(2, "--save")
 	}
+	l.runCLI("run", "--code=shared", "--param=lr=1,2", "--save=out", "--", "true").checkOutput(2, "share the working directory", "--code upload")
 	l.runCLI("ps", "--all").checkOutput(0, "!find-engine")
 }

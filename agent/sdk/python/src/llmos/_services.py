@@ -63,7 +63,7 @@ def serve(
     `what` is a job whose output is a model, a model such as `"hf://ORG/NAME"` or `"artifact://NAME:TAG"`, the path of a
     service file, or a command as a list of arguments::
 
-        sweep = llmos.run(["python", "train.py"], params={"lr": [1e-4, 1e-5]}, save="model")
+        sweep = llmos.run(["python", "train.py"], params={"lr": [1e-4, 1e-5]}, save="model", options=["--code=upload"])
         sweep.wait()
         chat = llmos.serve(sweep, name="chat")  # the best run
 
