@@ -12,7 +12,7 @@ import (
 
 // This file classifies the commands in a script for "llmos slurm check".
 
-// missingCommands gives the replacement for each Slurm command that llmos lacks.
+// missingCommands holds the replacement for each Slurm command that llmos lacks.
 var missingCommands = map[string]string{
 	"sacctmgr": "llmos queue and llmos user",
 	"sattach":  "llmos logs",
