@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -85,6 +86,16 @@ func TestTutorialServesTheBestRun(t *testing.T) {
 		t.Fatal(err)
 	}
 	hub := startMirrors(t, installed)
+	var ranges sync.Map // a node downloads a large file in several ranges
+	hub.Intercept(func(_ http.ResponseWriter, r *http.Request) bool {
+		if r.Method != http.MethodGet || !strings.HasSuffix(r.URL.Path, "/model.safetensors") {
+			return false
+		}
+		if _, repeated := ranges.LoadOrStore(r.Header.Get("Range"), true); repeated {
+			t.Errorf("the range %q of the weights was downloaded again, want one download", r.Header.Get("Range"))
+		}
+		return false
+	})
 
 	bin, err := rig.BinDir()
 	if err != nil {
@@ -129,9 +140,6 @@ func TestTutorialServesTheBestRun(t *testing.T) {
 	c.Must(protojson.Unmarshal([]byte(c.MustRun("runs", "-o", "json", "tune")), runs))
 	if best := runs.Runs[0]; runs.Metric != "eval_loss" || best.Parameters["lr"] != "5e-4" || best.Metrics.GetStep() != 10 {
 		t.Errorf("the runs are %v, want the rate 5e-4 first, ranked by eval_loss at step 10", runs)
-	}
-	if n := hub.Downloads()["model.safetensors"]; n != 1 {
-		t.Errorf("the weights were downloaded %d times, want 1", n)
 	}
 }
 
