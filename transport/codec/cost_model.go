@@ -99,27 +99,23 @@ func PredictThroughput(l LinkStats, r *Rates, t DType, sizes CompressionRatios) 
 	return out
 }
 
-// A delta of at most smallDeltaRatio is preferred to a codec that is predicted to be up to
-// smallDeltaAdvantage times as fast. Such a delta leaves the link to other traffic. Its speed is also
-// underestimated on a busy node, because the measured time includes waits for a core.
-const (
-	smallDeltaRatio     = 0.125
-	smallDeltaAdvantage = 4
-)
+// A delta of at most smallDeltaRatio is selected regardless of its predicted speed. Such a delta leaves
+// the link to other traffic, and speeds that are measured on a busy node include waits for a core.
+const smallDeltaRatio = 0.125
 
 func (p *Predictions) hasSmallDelta() bool { return p[Delta].Ratio <= smallDeltaRatio }
 
 // Best returns a small delta, or else the codec with the lowest CPU cost among the codecs that are
 // within 2% of the fastest.
 func (p *Predictions) Best() Codec {
+	if p.hasSmallDelta() {
+		return Delta
+	}
 	fastest := p[Plain].Rate
 	for _, q := range p {
 		if q.Ratio <= maxUsefulRatio {
 			fastest = max(fastest, q.Rate)
 		}
-	}
-	if p.hasSmallDelta() && p[Delta].Rate*smallDeltaAdvantage >= fastest {
-		return Delta
 	}
 	best := -1
 	for c, q := range p {

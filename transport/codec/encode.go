@@ -44,8 +44,8 @@ func (e *Encoder) Encode(dst []byte, c Codec, t DType, src []byte) (out []byte, 
 }
 
 // EncodeDelta appends to dst the difference between src and base, an earlier version of the same
-// data. If the delta is not smaller than the estimated output of Encode, dst is returned unchanged
-// and ok is false; the caller should then use Encode.
+// data. If the delta is large and not smaller than the estimated output of Encode, dst is returned
+// unchanged and ok is false; the caller should then use Encode.
 func (e *Encoder) EncodeDelta(dst []byte, t DType, base, src []byte) (out []byte, ok bool, err error) {
 	if len(base) != len(src) {
 		return dst, false, fmt.Errorf("cannot encode %d bytes against a delta base of %d bytes: %w", len(src), len(base), ErrBaseLength)
@@ -53,10 +53,14 @@ func (e *Encoder) EncodeDelta(dst []byte, t DType, base, src []byte) (out []byte
 	if len(src) > MaxChunkBytes {
 		return dst, false, fmt.Errorf("encode %d bytes: %w", len(src), errTooLong)
 	}
+	out = e.appendBlocks(dst, Pack, t, base, src)
+	// The sample can consist of zeros, so it must not overrule a small delta.
+	if float64(len(out)-len(dst)) < smallDeltaRatio*float64(len(src)) {
+		return out, true, nil
+	}
 	if e.sampleEncoding, err = e.encodeSampleWithoutBase(t, src); err != nil {
 		return dst, false, err
 	}
-	out = e.appendBlocks(dst, Pack, t, base, src)
 	// Compare the compression ratio of the delta with the ratio of the sample.
 	if sample := min(len(src), deltaSampleBytes); (len(out)-len(dst))*sample >= len(e.sampleEncoding)*len(src) {
 		return out[:len(dst)], false, nil

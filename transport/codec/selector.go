@@ -1,6 +1,7 @@
 package codec
 
 import (
+	"bytes"
 	"fmt"
 	"time"
 )
@@ -50,14 +51,16 @@ type selectionState struct {
 func NewSelector(r Rates) *Selector { return &Selector{Rates: r} }
 
 // Select returns the codec for chunk, which holds elements of type t. base is the receiver's
-// earlier version of the chunk, or nil. Delta is selected only if there is a base.
+// earlier version of the chunk, or nil. Delta is selected only if there is a base. A sparse update
+// is always sent as Delta, whatever the link, the measured speeds and the earlier chunks.
 func (sl *Selector) Select(l LinkStats, t DType, base, chunk []byte) (Codec, error) {
 	if t >= numDTypes {
 		t = Bytes
 	}
 	sl.lastDType = t
 	s := &sl.states[t]
-	if hasBase := len(base) == len(chunk) && base != nil; sl.NeedsSample(t, hasBase) {
+	hasBase := len(base) == len(chunk) && base != nil
+	if sl.NeedsSample(t, hasBase) {
 		sizes, err := sl.measureSampleRatios(t, base, chunk, hasBase)
 		if err != nil {
 			return Plain, fmt.Errorf("sample a chunk of %v: %w", t, err)
@@ -68,10 +71,29 @@ func (sl *Selector) Select(l LinkStats, t DType, base, chunk []byte) (Codec, err
 	s.chunksSinceSample++
 	s.expected = PredictThroughput(l, &sl.Rates, t, s.ratios)
 	s.updateSelection(s.expected.Best())
+	if hasBase && isSparseUpdate(t, base, chunk) {
+		return Delta, nil
+	}
 	if s.chunksSinceSample%exploreInterval == 0 && !s.expected.hasSmallDelta() {
 		return s.codecToExplore(), nil
 	}
 	return s.codec, nil
+}
+
+// isSparseUpdate reports whether at most an eighth of a sample of chunk's elements differ from base.
+func isSparseUpdate(t DType, base, chunk []byte) bool {
+	const maxSamples = 512
+	width := t.Width()
+	elements := len(chunk) / width
+	samples := min(elements, maxSamples)
+	changed := 0
+	for i := range samples {
+		at := jitteredSampleIndex(i, elements/samples) * width
+		if !bytes.Equal(base[at:at+width], chunk[at:at+width]) {
+			changed++
+		}
+	}
+	return samples > 0 && changed <= samples/8
 }
 
 // NeedsSample reports whether the next call to Select reads its chunk. Otherwise, the chunk may be

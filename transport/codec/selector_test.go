@@ -1,6 +1,7 @@
 package codec
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
@@ -69,7 +70,30 @@ func TestSelectorKeepsSmallDeltaOnBusyNode(t *testing.T) {
 		if got := mustSelectCodec(t, c, LinkStats{Goodput: 118e6}, BF16, base, next); got != Delta {
 			t.Fatalf("chunk %d: Select() = %v, want %v (%s)", i, got, Delta, c.Explain())
 		}
-		c.Rates.ObserveEncode(Delta, BF16, 100e6, time.Second)
+		c.Rates.ObserveEncode(Delta, BF16, 1e6, time.Second)
+	}
+}
+
+func TestSparseChunkIsDeltaAfterRewrittenChunks(t *testing.T) {
+	base := syntheticWeights(BF16, 200<<10, 1)
+	clear(base[90<<10 : 110<<10]) // the middle compresses better than any delta
+	rewritten := syntheticWeights(BF16, 200<<10, 2)
+	sparse := slices.Clone(base)
+	for at := 0; at < 90<<10; at += 62 {
+		sparse[at] ^= 1
+	}
+	for _, goodput := range []float64{0, 1e6, 1e11} {
+		c := NewSelector(uniformCodecRates())
+		link := LinkStats{Goodput: goodput}
+		for i := range exploreInterval {
+			mustSelectCodec(t, c, link, BF16, base, rewritten)
+			if got := mustSelectCodec(t, c, link, BF16, base, sparse); got != Delta {
+				t.Fatalf("goodput %g, chunk %d: Select() = %v, want %v", goodput, i, got, Delta)
+			}
+		}
+	}
+	if _, ok, err := new(Encoder).EncodeDelta(nil, BF16, base, sparse); !ok || err != nil {
+		t.Errorf("EncodeDelta() = %t, %v, want a delta", ok, err)
 	}
 }
 

@@ -26,8 +26,7 @@ func perturbWeights(data []byte, every int) []byte {
 // and to nodes without the previous one.
 func TestNextCheckpointIsSentAndRelayedAsDelta(t *testing.T) {
 	r := newTestCluster(t)
-	slow := func(c *swarm.Config) { c.PeerBytesPerSecond = 30e6 } // Deltas are not worthwhile on a fast connection.
-	a, b, c, d := r.startNode("n-a", slow), r.startNode("n-b", slow), r.startNode("n-c"), r.startNode("n-d")
+	a, b, c, d := r.startNode("n-a"), r.startNode("n-b"), r.startNode("n-c"), r.startNode("n-d")
 	before := randomWeights(12<<20, 11)
 	old := a.addContent("step-1", map[string][]byte{"w.safetensors": safetensorsFile(before), "n": []byte("1")})
 	next := a.addContent("step-2", map[string][]byte{"w.safetensors": safetensorsFile(perturbWeights(before, 10)), "n": []byte("2")})

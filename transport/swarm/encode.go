@@ -86,7 +86,7 @@ func (e *frameEncoder) encodeAndSeal(buf, raw []byte, h frameHeader, t codec.DTy
 	} else {
 		out = o.grant.sealer.seal(out, h, baseDigest)
 	}
-	return newFrame(o.frameKeyFor(h.index), h, baseDigest, out), nil
+	return newFrame(o.frameKeyFor(h.index), h, o.base.digestOrZero(), out), nil
 }
 
 func (e *frameEncoder) encodePayload(dst []byte, c codec.Codec, t codec.DType, old, raw []byte) ([]byte, codec.Codec, error) {

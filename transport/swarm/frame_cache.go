@@ -61,6 +61,8 @@ type frame struct {
 	codec codec.Codec
 	size  int // decoded size of the chunk
 	bytes []byte
+	// availableBase is the base that the encoder could have used, or zero.
+	availableBase chunk.Digest
 	// If file is not nil, bytes holds only the header and the tag, and the payload is the next size
 	// bytes of file. Such a frame is sent once and is not cached.
 	file *os.File
@@ -75,8 +77,9 @@ func (f *frame) wireBytes() int {
 	return len(f.bytes)
 }
 
+// newFrame returns a frame with one reference. base is the delta base of the frame's connection.
 func newFrame(key frameKey, h frameHeader, base chunk.Digest, bytes []byte) *frame {
-	f := &frame{frameKey: key, codec: h.codec, size: h.size, bytes: bytes}
+	f := &frame{frameKey: key, codec: h.codec, size: h.size, bytes: bytes, availableBase: base}
 	f.headerTag = h.integrity.hasHeaderTag()
 	if h.codec == codec.Delta {
 		f.base = base
@@ -117,11 +120,25 @@ func newFrameCache(max int) *frameCache {
 	return &frameCache{maxBytes: max, frames: map[frameKey]*list.Element{}, order: list.New(), inFlight: map[frameKey]chan struct{}{}}
 }
 
-// has reports whether the cache holds a frame that a receiver with the given delta base can decode.
+// has reports whether the cache holds a frame for a receiver with the given delta base.
 func (c *frameCache) has(key frameKey, base chunk.Digest) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.elementLocked(key, base) != nil
+	return c.usableFrameLocked(key, base) != nil
+}
+
+// usableFrameLocked is like elementLocked, but ignores a whole chunk whose encoder lacked base. A delta
+// could be much smaller than such a frame.
+func (c *frameCache) usableFrameLocked(key frameKey, base chunk.Digest) *frame {
+	e := c.elementLocked(key, base)
+	if e == nil {
+		return nil
+	}
+	f := e.Value.(*frame)
+	if base != (chunk.Digest{}) && f.availableBase != base {
+		return nil
+	}
+	return f
 }
 
 // elementLocked looks up a delta frame against base, then a non-delta frame, then a frame with a
@@ -135,8 +152,8 @@ func (c *frameCache) elementLocked(key frameKey, base chunk.Digest) *list.Elemen
 }
 
 func (c *frameCache) retainLocked(key frameKey, base chunk.Digest) *frame {
-	if e := c.elementLocked(key, base); e != nil {
-		return e.Value.(*frame).retain()
+	if f := c.usableFrameLocked(key, base); f != nil {
+		return f.retain()
 	}
 	return nil
 }

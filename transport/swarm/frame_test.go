@@ -152,3 +152,17 @@ func TestFrameCacheHidesHeaderTagsFromOlderReceivers(t *testing.T) {
 		}
 	}
 }
+
+func TestCachedWholeChunkDoesNotReplaceDelta(t *testing.T) {
+	c := newFrameCache(1 << 20)
+	base := chunk.Digest{1}
+	for _, encoderBase := range []chunk.Digest{{}, {2}, base} {
+		c.put(newFrame(frameKey{}, frameHeader{}, encoderBase, getBuffer(100)))
+		if got, want := c.has(frameKey{}, base), encoderBase == base; got != want {
+			t.Errorf("has() = %t for a whole chunk whose encoder had the base %s, want %t", got, encoderBase, want)
+		}
+		if !c.has(frameKey{}, chunk.Digest{}) {
+			t.Error("has() = false for a receiver without a base, want true")
+		}
+	}
+}

@@ -98,6 +98,9 @@ func (f *activeFetch) processChunk(dec *codec.Decoder, a receivedChunk) {
 	key := frameKey{content: f.digest, key: a.conn.grant.key, index: a.header.index}
 	frame := newFrame(key, a.header, baseDigest, a.frame)
 	defer frame.release()
+	if a.conn.welcome.GetBase() {
+		frame.availableBase = f.base.digestOrZero()
+	}
 	if !f.claimReceivedChunk(a) {
 		return
 	}
