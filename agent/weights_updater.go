@@ -34,7 +34,8 @@ type weightsUpdater struct {
 	changed       chan struct{} // signaled when desired changes
 	stop          context.CancelFunc
 
-	state weights.State
+	state         weights.State
+	persistStaged func() error // syncs the most recently staged version; nil if that is done
 }
 
 // weightsEvent carries the state of a task's weights. If failure is set, the engine must not serve any more.
@@ -102,6 +103,7 @@ func (u *weightsUpdater) run(ctx context.Context) {
 		return
 	}
 	u.report("")
+	defer u.persist()
 	var retry <-chan time.Time
 	for failures := 0; ; {
 		select {
@@ -119,7 +121,11 @@ func (u *weightsUpdater) run(ctx context.Context) {
 		if v := desired.Target.Version; u.state.MustLoad(v) && !u.load(ctx, v) {
 			return
 		}
-		err := u.stage(ctx, desired.Next)
+		awaitsLoad := u.state.Staged != 0 && u.state.Staged == desired.Next.GetVersion().GetSerial()
+		if !awaitsLoad && !u.persist() {
+			return
+		}
+		err := u.stage(ctx, desired)
 		if retry = nil; err != nil && ctx.Err() == nil {
 			u.post(taskWarningEvent{u.assignment.Task.Id, fmt.Sprintf("cannot prepare the next weights on node %s: %v", u.site.NodeName, err)})
 			retry = time.After(backoff.Delay(minWeightsRetryDelay, maxWeightsRetryDelay, failures))
@@ -131,8 +137,23 @@ func (u *weightsUpdater) run(ctx context.Context) {
 	}
 }
 
-// stage fetches and checks next, which can be nil. It gives up as soon as the leader names another version.
-func (u *weightsUpdater) stage(ctx context.Context, next *pb.HeldWeights) error {
+// persist syncs the most recently staged version, and reports whether the task can continue.
+func (u *weightsUpdater) persist() bool {
+	if u.persistStaged == nil {
+		return true
+	}
+	err := u.persistStaged()
+	u.persistStaged = nil
+	if err != nil {
+		u.report(err.Error())
+	}
+	return err == nil
+}
+
+// stage fetches and checks the next version, if there is one. It gives up as soon as the leader names
+// another version.
+func (u *weightsUpdater) stage(ctx context.Context, desired *pb.AssignedWeights) error {
+	next := desired.Next
 	serial := next.GetVersion().GetSerial()
 	if !u.state.MustStage(next.GetVersion()) {
 		return nil
@@ -147,7 +168,11 @@ func (u *weightsUpdater) stage(ctx context.Context, next *pb.HeldWeights) error 
 	stagingCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan error, 1)
-	go func() { done <- u.content.StageNextWeights(stagingCtx, u.assignment, next) }()
+	go func() {
+		var err error
+		u.persistStaged, err = u.content.StageNextWeights(stagingCtx, u.assignment, desired)
+		done <- err
+	}()
 	for hasChanged := false; ; {
 		select {
 		case <-u.changed:

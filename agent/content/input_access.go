@@ -28,6 +28,8 @@ var sharedFileTime = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // inputStaging describes where and how a task gets an input.
 type inputStaging struct {
+	series      string // set for weights; see chunk.Store.BeginUpdate
+	isUpdate    bool   // the caller syncs the content later
 	dir         string
 	uid, gid    int
 	isProtected bool   // a mount keeps the task from writing to the files

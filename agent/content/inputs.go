@@ -106,12 +106,17 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 }
 
 func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, s inputStaging) error {
-	o := chunk.StageOptions{UID: s.uid, GID: s.gid, Access: chunk.ReadOnly, RequestedAt: time.Now()}
+	o := chunk.StageOptions{UID: s.uid, GID: s.gid, Access: chunk.ReadOnly, RequestedAt: time.Now(), Series: s.series}
 	var err error
 	if o.Files, err = mgr.selectShard(ctx, in, d); err != nil {
 		return err
 	}
-	if err := mgr.fetchIfMissing(ctx, in.GetContent(), d, o.Files); err != nil {
+	if s.isUpdate {
+		err = mgr.fetchUpdate(ctx, in.GetContent(), d)
+	} else {
+		err = mgr.fetchIfMissing(ctx, in.GetContent(), d, o.Files)
+	}
+	if err != nil {
 		return err
 	}
 	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || isWrittenFilesInput(in) || mgr.sharesEnvironment(in) {

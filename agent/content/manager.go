@@ -417,6 +417,11 @@ func (mgr *Manager) fetchHolding(ctx context.Context, holding *pb.Holding, d che
 	if err != nil {
 		return err
 	}
+	if mgr.memory.FindStoreWith(d) == nil { // a fetch does not sync the next weights of a replica
+		if err := mgr.Store.Sync(ctx, d); err != nil {
+			return err
+		}
+	}
 	if err := mgr.linkInWantedTier(ctx, holding, d); err != nil {
 		return err
 	}

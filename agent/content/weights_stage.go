@@ -46,7 +46,7 @@ func (mgr *Manager) stageStartWeights(ctx context.Context, a *pb.Assignment, inp
 		staged := filepath.Join(inputsDir, filepath.FromSlash(in.Path))
 		err = errors.Join(os.Symlink(staged, dir.Version(serial)), checkModel(staged, remember))
 	} else {
-		err = mgr.stageWeights(ctx, a, held, remember)
+		err = mgr.stageWeights(ctx, a, held, false, remember)
 	}
 	if err != nil {
 		return err
@@ -67,18 +67,8 @@ func initialWeights(a *pb.Assignment) *pb.AssignedInput {
 	return nil
 }
 
-// StageNextWeights stages a version for a running task. The error is a *weights.InvalidError if the version
-// does not match the one with which the task has started.
-func (mgr *Manager) StageNextWeights(ctx context.Context, a *pb.Assignment, held *pb.HeldWeights) error {
-	base, err := weights.DirOf(mgr.site.TaskDir(a.GetTask().GetId())).LoadShapes()
-	if err != nil {
-		return err
-	}
-	return mgr.stageWeights(ctx, a, held, func(model fs.FS) error { return weights.Check(model, base) })
-}
-
 // stageWeights builds a version where the task cannot modify it, calls check, and moves the version into place.
-func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb.HeldWeights, check func(fs.FS) error) error {
+func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb.HeldWeights, isUpdate bool, check func(fs.FS) error) error {
 	uid, gid, err := mgr.site.OwnerIDs(a)
 	if err != nil {
 		return err
@@ -90,7 +80,8 @@ func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb
 	}
 	defer os.RemoveAll(work)
 	in := &pb.AssignedInput{Path: "version", Name: fmt.Sprintf("version %d of the weights", held.Version.Number), Content: held.Content}
-	if err := mgr.stageInputWithRetry(ctx, in, inputStaging{dir: work, uid: uid, gid: gid, scope: ownerScope(a)}); err != nil {
+	staging := inputStaging{dir: work, uid: uid, gid: gid, scope: ownerScope(a), series: weightsSeries(a, held), isUpdate: isUpdate}
+	if err := mgr.stageInputWithRetry(ctx, in, staging); err != nil {
 		return err
 	}
 	staged, final := filepath.Join(work, in.Path), dir.Version(held.Version.Serial)

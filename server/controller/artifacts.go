@@ -64,6 +64,7 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 	}
 	*h = artifactHoldingsCache{byNode: map[string][]*pb.Holding{}, computedFrom: c.st, nodes: eligible}
 	byQueue := map[string]replicationNodes{}
+	servingNodes := c.nodesByLoadedWeights()
 	for v := range c.st.ArtifactVersions("") {
 		if len(v.NodeIds) == 0 {
 			continue
@@ -82,7 +83,8 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 		hasEnough := targets.hasEnoughReplicas(v.NodeIds, wanted)
 		if !hasEnough && countInSorted(v.NodeIds, eligible.sources) > 0 {
 			// All versions of an artifact go to the same node, which then receives only their differences.
-			target := targets.pickNewHolder(v.NodeIds, wanted, c.replication.stalls.stalledNodes(content), targets.searchByName(v.Artifact))
+			search := targets.preferNodes(servingNodes[string(v.ManifestSha256)], targets.searchByName(v.Artifact))
+			target := targets.pickNewHolder(v.NodeIds, wanted, c.replication.stalls.stalledNodes(content), search)
 			h.byNode[target] = append(h.byNode[target], &pb.Holding{Checkpoint: content, Sources: c.readySources(v.NodeIds, target)})
 		}
 		spare := surplusReplicaNodes(v, targets, wanted)

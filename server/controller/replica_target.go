@@ -95,6 +95,18 @@ func (t replicaTargets) searchByName(name string) nodeSearch {
 	}
 }
 
+// preferNodes tries the targets among ids before it calls fallback.
+func (t replicaTargets) preferNodes(ids []string, fallback nodeSearch) nodeSearch {
+	return func(fits func(id string) bool) string {
+		for _, id := range ids {
+			if t.contains(id) && fits(id) {
+				return id
+			}
+		}
+		return fallback(fits)
+	}
+}
+
 // countInSorted returns how many of ids appear in the sorted slice nodes.
 func countInSorted(ids, nodes []string) (n int) {
 	for _, id := range ids {

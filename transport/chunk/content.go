@@ -20,6 +20,7 @@ type Content struct {
 	*openContentState
 	updatesLastUsed bool        // false for internal scans, which must not affect the eviction order
 	wrote           atomic.Bool // whether this handle wrote a chunk that Close must sync
+	defersSync      bool        // see BeginUpdate
 	closeOnce       sync.Once
 }
 
@@ -31,7 +32,8 @@ type openContentState struct {
 	root      *os.Root // the content's directory; stays valid across renames
 	checksums checksumTable
 
-	syncMu sync.Mutex // held while chunks are synced to disk
+	syncFailed atomic.Bool
+	syncMu     sync.Mutex // held while chunks are synced to disk
 	// writeMu serializes the writes to each file. Linux does that too, but with a lock whose waiters
 	// spin. The length is prime, so that the large files of directories with the same layout rarely
 	// share a mutex.
@@ -50,7 +52,7 @@ type openContentState struct {
 	verifyMu     sync.Mutex // held while a whole file is verified
 	reuseMu      sync.Mutex
 	reuseDone    bool // reuseLocalChunks has run
-	newlyCreated bool // the data files were created by this open and started out empty
+	newlyCreated bool // the data files were created by this open, with holes for the all-zero chunks
 
 	uploadRecordsMu sync.Mutex // held while an upload record is written
 }
@@ -262,7 +264,7 @@ func (c *Content) writeChunkData(k Chunk, raw []byte) error {
 	mu.Lock()
 	_, err = f.WriteAt(raw, k.Offset)
 	mu.Unlock()
-	if err == nil {
+	if err == nil && !c.defersSync {
 		// Start writeback early so that the final sync has little left to do. Errors can be
 		// ignored, because syncProgress provides the durability.
 		startWriteback(f, k.Offset, int64(len(raw)))
@@ -289,7 +291,7 @@ func (c *Content) markPresent(i int, k Chunk, dirty bool) error {
 	}
 	last, due := c.missing == 0 && !c.complete, c.dirtyBytes >= syncThresholdBytes
 	c.mu.Unlock()
-	if last || due {
+	if last || due && !c.defersSync {
 		return c.syncProgress(last)
 	}
 	return nil

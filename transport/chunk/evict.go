@@ -117,9 +117,15 @@ func (s *Store) oldestIdleLocked(match func(*contentRecord) bool) (oldest *conte
 	return oldest
 }
 
-// evictStalePartials removes incomplete content that has been unused for partialRetention.
+// evictStalePartials removes incomplete content that has been unused for partialRetention, and the
+// retired versions that no update has reused.
 func (s *Store) evictStalePartials() {
-	s.evictMatching(func(o *contentRecord) bool { return !o.complete && time.Since(o.lastUsed) > partialRetention })
+	s.evictMatching(func(o *contentRecord) bool {
+		if !o.retiredAt.IsZero() {
+			return time.Since(o.retiredAt) > retiredRetention
+		}
+		return !o.complete && time.Since(o.lastUsed) > partialRetention
+	})
 }
 
 // evictMatching removes all idle content that satisfies match.

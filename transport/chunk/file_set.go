@@ -75,9 +75,9 @@ func (m *Manifest) FileSum(file int) [sha256.Size]byte {
 }
 
 // OpenFilesForWrite is like OpenForWrite, but allocates space and reuses chunks only for the selected
-// files.
+// files. The handle does not sync a pending update; see BeginUpdate.
 func (s *Store) OpenFilesForWrite(ctx context.Context, m *Manifest, files FileSet) (*Content, error) {
-	return s.openForWrite(ctx, m, files, s.sharedTreeFiles(m, files))
+	return s.openForWrite(ctx, m, files, s.sharedTreeFiles(m, files), files == nil)
 }
 
 // HasFiles reports whether the store has all chunks of the selected files.
@@ -94,9 +94,9 @@ func (s *Store) HasFiles(d Digest, files FileSet) bool {
 }
 
 // HasFiles reports whether all chunks of the selected files are present. If files is nil, the content
-// must also be synced to disk.
+// must also be synced to disk, unless c writes a pending update.
 func (c *Content) HasFiles(files FileSet) bool {
-	if files == nil {
+	if files == nil && !c.defersSync {
 		return c.IsComplete()
 	}
 	return len(c.MissingChunksOf(files)) == 0

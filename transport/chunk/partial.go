@@ -27,22 +27,25 @@ const (
 // other content in the store already has are reused. Several handles may write concurrently. The
 // error wraps ErrNoSpace if the whole content does not fit.
 func (s *Store) OpenForWrite(ctx context.Context, m *Manifest) (*Content, error) {
-	return s.OpenFilesForWrite(ctx, m, nil)
+	return s.openForWrite(ctx, m, nil, s.sharedTreeFiles(m, nil), false)
 }
 
 // OpenComposed is like OpenForWrite for the result of Compose. If this store has the pieces' content,
 // their files are linked, and are neither read nor allocated again.
 func (s *Store) OpenComposed(ctx context.Context, m *Manifest, pieces []Piece) (*Content, error) {
-	return s.openForWrite(ctx, m, nil, s.sharedPieceFiles(m, pieces))
+	return s.openForWrite(ctx, m, nil, s.sharedPieceFiles(m, pieces), false)
 }
 
-func (s *Store) openForWrite(ctx context.Context, m *Manifest, wanted FileSet, shared sharedFiles) (*Content, error) {
+func (s *Store) openForWrite(ctx context.Context, m *Manifest, wanted FileSet, shared sharedFiles, mayDeferSync bool) (*Content, error) {
 	c, err := s.tryOpenForWrite(ctx, m, wanted, shared)
 	if errors.Is(err, ErrCorrupt) { // the existing copy had a bad manifest and has been removed
 		c, err = s.tryOpenForWrite(ctx, m, wanted, shared)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot open content %s for writing: %w", m.digest, wrapNoSpace(err))
+	}
+	if mayDeferSync {
+		c.joinUpdate()
 	}
 	if err = c.reuseLocalChunks(ctx, wanted, shared); err == nil {
 		err = c.syncProgress(true)
@@ -79,7 +82,13 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, wanted FileSet
 		return c, nil
 	}
 	s.mu.Unlock()
-	needsSpace := func(file int) bool { return wanted.Contains(file) && !shared[file] }
+	isFetched := func(file int) bool { return wanted.Contains(file) && !shared[file] }
+	recycled, err := s.recycleFiles(s.updateSeries(m.digest), m, isFetched)
+	defer os.RemoveAll(recycled.dir)
+	if err != nil {
+		return nil, err
+	}
+	needsSpace := func(file int) bool { return isFetched(file) && !recycled.files[file] }
 	var need int64
 	for file := range m.Entries {
 		if needsSpace(file) {
@@ -90,7 +99,7 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, wanted FileSet
 	if err := s.ensureSpace(size, need); err != nil {
 		return nil, err
 	}
-	if err := s.createPartialDir(m, needsSpace); err != nil {
+	if err := s.createPartialDir(m, needsSpace, recycled); err != nil {
 		return nil, err
 	}
 	o = &contentRecord{digest: m.digest, size: size, scrubbedAt: time.Now()}
@@ -104,7 +113,7 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, wanted FileSet
 
 // createPartialDir creates the directory for new content, with the manifest and all data files. Only
 // the files that satisfy needsSpace are preallocated.
-func (s *Store) createPartialDir(m *Manifest, needsSpace func(file int) bool) error {
+func (s *Store) createPartialDir(m *Manifest, needsSpace func(file int) bool, recycled recycledFiles) error {
 	tmp, err := os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
 	if err != nil {
 		return err
@@ -117,6 +126,9 @@ func (s *Store) createPartialDir(m *Manifest, needsSpace func(file int) bool) er
 		return m.allocateFile(f, file)
 	}
 	if err := createContentFiles(tmp, m, allocate); err != nil {
+		return err
+	}
+	if err := recycled.moveTo(tmp); err != nil {
 		return err
 	}
 	if err := WriteSynced(filepath.Join(tmp, manifestFile), m.Encode()); err != nil {
@@ -215,6 +227,9 @@ func (c *Content) syncProgress(wait bool) error {
 		return nil
 	}
 	defer c.syncMu.Unlock()
+	if c.defersSync {
+		return c.recordUnsyncedFiles()
+	}
 	c.mu.Lock()
 	if c.complete || c.missing > 0 && len(c.dirtyFiles) == 0 {
 		c.mu.Unlock()
@@ -224,6 +239,7 @@ func (c *Content) syncProgress(wait bool) error {
 	c.dirtyFiles, c.dirtyBytes = map[int]bool{}, 0
 	c.mu.Unlock()
 	if err := syncFiles(c.root, dirty); err != nil {
+		c.syncFailed.Store(true)
 		return errors.Join(err, c.resetFiles(dirty))
 	}
 	if all {

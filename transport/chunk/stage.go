@@ -35,6 +35,8 @@ type StageOptions struct {
 	// The time at which the caller began to obtain the content. Large content that a fetch has verified
 	// since then is linked without being read again.
 	RequestedAt time.Time
+	// Series names the series that the task follows, if any. See BeginUpdate.
+	Series string
 	// Share, if set, describes the shared copy of a file that must be copied. StageFiles sets the hash.
 	Share func(file int) SharedCopy
 }
@@ -96,7 +98,7 @@ type stageOperation struct {
 // stageAll creates all entries so that only the agent can access them. It then sets the final modes
 // and owners, innermost first.
 func (o *stageOperation) stageAll(ctx context.Context) error {
-	if !o.content.HasFiles(o.Files) {
+	if o.content.MissingChunksOf(o.Files) != nil {
 		return fmt.Errorf("%w: some chunks are missing", ErrCorrupt)
 	}
 	if err := os.Mkdir(o.dir, 0o700); err != nil {
@@ -194,7 +196,7 @@ func (o *stageOperation) tryHardLink(i int) bool {
 	if uid, ok := fileOwner(info); !ok || uid == o.UID && o.Access != Protected || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
 		return false
 	}
-	if c.root.Chmod(dataFileName(i), mode) != nil || !setStoreXattr(c.root, dataFileName(i)) {
+	if c.root.Chmod(dataFileName(i), mode) != nil || !setStoreXattr(c.root, dataFileName(i), o.Series) {
 		return false
 	}
 	dir, err := c.root.Open(".")
@@ -228,5 +230,6 @@ func (o *stageOperation) copyFile(ctx context.Context, i int, out *os.File) erro
 
 // storeFileXattr is an extended attribute on the store files that are hard-linked into a task's
 // directory. Only root can set the attribute. A task may include a marked file in its output even
-// though the task does not own the file.
+// though the task does not own the file. The value is the hash of a series if only the tasks that follow
+// this series have linked the file.
 const storeFileXattr = "trusted.llmos.content"

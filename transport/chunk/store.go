@@ -43,6 +43,7 @@ type Store struct {
 	spaceMu       sync.Mutex // held while space is freed and allocated
 	mu            sync.Mutex // never held while file data is read or written
 	objects       map[Digest]*contentRecord
+	updates       map[Digest]*pendingUpdate
 	reservedBytes int64 // size of the content that is being added
 	removalCount  int   // makes the temporary names of removed directories unique
 }
@@ -62,6 +63,8 @@ type contentRecord struct {
 	verifications []fileVerification // by manifest entry; nil if no file has been verified
 	checksums     checksumTable      // nil until the content is first opened
 	removed       bool               // removed while open; the last Close deletes the files
+	series        string             // see BeginUpdate
+	retiredAt     time.Time          // when a version of a series was removed; zero while it is in use
 }
 
 // OpenStore opens the store in dir, creating the directory if necessary. Leftovers of interrupted
@@ -69,6 +72,7 @@ type contentRecord struct {
 // fetch.
 func OpenStore(dir string, limits Limits) (*Store, error) {
 	s := &Store{dir: dir, Limits: limits, objects: map[Digest]*contentRecord{}, suspectsChanged: make(chan struct{}, 1)}
+	s.updates = map[Digest]*pendingUpdate{}
 	if err := removeAll(filepath.Join(dir, sharedCopiesDir)); err != nil {
 		return nil, fmt.Errorf("open the content store: %w", err)
 	}
@@ -165,6 +169,7 @@ func (s *Store) Pin(d Digest) error {
 		return fmt.Errorf("pin %s: %w", d, ErrNotFound)
 	}
 	o.pins++
+	o.retiredAt = time.Time{}
 	return nil
 }
 
@@ -178,11 +183,17 @@ func (s *Store) Unpin(d Digest) {
 }
 
 // RemoveIfUnpinned removes content unless the content is pinned. Open content is removed when the
-// last handle is closed.
+// last handle is closed. A version of a series stays evictable for retiredRetention, so that the next
+// version can reuse its files.
 func (s *Store) RemoveIfUnpinned(d Digest) {
 	s.mu.Lock()
 	o := s.objects[d]
 	if o == nil || o.pins > 0 {
+		s.mu.Unlock()
+		return
+	}
+	if o.series != "" && o.complete {
+		o.retiredAt = time.Now()
 		s.mu.Unlock()
 		return
 	}

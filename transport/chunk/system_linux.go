@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"math"
@@ -72,13 +73,53 @@ func hardLinkOpenFile(f *os.File, dstPath string) error {
 	return os.Rename(dstPath+".link", dstPath)
 }
 
-func setStoreXattr(root *os.Root, name string) bool {
+func setStoreXattr(root *os.Root, name, series string) bool {
 	f, err := root.Open(name)
 	if err != nil {
 		return false
 	}
 	defer f.Close()
+	if series != "" {
+		sum := sha256.Sum256([]byte(series))
+		err := unix.Fsetxattr(int(f.Fd()), storeFileXattr, sum[:], unix.XATTR_CREATE)
+		if err == nil || errors.Is(err, unix.EEXIST) && isPrivateToSeries(f, series) {
+			return true
+		}
+	}
 	return unix.Fsetxattr(int(f.Fd()), storeFileXattr, []byte{1}, 0) == nil
+}
+
+// isPrivateToSeries reports whether no task outside a series has ever linked f.
+func isPrivateToSeries(f *os.File, series string) bool {
+	var value [sha256.Size]byte
+	_, err := unix.Fgetxattr(int(f.Fd()), storeFileXattr, value[:])
+	if err != nil {
+		return errors.Is(err, unix.ENODATA) || errors.Is(err, unix.ENOTSUP)
+	}
+	return value == sha256.Sum256([]byte(series))
+}
+
+// isUnusedFile reports whether a file of the store can be overwritten with another version of a series.
+// The kernel grants a write lease only if nobody else has opened or mapped the file. A lease ignores
+// O_PATH descriptors, so a file that other tasks have linked could still reveal the new version to them.
+func isUnusedFile(path, series string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil || HasOtherLinks(info) {
+		return false
+	}
+	if uid, _ := fileOwner(info); uid != os.Geteuid() || !isPrivateToSeries(f, series) {
+		return false
+	}
+	if _, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK); err != nil {
+		return false
+	}
+	_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
+	return err == nil
 }
 
 func hasStoreXattr(f *os.File) bool {

@@ -23,5 +23,6 @@ func tmpfsFreeBytes(*os.File) (int64, bool)           { return 0, false }
 func linkAt(*os.File, string, *os.File, string) error { return errors.ErrUnsupported }
 func linkToPath(*os.File, string, string) error       { return errors.ErrUnsupported }
 func hardLinkOpenFile(*os.File, string) error         { return errors.ErrUnsupported }
-func setStoreXattr(*os.Root, string) bool             { return false }
+func isUnusedFile(_, _ string) bool                   { return false }
+func setStoreXattr(*os.Root, string, string) bool     { return false }
 func hasStoreXattr(*os.File) bool                     { return false }
