@@ -26,7 +26,7 @@ import (
 
 // This file makes a task's checkpoint directory equal to the tree from which the task resumes.
 
-// maxConcurrentCopies limits the files that a restore writes at a time.
+// maxConcurrentCopies limits the files that a restore writes at a time, per 16 cores.
 const maxConcurrentCopies = 8
 
 // recordsTree reports whether a task's checkpoints are whole directories.
@@ -209,7 +209,7 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 		return err
 	}
 	copies, ctx := errgroup.WithContext(ctx)
-	copies.SetLimit(maxConcurrentCopies)
+	copies.SetLimit(chunk.ScaleWorkers(maxConcurrentCopies))
 	for i := range tree.Entries {
 		e := &tree.Entries[i]
 		for _, f := range e.Files {

@@ -99,7 +99,7 @@ func (s *resumeStaging) stageFiles(ctx context.Context) (map[string]string, erro
 	}
 	staged := map[string]string{}
 	staging, ctx := errgroup.WithContext(ctx)
-	staging.SetLimit(maxConcurrentCopies)
+	staging.SetLimit(chunk.ScaleWorkers(maxConcurrentCopies))
 	for group, files := range groups {
 		dir := filepath.Join(s.work, "group"+strconv.Itoa(len(staged)))
 		if !group.direct {

@@ -22,7 +22,8 @@ import (
 // This file merges the parts of a tree, and decides which files the node gets before the task starts.
 
 const (
-	// maxConcurrentParts limits the parts of a tree that a task fetches or stages at a time.
+	// maxConcurrentParts limits the parts of a tree that a task fetches or stages at a time. A restore
+	// scales the limit with the cores.
 	maxConcurrentParts = 4
 	// maxConcurrentIndexes limits the indexes that a task reads at a time.
 	maxConcurrentIndexes = 16
@@ -140,7 +141,7 @@ func (mgr *Manager) readIndexes(ctx context.Context, tree *stagedTree) error {
 	reads, ctx := errgroup.WithContext(ctx)
 	reads.SetLimit(maxConcurrentIndexes)
 	if tree.wholeParts {
-		reads.SetLimit(maxConcurrentParts)
+		reads.SetLimit(chunk.ScaleWorkers(maxConcurrentParts))
 	}
 	for i := range tree.parts {
 		if i != tree.main {

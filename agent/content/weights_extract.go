@@ -73,7 +73,7 @@ func (s *Service) copyChunks(ctx context.Context, source *chunk.Content, m *chun
 	}
 	defer c.Close()
 	workers, ctx := errgroup.WithContext(ctx)
-	n := min(runtime.GOMAXPROCS(0), 8)
+	n := min(runtime.GOMAXPROCS(0), chunk.ScaleWorkers(4))
 	for first := range n {
 		workers.Go(func() (err error) {
 			var buf []byte

@@ -10,6 +10,7 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
@@ -94,25 +95,9 @@ func (s *Store) addListedFiles(ctx context.Context, a *addOperation) (*Manifest,
 	if err := a.reserveSpace(); err != nil {
 		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), wrapNoSpace(err))
 	}
-	var sums []chunkHashes
-	for i := range m.Entries {
-		if m.Entries[i].Dir {
-			continue
-		}
-		copyFile := a.copyFile
-		if f := a.treeFile(i); f.Data != nil || f.Base != nil {
-			copyFile = a.addTreeFile
-		}
-		of, err := copyFile(ctx, i)
-		if err != nil && a.tree != nil {
-			return nil, &TreeFileError{a.tree[i].Path, err}
-		}
-		if err != nil {
-			return nil, err
-		}
-		if sums = append(sums, of...); a.src.OnCopied != nil {
-			a.src.OnCopied(m.Entries[i].Size)
-		}
+	sums, err := a.copyFiles(ctx)
+	if err != nil {
+		return nil, err
 	}
 	if a.src.Verify != nil {
 		if err := a.src.Verify(); err != nil {
@@ -218,6 +203,32 @@ func (a *addOperation) cleanup() {
 	if a.dir != "" {
 		_ = os.RemoveAll(a.dir)
 	}
+}
+
+// copyFiles copies all files and returns the hashes of their chunks.
+func (a *addOperation) copyFiles(ctx context.Context) ([]chunkHashes, error) {
+	m := a.manifest
+	isOnDisk := func(file int) bool { return a.treeFile(file).Data == nil && a.treeFile(file).Base == nil }
+	isConcurrent := func(file int) bool { return isOnDisk(file) && m.isLargeFile(file) }
+	sums := make([][]chunkHashes, len(m.Entries))
+	var progressMu sync.Mutex
+	err := m.forEachFile(ctx, isConcurrent, func(file int) (err error) {
+		if isOnDisk(file) {
+			sums[file], err = a.copyFile(ctx, file)
+		} else {
+			sums[file], err = a.addTreeFile(ctx, file)
+		}
+		if err != nil && a.tree != nil {
+			return &TreeFileError{a.tree[file].Path, err}
+		}
+		if err == nil && a.src.OnCopied != nil {
+			progressMu.Lock()
+			defer progressMu.Unlock()
+			a.src.OnCopied(m.Entries[file].Size)
+		}
+		return err
+	})
+	return slices.Concat(sums...), err
 }
 
 // copyFile copies the file of entry i, detects the file's spans and returns the hashes of its

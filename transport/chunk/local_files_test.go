@@ -24,7 +24,12 @@ func TestFileModifiedDuringPushIsNamedInError(t *testing.T) {
 		}
 		change := func(text string, at time.Time) {
 			path := filepath.Join(dir, "sub", "log")
-			if err := errors.Join(os.WriteFile(path, []byte(text), 0o644), os.Chtimes(path, at, at)); err != nil {
+			f, err := os.OpenFile(path, os.O_WRONLY, 0) // a concurrent reader must not see a truncated file
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, err = f.WriteString(text)
+			if err := errors.Join(err, f.Close(), os.Chtimes(path, at, at)); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -61,7 +61,7 @@ func (s *Store) StageFiles(ctx context.Context, d Digest, dst string, o StageOpt
 	}
 	defer c.Close()
 	cannotWrite := o.UID > 0 && o.UID != os.Geteuid()
-	st := &stageOperation{StageOptions: o, content: c, dir: tmp, linked: map[int]bool{}}
+	st := &stageOperation{StageOptions: o, content: c, dir: tmp, linked: make([]bool, len(c.manifest.Entries))}
 	st.link = o.Access == Protected || o.Access == ReadOnly && cannotWrite
 	start := time.Now()
 	size := c.manifest.SizeOf(o.Files)
@@ -90,7 +90,7 @@ type stageOperation struct {
 	content *Content
 	dir     string
 	link    bool
-	linked  map[int]bool // hard-linked files that keep their mode and owner
+	linked  []bool // hard-linked files that keep their mode and owner
 	// An unmodified file that was verified after this time is linked without being read.
 	trustSince time.Time
 }
@@ -116,18 +116,26 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 	}
 	entries := o.content.manifest.Entries
 	for i, e := range entries {
-		if e.Dir {
-			if err := os.Mkdir(o.entryPath(i), 0o700); err != nil {
-				return err
-			}
+		if !e.Dir {
 			continue
 		}
-		if !o.Files.Contains(i) {
-			continue
+		if err := os.Mkdir(o.entryPath(i), 0o700); err != nil {
+			return err
 		}
-		if err := o.stageFile(ctx, i); err != nil {
-			return fmt.Errorf("%s: %w", e.Path, err)
+	}
+	// Links only verify their files, one file at a time on all cores.
+	isLargeCopy := func(file int) bool { return !o.link && o.Access != Shared && o.content.manifest.isLargeFile(file) }
+	err := o.content.manifest.forEachFile(ctx, isLargeCopy, func(file int) error {
+		if !o.Files.Contains(file) {
+			return nil
 		}
+		if err := o.stageFile(ctx, file); err != nil {
+			return fmt.Errorf("%s: %w", entries[file].Path, err)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 	top := fs.FileMode(0o755)
 	for i := len(entries) - 1; i >= 0; i-- {

@@ -26,7 +26,8 @@ import (
 const (
 	// blockBytes is the size at which a block ends. The value is part of the store's format.
 	blockBytes = 16 << 20
-	// parallelBlocks is the number of blocks of one part that are in transfer at a time.
+	// parallelBlocks is the number of blocks of one part that are in transfer at a time. Large hosts
+	// use more for downloads than for uploads, which run next to the job.
 	parallelBlocks = 4
 )
 
@@ -79,7 +80,7 @@ func (s *Store) UploadPart(ctx context.Context, v *pb.StoredVersion, p *pb.Store
 // uploadBlocks writes the blocks to dir, except for those that stored lists with the right size.
 func (s *Store) uploadBlocks(ctx context.Context, dir string, blocks []*block, stored map[string]int, c *chunk.Content) error {
 	uploads, uploadCtx := errgroup.WithContext(ctx)
-	uploads.SetLimit(parallelBlocks)
+	uploads.SetLimit(max(parallelBlocks, chunk.ScaleWorkers(1)))
 	for _, b := range blocks {
 		if stored[b.name] == b.bytes || uploadCtx.Err() != nil {
 			continue
@@ -231,7 +232,7 @@ func (s *Store) sendChunks(ctx context.Context, part *openedPart, ranges *pb.Con
 		}
 	}
 	downloads, ctx := errgroup.WithContext(ctx)
-	downloads.SetLimit(parallelBlocks)
+	downloads.SetLimit(chunk.ScaleWorkers(parallelBlocks))
 	for _, b := range part.blocks {
 		if !slices.ContainsFunc(b.chunks, func(c blockChunk) bool { return wanted[c.number] }) {
 			continue

@@ -282,7 +282,11 @@ func (f *activeFetch) run(ctx context.Context) error {
 func (f *activeFetch) wantedDecodeWorkers() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return max(numCodecWorkers(), min(runtime.GOMAXPROCS(0), numCodecWorkers()*len(f.conns)))
+	perConn := numCodecWorkers()
+	if f.base != nil && f.foreground.Load() {
+		perConn = numDeltaWorkers()
+	}
+	return max(perConn, min(runtime.GOMAXPROCS(0), perConn*len(f.conns)))
 }
 
 // pollProgress updates the transfer rates, disconnects stalled sources and reports whether the

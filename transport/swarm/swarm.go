@@ -9,7 +9,8 @@
 //
 // Memory use is bounded regardless of how peers behave. Measured in buffers of about 1 MiB, a fetch
 // uses one per connection and three per core, for at most 4 cores per connection. An upload uses at
-// most 11 buffers per connection, or 15 with delta encoding. In addition, the node caches up to
+// most 11 buffers per connection, or 15 with delta encoding. On hosts with 128 cores, delta encoding uses
+// four times as many cores and buffers. In addition, the node caches up to
 // Config.FrameCacheBytes of frames for relaying.
 //
 // This package contains no policy. Servers sign the tickets that grant read access, and
@@ -107,6 +108,10 @@ func New(c Config) *Swarm {
 
 // numCodecWorkers returns the number of goroutines that encode or decode for one connection.
 func numCodecWorkers() int { return min(max(runtime.GOMAXPROCS(0), 2), maxCoresPerConn) }
+
+// numDeltaWorkers is like numCodecWorkers for a connection with a delta base, if a task waits for the
+// transfer. Deltas are too small to trigger stripes, which give other transfers more cores.
+func numDeltaWorkers() int { return max(numCodecWorkers(), chunk.ScaleWorkers(maxCoresPerConn)/2) }
 
 // acquireContent registers a transfer of content d and returns the signal that fires when a frame
 // of d arrives. Call done when the transfer ends. After the last transfer, the content's frames are

@@ -115,7 +115,11 @@ func (c *uploadConn) run(ctx context.Context) error {
 		})
 	}
 	do(c.readRequests)
-	for range numCodecWorkers() {
+	workers := numCodecWorkers()
+	if c.base != nil && !c.background {
+		workers = numDeltaWorkers()
+	}
+	for range workers {
 		do(func(ctx context.Context) error { return c.encodeLoop(ctx, ready) })
 	}
 	do(func(ctx context.Context) error { return c.sendLoop(ctx, ready) })
