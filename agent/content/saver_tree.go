@@ -29,9 +29,6 @@ const (
 	trackerFile      = "checkpoint-tree"
 	defaultKeptSaves = 3
 	maxKeptSteps     = 1024 // the servers' limit on CheckpointTree.kept_steps
-	// A scan that takes longer than slowScan is followed by a pause of scanPauseFactor times its duration.
-	slowScan        = 20 * time.Millisecond
-	scanPauseFactor = 20
 	// maxTreesPerScan bounds the work for a task that saves faster than the node stores.
 	maxTreesPerScan = 64
 )
@@ -45,6 +42,7 @@ type treeRecorder struct {
 	assignment       *pb.Assignment
 	unpin            func() // releases the parts that hold the tracker's files
 	nextScan         time.Time
+	pacer            scanPacer
 	retryAt          time.Time
 	unavailableSince time.Time       // since when the files that the rank keeps cannot be fetched
 	lastSaved        int64           // SavedMS of the latest part
@@ -245,8 +243,8 @@ func (sv *CheckpointSaver) storeNextTree(obs *checkpoint.Observation, users dirU
 	}
 	sv.watchDirs(scan.Containers...)
 	decision := r.Plan(scan)
-	if took := time.Since(start); took > slowScan && decision.Tree == nil {
-		r.nextScan = sv.manager.now().Add(min(scanPauseFactor*took, time.Minute))
+	if pause := r.pacer.pauseAfter(time.Since(start)); pause > 0 && decision.Tree == nil {
+		r.nextScan = sv.manager.now().Add(pause)
 	}
 	for _, name := range scan.Unselected {
 		sv.reportOnce(name, "the directory is not a checkpoint, but contains checkpoints; in the job file, set checkpoint: {path: "+name+"}")
