@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,6 +14,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/stats"
 )
 
 const (
@@ -60,13 +60,8 @@ func (r *results) measureBackup(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 	took = append(took, time.Since(begun).Seconds())
-	r.BackupTook, r.Submits, r.InBackup = median(took), median(usual), median(during)
+	r.BackupTook, r.Submits, r.InBackup = stats.Median(took), stats.Median(usual), stats.Median(during)
 	return nil
-}
-
-func median(v []float64) float64 {
-	slices.Sort(v)
-	return v[len(v)/2]
 }
 
 // backup takes a backup, discards the data and returns the size.

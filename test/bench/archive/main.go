@@ -18,7 +18,6 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -26,6 +25,7 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 	"llmos/test/wait"
 )
@@ -176,8 +176,7 @@ func (r *results) measureQueries(ctx context.Context, cl *client.Client) error {
 			}
 			took = append(took, float64(time.Since(begun).Microseconds())/1000)
 		}
-		slices.Sort(took)
-		*q.to = took[querySamples/2]
+		*q.to = stats.Median(took)
 	}
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 )
 
@@ -60,10 +61,6 @@ func run(bin string, slurm []string) error {
 	return measureIdleAgent(ctx, c)
 }
 
-func median(values []time.Duration) time.Duration {
-	return slices.Sorted(slices.Values(values))[len(values)/2]
-}
-
 // measureStartup compares the CPU time of `llmos version` with that of a Go program that prints one
 // line.
 func measureStartup(ctx context.Context, llmos string) error {
@@ -89,7 +86,7 @@ func measureStartup(ctx context.Context, llmos string) error {
 			cpu[i] = append(cpu[i], cmd.ProcessState.UserTime()+cmd.ProcessState.SystemTime())
 		}
 	}
-	base, own := median(cpu[0]), median(cpu[1])
+	base, own := stats.Median(cpu[0]), stats.Median(cpu[1])
 	fmt.Printf("CPU time of llmos version: %v, %.1f times a bare Go program (%v)\n", own, float64(own)/float64(base), base)
 	return nil
 }
@@ -107,9 +104,9 @@ func measureLoops(ctx context.Context, c *rig.Cluster, slurm []string) error {
 			return err
 		}
 	}
-	fmt.Printf("200 submissions until all jobs have finished: %.1f s\n", median(own).Seconds())
+	fmt.Printf("200 submissions until all jobs have finished: %.1f s\n", stats.Median(own).Seconds())
 	if len(other) > 0 {
-		fmt.Printf("the same on Slurm: %.1f s, %.2f times as long\n", median(other).Seconds(), float64(median(other))/float64(median(own)))
+		fmt.Printf("the same on Slurm: %.1f s, %.2f times as long\n", stats.Median(other).Seconds(), float64(stats.Median(other))/float64(stats.Median(own)))
 	}
 	return nil
 }

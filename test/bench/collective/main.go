@@ -18,12 +18,12 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"llmos/test/bench/stats"
 	"llmos/test/rig/wires"
 )
 
@@ -221,8 +221,7 @@ func parseResult(text []byte) (result, error) {
 	}
 	r := result{Seconds: map[string]float64{}, Times: map[string]float64{}, BitEqual: told.BitEqual}
 	for way, seconds := range told.Seconds {
-		slices.Sort(seconds)
-		r.Seconds[way] = seconds[len(seconds)/2]
+		r.Seconds[way] = stats.Median(seconds)
 	}
 	for way, seconds := range r.Seconds {
 		if way != "gloo" {

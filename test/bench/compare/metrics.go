@@ -3,6 +3,8 @@ package main
 import (
 	"fmt"
 	"slices"
+
+	"llmos/test/bench/stats"
 )
 
 // maxRegression is the largest tolerated cost increase, as a fraction of the base cost.
@@ -63,26 +65,17 @@ func (m metric) compare(pairs []pair) comparison {
 	}
 	c := comparison{metric: m, minRatio: slices.Min(ratios), maxRatio: slices.Max(ratios)}
 	if m.deterministic {
-		c.base, c.tree = quantile(base, 0.25), quantile(tree, 0.25)
+		c.base, c.tree = stats.InterpolatedQuantile(base, 0.25), stats.InterpolatedQuantile(tree, 0.25)
 		c.ratio = c.tree / c.base
 		return c
 	}
-	c.base, c.tree, c.ratio = quantile(base, 0.5), quantile(tree, 0.5), quantile(ratios, 0.5)
+	c.base, c.tree, c.ratio = stats.InterpolatedQuantile(base, 0.5), stats.InterpolatedQuantile(tree, 0.5), stats.InterpolatedQuantile(ratios, 0.5)
 	return c
 }
 
 // regressed reports whether the metric is gated and rose by more than the tolerance.
 func (c comparison) regressed() bool {
 	return c.gated && c.ratio > 1+maxRegression && c.tree-c.base >= c.minIncrease
-}
-
-// quantile returns the q-quantile, interpolating linearly between the two nearest values.
-func quantile(of []float64, q float64) float64 {
-	s := slices.Sorted(slices.Values(of))
-	at := q * float64(len(s)-1)
-	low := int(at)
-	high := min(low+1, len(s)-1)
-	return s[low] + (at-float64(low))*(s[high]-s[low])
 }
 
 // confirmedRegressions returns the metrics that regressed in both measurements of a benchmark.

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 )
 
@@ -51,7 +52,6 @@ func (e browserEnv) measureFailover(ctx context.Context, rounds int) error {
 			return err
 		}
 	}
-	slices.Sort(took)
-	fmt.Printf("leader killed to a page that goes on: median %v, at most %v, n=%d\n", took[len(took)/2], took[len(took)-1], len(took))
+	fmt.Printf("leader killed to a page that goes on: median %v, at most %v, n=%d\n", stats.Median(took), slices.Max(took), len(took))
 	return nil
 }

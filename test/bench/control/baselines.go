@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"llmos/test/bench/nomad"
+	"llmos/test/bench/stats"
 	"llmos/test/bench/trivial"
 )
 
@@ -34,7 +35,7 @@ func (m *meter) compareThroughput(f *results) error {
 	printStat("jobs of /bin/true, first submit to all complete", "/s", ours)
 	printStat("forked, executed and awaited alone", "/s", bare)
 	printStat("llmos reaches of that", "", ofBare)
-	f.TrueJobsPerS, f.BarePerS, f.OfBare = quantile(sorted(ours), 0.5), quantile(sorted(bare), 0.5), quantile(sorted(ofBare), 0.5)
+	f.TrueJobsPerS, f.BarePerS, f.OfBare = stats.Median(ours), stats.Median(bare), stats.Median(ofBare)
 	if m.o.nomad == "" {
 		fmt.Println("  Nomad is left out: $NOMAD names no program")
 		return nil
@@ -64,7 +65,7 @@ func (m *meter) compareNomad(f *results) error {
 	printStat("the same jobs by Nomad", "/s", theirs)
 	printStat("processor for each, Nomad with its tasks", "ms", cost)
 	printStat("llmos, times Nomad", "", overNomad)
-	f.NomadJobsPerS, f.OverNomad = quantile(sorted(theirs), 0.5), quantile(sorted(overNomad), 0.5)
+	f.NomadJobsPerS, f.OverNomad = stats.Median(theirs), stats.Median(overNomad)
 	return nil
 }
 

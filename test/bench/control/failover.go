@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"llmos/test/bench/stats"
 	"llmos/test/bench/trivial"
 	"llmos/test/wait"
 )
@@ -21,15 +22,15 @@ func (m *meter) measureFailover(f *results) error {
 		return err
 	}
 	printStat("leader kill -9 to next acknowledged write", "ms", single)
-	f.FailoverP50 = quantile(sorted(single), 0.5)
-	f.FailoverMax = quantile(sorted(single), 1)
+	f.FailoverP50 = stats.Median(single)
+	f.FailoverMax = stats.Quantile(single, 1)
 
 	double, err := m.killLeaders(func(context.Context) error { return nil })
 	if err != nil {
 		return err
 	}
 	printStat("the same, while a server replays its log", "ms", double)
-	f.FailoverInReplayP50 = quantile(sorted(double), 0.5)
+	f.FailoverInReplayP50 = stats.Median(double)
 	return nil
 }
 

@@ -13,10 +13,10 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"sort"
 	"syscall"
 	"time"
 
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 )
 
@@ -141,23 +141,7 @@ func buildStamp(dir string) (string, error) {
 	return program, nil
 }
 
-// quantile returns the q-quantile of sorted values by the nearest-rank method.
-func quantile(sorted []float64, q float64) float64 {
-	if len(sorted) == 0 {
-		return 0
-	}
-	i := int(q*float64(len(sorted))+0.5) - 1
-	return sorted[min(max(i, 0), len(sorted)-1)]
-}
-
-func sorted(values []float64) []float64 {
-	out := append([]float64{}, values...)
-	sort.Float64s(out)
-	return out
-}
-
 // printStat prints the median, minimum and maximum of values.
 func printStat(name, unit string, values []float64) {
-	s := sorted(values)
-	fmt.Printf("  %-47s median %8.2f %-6s min %8.2f  max %8.2f  n=%d\n", name, quantile(s, 0.5), unit, quantile(s, 0), quantile(s, 1), len(s))
+	fmt.Printf("  %-47s median %8.2f %-6s min %8.2f  max %8.2f  n=%d\n", name, stats.Median(values), unit, stats.Quantile(values, 0), stats.Quantile(values, 1), len(values))
 }

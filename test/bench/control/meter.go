@@ -12,6 +12,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/stats"
 	"llmos/test/bench/trivial"
 	"llmos/test/rig"
 )
@@ -60,8 +61,8 @@ func (m *meter) measureIdle(f *results) error {
 		printStat("idle "+kind+" resident memory", "MiB", rss[kind])
 		printStat("idle "+kind+" processor, of one core", "%", cpu[kind])
 	}
-	f.ServerRSS, f.AgentRSS = quantile(sorted(rss["server"]), 0.5), quantile(sorted(rss["agent"]), 0.5)
-	f.ServerIdleCPU, f.AgentIdleCPU = quantile(sorted(cpu["server"]), 0.5), quantile(sorted(cpu["agent"]), 0.5)
+	f.ServerRSS, f.AgentRSS = stats.Median(rss["server"]), stats.Median(rss["agent"])
+	f.ServerIdleCPU, f.AgentIdleCPU = stats.Median(cpu["server"]), stats.Median(cpu["agent"])
 	return nil
 }
 
@@ -89,10 +90,9 @@ func (m *meter) measureStarts(f *results) error {
 	printStat("one at a time: processor for each", "ms", []float64{float64(cost.servers+cost.agents+cost.shims) * 1000 / ticksPerS / float64(m.o.starts+warmupJobs)})
 	printStat("each after the last has ended: to the same", "ms", quiet)
 	printStat("forked alone, to its first instruction", "ms", bare)
-	s, q, a := sorted(latencies), sorted(quiet), sorted(acks)
-	f.StartP50, f.StartP99 = quantile(s, 0.5), quantile(s, 0.99)
-	f.QuietP50, f.QuietP99 = quantile(q, 0.5), quantile(q, 0.99)
-	f.AloneSubmitP50, f.AloneSubmitP99 = quantile(a, 0.5), quantile(a, 0.99)
+	f.StartP50, f.StartP99 = stats.Median(latencies), stats.Quantile(latencies, 0.99)
+	f.QuietP50, f.QuietP99 = stats.Median(quiet), stats.Quantile(quiet, 0.99)
+	f.AloneSubmitP50, f.AloneSubmitP99 = stats.Median(acks), stats.Quantile(acks, 0.99)
 	return nil
 }
 
@@ -200,9 +200,8 @@ func (m *meter) measureThroughput(f *results) error {
 	printStat("processor for each, three servers", "ms", servers)
 	printStat("processor for each, agents", "ms", agents)
 	printStat("processor for each, shims with their tasks", "ms", shims)
-	s := sorted(latencies)
-	f.SubmitsPerS, f.JobsPerS = quantile(sorted(rates), 0.5), quantile(sorted(jobRates), 0.5)
-	f.SubmitP50, f.SubmitP99 = quantile(s, 0.5), quantile(s, 0.99)
+	f.SubmitsPerS, f.JobsPerS = stats.Median(rates), stats.Median(jobRates)
+	f.SubmitP50, f.SubmitP99 = stats.Median(latencies), stats.Quantile(latencies, 0.99)
 	return nil
 }
 

@@ -2,7 +2,8 @@ package main
 
 import (
 	"math"
-	"slices"
+
+	"llmos/test/bench/stats"
 )
 
 // unfairThreshold is the finish-time fairness (rho) above which a job counts as treated unfairly.
@@ -41,7 +42,7 @@ func summarise(outcomes []outcome) summary {
 		s.restarts += float64(o.restarts) / n
 		s.gpuHours += float64(o.gpuS) / 3600 / n
 	}
-	s.p50, s.p99 = percentile(jcts, 0.50), percentile(jcts, 0.99)
+	s.p50, s.p99 = stats.InterpolatedQuantile(jcts, 0.50), stats.InterpolatedQuantile(jcts, 0.99)
 	rhos := fairness(outcomes)
 	for _, r := range rhos {
 		if r > unfairThreshold {
@@ -49,18 +50,8 @@ func summarise(outcomes []outcome) summary {
 		}
 		s.worst = max(s.worst, r)
 	}
-	s.rho99 = percentile(rhos, 0.99)
+	s.rho99 = stats.InterpolatedQuantile(rhos, 0.99)
 	return s
-}
-
-// percentile returns the q-quantile, interpolating linearly between the two nearest ranks.
-func percentile(values []float64, q float64) float64 {
-	v := slices.Clone(values)
-	slices.Sort(v)
-	at := q * float64(len(v)-1)
-	lo := int(at)
-	hi := min(lo+1, len(v)-1)
-	return v[lo] + (at-float64(lo))*(v[hi]-v[lo])
 }
 
 // fairness returns each job's finish-time fairness, rho (Themis, NSDI'20). Rho is the job's

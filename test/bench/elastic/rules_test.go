@@ -182,15 +182,6 @@ func TestInvalidWorkloadCSVIsRejected(t *testing.T) {
 	}
 }
 
-func TestPercentilesMatchExpectedValues(t *testing.T) {
-	values := []float64{4, 1, 3, 2}
-	for q, want := range map[float64]float64{0: 1, 0.5: 2.5, 1: 4} {
-		if got := percentile(values, q); got != want {
-			t.Errorf("percentile(%v) = %v, want %v", q, got, want)
-		}
-	}
-}
-
 // TestFinishTimeFairnessComparesJobWithEqualClusterShare lets two equal jobs share the cluster. The
 // ratio rho is 1 for a job that takes as long as it would on half of the GPUs, and 2 for a job that
 // takes twice as long.

@@ -22,6 +22,7 @@ import (
 
 	"llmos/agent/exec/diskusage"
 	"llmos/proto/humanize"
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 )
 
@@ -80,9 +81,8 @@ func run(bin, wheels, uv string) error {
 			}
 			samples, disk[i] = append(samples, start), max(disk[i], used)
 		}
-		slices.Sort(samples)
-		starts[i] = samples[rounds/2]
-		fmt.Printf("%s: all started after %.2f s (median; at most %.2f s), %s on disk\n", humanize.Plural(tasks, "task"), starts[i].Seconds(), samples[rounds-1].Seconds(), humanize.Bytes(disk[i]))
+		starts[i] = stats.Median(samples)
+		fmt.Printf("%s: all started after %.2f s (median; at most %.2f s), %s on disk\n", humanize.Plural(tasks, "task"), starts[i].Seconds(), slices.Max(samples).Seconds(), humanize.Bytes(disk[i]))
 	}
 	ratio := float64(disk[1]) / float64(disk[0])
 	fmt.Printf("disk space of 4 tasks: %.4f times that of 1 task\n", ratio)

@@ -7,11 +7,12 @@ import (
 	"io"
 	"net"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"llmos/test/bench/stats"
 )
 
 // ioTimeout limits dialing and I/O on a connection.
@@ -117,8 +118,8 @@ func measureLatency(ways []*target, calls int) error {
 		}
 	}
 	for i, w := range ways {
-		slices.Sort(took[i])
-		w.p50, w.p99 = append(w.p50, took[i][calls/2]), append(w.p99, took[i][calls*99/100])
+		w.p50 = append(w.p50, stats.Median(took[i]))
+		w.p99 = append(w.p99, stats.Quantile(took[i], 0.99))
 	}
 	return nil
 }

@@ -14,8 +14,9 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"slices"
 	"time"
+
+	"llmos/test/bench/stats"
 )
 
 // The gateway's performance goals.
@@ -112,9 +113,9 @@ func run(o options) error {
 	}
 	direct, ours, nginx := cast.targets[0], cast.targets[1], cast.targets[2]
 	f := results{
-		P50US: micros(median(ours.p50) - median(direct.p50)), P99US: micros(median(ours.p99) - median(direct.p99)),
-		Rate: median(ours.rate), NginxRate: median(nginx.rate), Share: median(ours.rate) / median(nginx.rate),
-		CPUUS: median(ours.cpu), NginxCPU: median(nginx.cpu), Streams: o.streams, Idle: o.idle,
+		P50US: micros(stats.Median(ours.p50) - stats.Median(direct.p50)), P99US: micros(stats.Median(ours.p99) - stats.Median(direct.p99)),
+		Rate: stats.Median(ours.rate), NginxRate: stats.Median(nginx.rate), Share: stats.Median(ours.rate) / stats.Median(nginx.rate),
+		CPUUS: stats.Median(ours.cpu), NginxCPU: stats.Median(nginx.cpu), Streams: o.streams, Idle: o.idle,
 	}
 	printTable(cast.targets)
 	if err := f.measureMemory(ours, o); err != nil {
@@ -158,18 +159,18 @@ func measureLongPrompt(targets []*target, kB int, o options) (longPromptResult, 
 		}
 	}
 	for _, w := range proxies {
-		fmt.Printf("%3d kB prompts: %-10s %6.0f requests/s %8.1fus of CPU per request\n", kB, w.name, median(w.rate), median(w.cpu))
+		fmt.Printf("%3d kB prompts: %-10s %6.0f requests/s %8.1fus of CPU per request\n", kB, w.name, stats.Median(w.rate), stats.Median(w.cpu))
 	}
 	ours, nginx := proxies[0], proxies[1]
-	return longPromptResult{KB: kB, Rate: median(ours.rate), NginxRate: median(nginx.rate), Share: median(ours.rate) / median(nginx.rate), CPUUS: median(ours.cpu), NginxCPU: median(nginx.cpu)}, nil
+	return longPromptResult{KB: kB, Rate: stats.Median(ours.rate), NginxRate: stats.Median(nginx.rate), Share: stats.Median(ours.rate) / stats.Median(nginx.rate), CPUUS: stats.Median(ours.cpu), NginxCPU: stats.Median(nginx.cpu)}, nil
 }
 
 func printTable(ways []*target) {
 	direct := ways[0]
 	fmt.Printf("%-14s %10s %10s %10s %10s %12s %12s\n", "", "p50", "p99", "+p50", "+p99", "requests/s", "CPU/request")
 	for _, w := range ways {
-		fmt.Printf("%-14s %8.0fus %8.0fus %8.0fus %8.0fus %12.0f %10.1fus\n", w.name, micros(median(w.p50)), micros(median(w.p99)),
-			micros(median(w.p50)-median(direct.p50)), micros(median(w.p99)-median(direct.p99)), median(w.rate), median(w.cpu))
+		fmt.Printf("%-14s %8.0fus %8.0fus %8.0fus %8.0fus %12.0f %10.1fus\n", w.name, micros(stats.Median(w.p50)), micros(stats.Median(w.p99)),
+			micros(stats.Median(w.p50)-stats.Median(direct.p50)), micros(stats.Median(w.p99)-stats.Median(direct.p99)), stats.Median(w.rate), stats.Median(w.cpu))
 	}
 }
 
@@ -218,8 +219,3 @@ func (r *results) checkGoals() error {
 }
 
 func micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1000 }
-
-func median[T time.Duration | float64](of []T) T {
-	s := slices.Sorted(slices.Values(of))
-	return s[len(s)/2]
-}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/server/jobreport"
+	"llmos/test/bench/stats"
 	"llmos/test/bench/training"
 )
 
@@ -31,7 +32,7 @@ func (r runResult) costOf(kind string) (c failureCost) {
 			c.manualKills++
 		}
 	}
-	c.downtime, c.loadTime, c.repeatedSteps = median(stood), median(loaded), median(again)
+	c.downtime, c.loadTime, c.repeatedSteps = stats.Median(stood), stats.Median(loaded), stats.Median(again)
 	c.repeatedTime = time.Duration(c.repeatedSteps) * medianStepTime(r.steps)
 	return c
 }
@@ -66,7 +67,7 @@ func (r runResult) checkpointOverhead() (longer time.Duration, percent float64) 
 			took = append(took, l.AtMS-before.AtMS)
 		}
 	}
-	longer = max(0, time.Duration(median(took))*time.Millisecond-medianStepTime(r.steps))
+	longer = max(0, time.Duration(stats.Median(took))*time.Millisecond-medianStepTime(r.steps))
 	return longer, 100 * longer.Seconds() / r.checkpointInterval.Seconds()
 }
 
@@ -90,7 +91,7 @@ func (r runResult) report() string {
 	longer, percent := r.checkpointOverhead()
 	fmt.Fprintf(&b, "  steps that count: %.1f %% of %v\n", 100*float64(parts[jobreport.PhaseUsefulSteps])/float64(held), (time.Duration(held) * time.Millisecond).Round(time.Second))
 	fmt.Fprintf(&b, "  a step with a save takes %.3f s longer: %.2f %% of the time\n", longer.Seconds(), percent)
-	fmt.Fprintf(&b, "  a save is on a second host after %.2f s (median of %d)\n", median(r.replicationTimes).Seconds(), len(r.replicationTimes))
+	fmt.Fprintf(&b, "  a save is on a second host after %.2f s (median of %d)\n", stats.Median(r.replicationTimes).Seconds(), len(r.replicationTimes))
 	return b.String()
 }
 
@@ -114,7 +115,7 @@ func comparisonTable(stories []runResult) string {
 			})
 		}
 	}
-	row("steps done again, median", func(st runResult) string { return fmt.Sprintf("%.1f s", median(st.repeatedWork()).Seconds()) })
+	row("steps done again, median", func(st runResult) string { return fmt.Sprintf("%.1f s", stats.Median(st.repeatedWork()).Seconds()) })
 	row("steps done again, most", func(st runResult) string {
 		return fmt.Sprintf("%.1f s", slices.Max(append(st.repeatedWork(), 0)).Seconds())
 	})
@@ -162,14 +163,5 @@ func medianStepTime(all []training.StepRecord) time.Duration {
 			took = append(took, all[i].AtMS-all[i-1].AtMS)
 		}
 	}
-	return time.Duration(median(took)) * time.Millisecond
-}
-
-// median sorts all and returns the median, or zero if all is empty.
-func median[T int | int64 | time.Duration](all []T) (m T) {
-	if len(all) == 0 {
-		return m
-	}
-	slices.Sort(all)
-	return all[len(all)/2]
+	return time.Duration(stats.Median(took)) * time.Millisecond
 }

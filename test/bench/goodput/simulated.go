@@ -12,6 +12,7 @@ import (
 
 	"llmos/server/simulate"
 	"llmos/test/bench/goodput/model"
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 )
 
@@ -57,7 +58,7 @@ func measureLeaderCPU(ctx context.Context, hosts int) (time.Duration, error) {
 		}
 		took = append(took, cpuTime()-before)
 	}
-	return median(took), nil
+	return stats.Median(took), nil
 }
 
 func cpuTime() time.Duration {
@@ -99,7 +100,7 @@ func recordMeasurements(st runResult) error {
 		c := st.costOf(kind.name)
 		add(kind.name, c.downtime, c.count)
 	}
-	add(model.Copy, median(st.replicationTimes), len(st.replicationTimes))
+	add(model.Copy, stats.Median(st.replicationTimes), len(st.replicationTimes))
 	return os.WriteFile(path, []byte(parts.String()), 0o644)
 }
 

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"llmos/proto/client"
+	"llmos/test/bench/stats"
 	"llmos/test/bench/trivial"
 	"llmos/test/rig"
 )
@@ -122,9 +123,8 @@ func measureFailover(ctx context.Context, c *rig.Cluster, cl *client.Client, tim
 	if len(took) == 0 {
 		return 0, 0, nil
 	}
-	slices.Sort(took)
-	p50, most = took[len(took)/2], took[len(took)-1]
-	fmt.Printf("  %-52s median %.0f ms, min %.0f, max %.0f, n=%d\n", what, p50, took[0], most, len(took))
+	p50, most = stats.Median(took), slices.Max(took)
+	fmt.Printf("  %-52s median %.0f ms, min %.0f, max %.0f, n=%d\n", what, p50, slices.Min(took), most, len(took))
 	return p50, most, nil
 }
 

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/stats"
 	"llmos/test/bench/training"
 	"llmos/test/rig"
 	"llmos/test/wait"
@@ -107,10 +108,7 @@ func checkpointCosts(steps []training.StepRecord) (own, after time.Duration) {
 		afters = append(afters, steps[i+settledSteps].AtMS-l.AtMS-int64(usual*settledSteps))
 	}
 	median := func(ms []int64) time.Duration {
-		if slices.Sort(ms); len(ms) == 0 {
-			return 0
-		}
-		return time.Duration(max(ms[len(ms)/2], 0)) * time.Millisecond
+		return time.Duration(max(stats.Median(ms), 0)) * time.Millisecond
 	}
 	return median(owns), median(afters)
 }

@@ -21,6 +21,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 	"llmos/transport"
 )
@@ -66,8 +67,7 @@ func run(bin string, rounds int) error {
 }
 
 func printLatency(what string, took []time.Duration) {
-	slices.Sort(took)
-	fmt.Printf("from the command to %-28s median %d ms, at most %d, n=%d\n", what, took[len(took)/2].Milliseconds(), slices.Max(took).Milliseconds(), len(took))
+	fmt.Printf("from the command to %-28s median %d ms, at most %d, n=%d\n", what, stats.Median(took).Milliseconds(), slices.Max(took).Milliseconds(), len(took))
 }
 
 // round creates a user who polls, watches a job and follows a log on every server, and then revokes

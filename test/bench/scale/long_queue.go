@@ -11,6 +11,7 @@ import (
 
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 )
 
@@ -47,8 +48,7 @@ func measureLongQueue(ctx context.Context, cluster *rig.Cluster, leader *rig.Pro
 		}
 		took = append(took, time.Since(began))
 	}
-	slices.Sort(took)
-	f.PsMs = float64(took[len(took)/2].Microseconds()) / 1000
+	f.PsMs = float64(stats.Median(took).Microseconds()) / 1000
 	if err := measureRestart(ctx, cluster, followers[0], &f); err != nil {
 		return err
 	}

@@ -15,7 +15,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -23,6 +22,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 )
 
@@ -177,9 +177,8 @@ func measureSubmits(ctx context.Context, cluster *rig.Cluster, leader *rig.Proce
 	f.LeaderMs = float64(leader.CPUTicks()-led) / ticksPerMs / n
 	f.FollowerMs = float64(serverTicks(cluster)-total)/ticksPerMs/n - f.LeaderMs
 	f.LeaderMiB = float64(leader.MemoryRSS()) / (1 << 20)
-	slices.Sort(took)
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
-	f.P50, f.P99 = ms(took[len(took)/2]), ms(took[len(took)*99/100])
+	f.P50, f.P99 = ms(stats.Median(took)), ms(stats.Quantile(took, 0.99))
 	began = time.Now()
 	_, err = clients[0].ListJobs(ctx, &pb.ListJobsRequest{Limit: 1000, Brief: true})
 	if f.ListMs = ms(time.Since(began)); err != nil {

@@ -15,12 +15,12 @@ import (
 	"os"
 	"runtime"
 	"runtime/pprof"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"llmos/server/scheduler"
+	"llmos/test/bench/stats"
 )
 
 type options struct {
@@ -189,7 +189,7 @@ func (s *passStats) endRound(jobs, tasks int) {
 }
 
 func (s *passStats) speed() speed {
-	return speed{jobs: quantile(s.jobs, 0.5), tasks: quantile(s.tasks, 0.5), p50: quantile(s.spent, 0.5), p99: quantile(s.spent, 0.99)}
+	return speed{jobs: stats.Median(s.jobs), tasks: stats.Median(s.tasks), p50: stats.Median(s.spent), p99: stats.Quantile(s.spent, 0.99)}
 }
 
 // warmUpPasses is the number of untimed passes after the first pass.
@@ -218,10 +218,5 @@ func measure(o options, nodes, full int, w workload) result {
 		byClock.endRound(jobs, tasks)
 		perPass = append(perPass, float64(jobs)/float64(o.passes))
 	}
-	return result{onCPU: onCPU.speed(), byClock: byClock.speed(), perPass: quantile(perPass, 0.5), cold: quantile(cold, 0.5)}
-}
-
-func quantile(v []float64, q float64) float64 {
-	slices.Sort(v)
-	return v[min(len(v)-1, int(q*float64(len(v))))]
+	return result{onCPU: onCPU.speed(), byClock: byClock.speed(), perPass: stats.Median(perPass), cold: stats.Median(cold)}
 }

@@ -1,6 +1,6 @@
 package main
 
-import "slices"
+import "llmos/test/bench/stats"
 
 // runResult holds the metrics of one run. Times are in seconds.
 type runResult struct {
@@ -44,16 +44,6 @@ func measure(rule string, f *fleet, w window) runResult {
 		}
 		cached, prompts = cached+x.cached, prompts+x.prompt
 	}
-	slices.Sort(first)
-	slices.Sort(token)
-	return runResult{Rule: rule, TTFTP50: quantile(first, 0.5), TTFTP90: quantile(first, 0.9), TTFTP99: quantile(first, 0.99),
-		TokenP50: quantile(token, 0.5), TokenP99: quantile(token, 0.99), Cached: float64(cached) / float64(max(prompts, 1))}
-}
-
-// quantile returns the q-quantile of sorted, or 0 if sorted is empty.
-func quantile(sorted []float64, q float64) float64 {
-	if len(sorted) == 0 {
-		return 0
-	}
-	return sorted[int(q*float64(len(sorted)-1)+0.5)]
+	return runResult{Rule: rule, TTFTP50: stats.Median(first), TTFTP90: stats.Quantile(first, 0.9), TTFTP99: stats.Quantile(first, 0.99),
+		TokenP50: stats.Median(token), TokenP99: stats.Quantile(token, 0.99), Cached: float64(cached) / float64(max(prompts, 1))}
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"llmos/deploy/jobs/charlm/trainer"
+	"llmos/test/bench/stats"
 	"llmos/test/bench/weights"
 	"llmos/transport"
 	"llmos/transport/chunk"
@@ -136,8 +137,7 @@ func medianCost(all []checkpointCost) checkpointCost {
 		for _, s := range all {
 			v = append(v, f(s))
 		}
-		slices.Sort(v)
-		return v[len(v)/2]
+		return stats.Median(v)
 	}
 	return checkpointCost{Bytes: pick(func(s checkpointCost) float64 { return s.Bytes }), Seconds: pick(func(s checkpointCost) float64 { return s.Seconds })}
 }

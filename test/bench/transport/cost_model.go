@@ -9,9 +9,9 @@ import (
 	"net"
 	"os"
 	"runtime"
-	"slices"
 	"time"
 
+	"llmos/test/bench/stats"
 	"llmos/transport"
 	"llmos/transport/codec"
 )
@@ -74,12 +74,9 @@ func (ts *testbed) compareCodecs(ctx context.Context, file string) (*codec.Selec
 			}
 		}
 	}
-	for _, r := range rates {
-		slices.Sort(r)
-	}
-	v.ChosenRate = rates[autoCodec][ts.rounds/2]
+	v.ChosenRate = stats.Median(rates[autoCodec])
 	for _, c := range []codec.Codec{codec.Plain, codec.Zstd, codec.Huff, codec.Pack} {
-		v.Measured[c] = rates[c.String()][ts.rounds/2]
+		v.Measured[c] = stats.Median(rates[c.String()])
 	}
 	return v, nil
 }

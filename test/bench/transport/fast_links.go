@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"llmos/test/bench/stats"
 	"llmos/test/rig"
 )
 
@@ -123,9 +124,8 @@ func (ts *testbed) compareCosts(ctx context.Context, programs []program, content
 	}
 	fmt.Printf("  %d MiB of %s over %s, median of %d\n", mib, content, link, rounds)
 	costs := map[string]transferCost{}
-	median := func(v []float64) float64 { return slices.Sorted(slices.Values(v))[len(v)/2] }
 	for _, p := range programs {
-		c := transferCost{median(seconds[p.label]), median(cpu[p.label]) * 1024 / float64(mib)}
+		c := transferCost{stats.Median(seconds[p.label]), stats.Median(cpu[p.label]) * 1024 / float64(mib)}
 		costs[p.label] = c
 		fmt.Printf("    %-12s %7.3f s  %5.2f x plain TCP  %5.2f CPU seconds per GiB\n", p.label, c.Seconds, costs["tcp"].Seconds/c.Seconds, c.CPUSeconds)
 	}

@@ -3,7 +3,8 @@ package main
 import (
 	"context"
 	"fmt"
-	"slices"
+
+	"llmos/test/bench/stats"
 )
 
 const lossHosts = 8
@@ -49,10 +50,8 @@ func benchHostLoss(ctx context.Context, l *testbed) (any, error) {
 		delete(s.nodes, victim)
 		struck = append(struck, s.completionSeconds())
 	}
-	slices.Sort(calm)
-	slices.Sort(struck)
-	cost := struck[len(struck)/2]/calm[len(calm)/2] - 1
-	fmt.Printf("  a receiver of %d killed half way: the others need %.2f s, %.2f s without it: %+.1f %%\n", lossHosts, struck[len(struck)/2], calm[len(calm)/2], 100*cost)
+	cost := stats.Median(struck)/stats.Median(calm) - 1
+	fmt.Printf("  a receiver of %d killed half way: the others need %.2f s, %.2f s without it: %+.1f %%\n", lossHosts, stats.Median(struck), stats.Median(calm), 100*cost)
 	twice := int64(0)
 	for i, t := range again {
 		twice = max(twice, t.Moved+had[i]-fanoutMiB<<20)
@@ -70,6 +69,6 @@ func benchHostLoss(ctx context.Context, l *testbed) (any, error) {
 		return nil, fmt.Errorf("the source is killed: %w", err)
 	}
 	fmt.Printf("  the source killed when one receiver had everything: all %d have it after %.2f s\n", lossHosts, s.completionSeconds())
-	return map[string]any{"receiver_killed": map[string]float64{"others_s": struck[len(struck)/2], "without_s": calm[len(calm)/2], "cost": cost, "sent_again_mib": float64(max(twice, 0)) / (1 << 20)},
+	return map[string]any{"receiver_killed": map[string]float64{"others_s": stats.Median(struck), "without_s": stats.Median(calm), "cost": cost, "sent_again_mib": float64(max(twice, 0)) / (1 << 20)},
 		"source_killed_s": s.completionSeconds()}, nil
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"llmos/server/controller"
+	"llmos/test/bench/stats"
 )
 
 const (
@@ -46,7 +47,7 @@ func benchOneToMany(ctx context.Context, l *testbed) (any, error) {
 			times = append(times, s.completionSeconds())
 		}
 		slices.Sort(times)
-		median := times[len(times)/2]
+		median := stats.Median(times)
 		fmt.Printf("  %d MiB of bf16 to %2d hosts that send %d Mbit/s each: unicast from the source %7.2f s, llmos %6.2f s (%.2f to %.2f): %.1f x\n",
 			fanoutMiB, n, fanoutMbit, star, median, times[0], times[len(times)-1], star/median)
 		report[fmt.Sprintf("to_%d", n)] = map[string]any{"unicast_tcp_s": star, "llmos": timing{Seconds: median, Spread: [2]float64{times[0], times[len(times)-1]},

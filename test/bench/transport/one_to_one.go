@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+
+	"llmos/test/bench/stats"
 )
 
 // link is a simulated network link, with the same send rate limit at both ends.
@@ -81,7 +83,7 @@ func (ts *testbed) compare(ctx context.Context, peers []transferMethod, file str
 	figures := map[string]timing{}
 	for name, t := range times {
 		slices.Sort(t)
-		figures[name] = timing{Seconds: t[len(t)/2], Spread: [2]float64{t[0], t[len(t)-1]}}
+		figures[name] = timing{Seconds: stats.Median(t), Spread: [2]float64{t[0], t[len(t)-1]}}
 	}
 	for name, f := range figures {
 		if !strings.HasPrefix(name, "llmos") {

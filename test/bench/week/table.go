@@ -2,10 +2,10 @@ package main
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
+	"llmos/test/bench/stats"
 	"llmos/test/bench/week/cluster"
 )
 
@@ -38,8 +38,8 @@ func printTable(d cluster.Workload, columns []*column) {
 	idle(func(c *column) *cluster.IdleStats { return &c.Hindsight })
 	fmt.Println("jobs of 1 to 8 whole nodes wait until their first start")
 	row("  mean, min", func(c *column) string { return minutes(mean(c.Wide)) })
-	row("  9 of 10 at most, min", func(c *column) string { return minutes(quantile(c.Wide, 0.9)) })
-	row("  longest, min", func(c *column) string { return minutes(quantile(c.Wide, 1)) })
+	row("  9 of 10 at most, min", func(c *column) string { return minutes(stats.Quantile(c.Wide, 0.9)) })
+	row("  longest, min", func(c *column) string { return minutes(stats.Quantile(c.Wide, 1)) })
 	row("jobs of 3 of 4 nodes wait, or to the end, h", func(c *column) string {
 		var waits []string
 		for _, w := range c.Huge {
@@ -61,12 +61,4 @@ func mean(v []int64) int64 {
 		sum += x
 	}
 	return sum / int64(max(1, len(v)))
-}
-
-func quantile(v []int64, q float64) int64 {
-	if len(v) == 0 {
-		return 0
-	}
-	v = slices.Sorted(slices.Values(v))
-	return v[min(len(v)-1, int(q*float64(len(v))))]
 }
