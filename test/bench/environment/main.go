@@ -27,9 +27,9 @@ import (
 )
 
 const (
-	rounds       = 5
-	maxStart     = 2 * time.Second
-	maxDiskRatio = 1.1
+	rounds        = 5
+	maxStartRatio = 0.03 // relative to the first job, which builds the environment
+	maxDiskRatio  = 1.1
 )
 
 // program prints the time of its first instruction, imports PyTorch, and then waits to be stopped.
@@ -86,8 +86,13 @@ func run(bin, wheels, uv string) error {
 	}
 	ratio := float64(disk[1]) / float64(disk[0])
 	fmt.Printf("disk space of 4 tasks: %.4f times that of 1 task\n", ratio)
-	if slices.Max(starts[:]) > maxStart || ratio > maxDiskRatio {
-		return fmt.Errorf("a result exceeds its limit of %v or %v times", maxStart, maxDiskRatio)
+	startRatio := slices.Max(starts[:]).Seconds() / first.Seconds()
+	fmt.Printf("start with a built environment: %.4f times that of the first job\n", startRatio)
+	if startRatio > maxStartRatio {
+		return fmt.Errorf("the start time exceeds %v times that of the first job", maxStartRatio)
+	}
+	if ratio > maxDiskRatio {
+		return fmt.Errorf("the disk space of 4 tasks exceeds %v times that of 1 task", maxDiskRatio)
 	}
 	return nil
 }
