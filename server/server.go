@@ -165,7 +165,7 @@ func (s *Server) openRaft(context.Context) (err error) {
 		Dial: func(ctx context.Context, addr, id string) (net.Conn, error) {
 			return transport.DialMember(ctx, addr, s.dir.generation.QualifyName(transport.ProtoRaft), s.dir.creds, pb.MemberRole_MEMBER_ROLE_SERVER, id)
 		},
-		Locate: s.members.resolveAddr, LeaderCh: s.leaderCh, FirstStart: first,
+		Locate: s.members.resolveAddr, FetchStatus: s.peerServers().FetchStatus, LeaderCh: s.leaderCh, FirstStart: first,
 		OnFatal: s.failFatally, OnInitialized: s.dir.clearFirstStartMode, BeforeVersionRaise: s.beforeVersionRaise,
 	}, s.fsm)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"time"
 
+	pb "llmos/proto/llmos/v1"
 	"llmos/server/audit"
 )
 
@@ -23,6 +24,8 @@ type Config struct {
 	Dial func(ctx context.Context, addr, id string) (net.Conn, error)
 	// Locate returns the latest known address of a server.
 	Locate func(id string) (addr string, ok bool)
+	// FetchStatus returns the local status of another server.
+	FetchStatus func(ctx context.Context, id string) (*pb.ClusterStatus, error)
 	// LeaderCh receives true when this server gains leadership and false when it loses leadership.
 	// Raft blocks while the channel is full.
 	LeaderCh chan<- bool

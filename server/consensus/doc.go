@@ -7,5 +7,6 @@
 // Transport connects the servers over their shared port and verifies the identity of each peer. It
 // also adds behavior that the Raft library lacks: it resumes replication as soon as an unreachable
 // server returns, starts an election as soon as the leader's process exits, and restricts voting
-// after a restart.
+// after a restart. A server that is replaying its log yields elections to a server that can serve
+// sooner.
 package consensus

@@ -42,20 +42,37 @@ func (t *Transport) enableFastFailover(r *raft.Raft) {
 }
 
 // handleDisconnect is called when a connection from server closes. If server is the leader and its
-// process has exited, handleDisconnect starts an election.
+// process has exited, handleDisconnect starts an election. A server that is replaying its log passes
+// its turn to a better candidate, so there is still only one candidate at a time.
 func (f *fastFailover) handleDisconnect(server string) {
 	if !f.isFollowerOf(server) || !f.probing.CompareAndSwap(false, true) {
 		return
 	}
 	defer f.probing.Store(false)
 	ctx, start, term := f.transport.stream.running, time.Now(), f.raft.CurrentTerm()
-	before, isVoter := f.campaignOrder(server)
+	voters := f.campaignOrder(server)
+	before, isVoter := slices.BinarySearch(voters, f.transport.stream.addrs.self)
 	if !isVoter || !f.refusesConnections(ctx, server) || ctxtime.Sleep(ctx, time.Duration(before)*campaignStagger) != nil {
 		return
 	}
-	if f.isFollowerOf(server) && f.raft.CurrentTerm() == term && f.raft.LastContact().Before(start.Add(leaderProbeInterval)) {
-		f.transport.Gate.Campaign()
+	others := slices.Delete(voters, before, before+1)
+	better := f.transport.candidacy.findBetterCandidate(ctx, others)
+	leaderless := f.isFollowerOf(server) && f.raft.CurrentTerm() == term && f.raft.LastContact().Before(start.Add(leaderProbeInterval))
+	if !leaderless {
+		return
 	}
+	if better == "" {
+		f.transport.Gate.Campaign()
+		return
+	}
+	f.requestCampaign(better)
+}
+
+// requestCampaign makes another voter start an election, with the RPC of a leadership transfer. If the
+// RPC fails, the next voter's turn or Raft's timeouts start the election.
+func (f *fastFailover) requestCampaign(voter string) {
+	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+	_ = f.transport.TimeoutNow(raft.ServerID(voter), "", request, &raft.TimeoutNowResponse{}) // the transport resolves the address
 }
 
 func (f *fastFailover) isFollowerOf(leader string) bool {
@@ -85,12 +102,12 @@ func (f *fastFailover) refusesConnections(ctx context.Context, server string) bo
 	return false
 }
 
-// campaignOrder returns the number of voters that campaign before this server, and whether this
-// server is a voter. Campaigns are staggered because simultaneous candidates would split the vote.
-func (f *fastFailover) campaignOrder(leader string) (before int, isVoter bool) {
+// campaignOrder returns the voters other than leader, in the order in which they campaign.
+// Campaigns are staggered because simultaneous candidates would split the vote.
+func (f *fastFailover) campaignOrder(leader string) []string {
 	configuration := f.raft.GetConfiguration()
 	if configuration.Error() != nil {
-		return 0, false
+		return nil
 	}
 	var candidates []string
 	for _, v := range configuration.Configuration().Servers {
@@ -99,7 +116,7 @@ func (f *fastFailover) campaignOrder(leader string) (before int, isVoter bool) {
 		}
 	}
 	slices.Sort(candidates)
-	return slices.BinarySearch(candidates, f.transport.stream.addrs.self)
+	return candidates
 }
 
 // Accept returns the next connection from another server, wrapped to detect when the peer

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"testing"
 	"time"
 
@@ -55,7 +56,8 @@ type testPeer struct {
 	applied   signalingFSM
 }
 
-func startThreePeers(t *testing.T) []*testPeer {
+// startThreePeers starts a cluster in which each server reports the given applied index.
+func startThreePeers(t *testing.T, applied map[string]uint64) []*testPeer {
 	t.Helper()
 	peers := []*testPeer{{id: "s-1"}, {id: "s-2"}, {id: "s-3"}}
 	addrs, all := map[string]string{}, raft.Configuration{}
@@ -70,6 +72,7 @@ func startThreePeers(t *testing.T) []*testPeer {
 	for _, p := range peers {
 		logger := hclog.NewNullLogger()
 		p.transport = newTransport(transportConfig{WaitDurable: func(uint64) error { return nil }, ServerID: p.id, Listener: identifyingListener{p.l}, Advertise: addrs[p.id],
+			Candidacy: newTestCandidacy(p.id, applied),
 			Dial: func(ctx context.Context, addr, _ string) (net.Conn, error) {
 				conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 				if err == nil {
@@ -110,7 +113,28 @@ func (p *testPeer) simulateExit() {
 // TestClosedLeaderConnectionsTriggerFastFailover disables Raft's timeouts, so that only the closing
 // of the leader's connections can cause the next election.
 func TestClosedLeaderConnectionsTriggerFastFailover(t *testing.T) {
-	peers := startThreePeers(t)
+	for _, c := range []struct {
+		name    string
+		applied map[string]uint64
+		want    string
+	}{
+		{"no server replays", map[string]uint64{"s-2": testLogLength - 1, "s-3": testLogLength}, "s-2"},
+		{"the first candidate replays", map[string]uint64{"s-2": 100, "s-3": testLogLength}, "s-3"},
+		{"all servers replay", map[string]uint64{"s-2": 100, "s-3": 500}, "s-3"},
+		{"all servers replay the same entry", map[string]uint64{"s-2": 100, "s-3": 100}, "s-2"},
+		{"the status request fails", map[string]uint64{"s-2": 100}, "s-2"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			if got := failOver(t, startThreePeers(t, c.applied)); got != c.want {
+				t.Errorf("the new leader is %s, want %s", got, c.want)
+			}
+		})
+	}
+}
+
+// failOver elects and terminates the first peer, and returns the ID of the next leader.
+func failOver(t *testing.T, peers []*testPeer) string {
+	t.Helper()
 	first, second, third := peers[0], peers[1], peers[2]
 	first.transport.Gate.Campaign()
 	<-first.raft.LeaderCh()
@@ -120,22 +144,26 @@ func TestClosedLeaderConnectionsTriggerFastFailover(t *testing.T) {
 	<-second.applied
 	<-third.applied
 
-	failover := second.transport.stream.failover.Load()
+	// Disable the third peer's own turn, so that only the second peer can cause an election.
+	failover := third.transport.stream.failover.Swap(nil)
 	if failover.refusesConnections(t.Context(), first.id) {
 		t.Error("refusesConnections() = true for a listening leader, want false")
 	}
-	for _, c := range []struct {
-		serverID *testPeer
-		before   int
-	}{{second, 0}, {third, 1}} {
-		if before, isVoter := c.serverID.transport.stream.failover.Load().campaignOrder(first.id); before != c.before || !isVoter {
-			t.Errorf("campaignOrder() on %s = %d, %v, want %d, true", c.serverID.id, before, isVoter, c.before)
-		}
+	if got, want := failover.campaignOrder(first.id), []string{second.id, third.id}; !slices.Equal(got, want) {
+		t.Errorf("campaignOrder() = %v, want %v", got, want)
 	}
 
 	term := second.raft.CurrentTerm()
 	first.simulateExit()
-	if isLeader := <-second.raft.LeaderCh(); !isLeader || second.raft.CurrentTerm() != term+1 {
-		t.Errorf("after the leader exited, isLeader = %v and the term went from %d to %d, want leadership after one election", isLeader, term, second.raft.CurrentTerm())
+	var leader *testPeer
+	select {
+	case <-second.raft.LeaderCh():
+		leader = second
+	case <-third.raft.LeaderCh():
+		leader = third
 	}
+	if got := leader.raft.CurrentTerm(); got != term+1 {
+		t.Errorf("the term went from %d to %d, want one election", term, got)
+	}
+	return leader.id
 }

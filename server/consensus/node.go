@@ -89,7 +89,11 @@ func Open(c Config, machine *fsm.FSM) (n *Node, err error) {
 		bolt.Close()
 		return nil, err
 	}
-	n.Transport = newTransport(transportConfig{ServerID: c.ID, Advertise: c.Advertise, Listener: c.Listener, Dial: c.Dial, Locate: c.Locate, Archive: n.Archive, Dir: dir, WaitDurable: logs.WaitDurable}, logger, n.isLeaderInTerm)
+	n.Transport = newTransport(transportConfig{
+		ServerID: c.ID, Advertise: c.Advertise, Listener: c.Listener, Dial: c.Dial, Locate: c.Locate,
+		Archive: n.Archive, Dir: dir, WaitDurable: logs.WaitDurable,
+		Candidacy: &candidacy{progress: n.logProgress, fetchStatus: c.FetchStatus},
+	}, logger, n.isLeaderInTerm)
 	if err := n.startRaft(c, logger, stable, &archive.SnapshotStore{SnapshotStore: snaps, Archive: n.Archive}); err != nil {
 		n.Transport.Close()
 		bolt.Close()
@@ -280,6 +284,10 @@ func (n *Node) LastLogPosition() raftrecovery.LogPosition {
 	stats := n.raft.Stats()
 	number := func(name string) uint64 { v, _ := strconv.ParseUint(stats[name], 10, 64); return v }
 	return raftrecovery.LogPosition{Term: max(number("last_log_term"), number("last_snapshot_term")), Index: max(number("last_log_index"), number("last_snapshot_index"))}
+}
+
+func (n *Node) logProgress() logProgress {
+	return logProgress{last: n.LastLogPosition(), applied: n.fsm.fsm.State().Index()}
 }
 
 // IsLeader reports whether the local Raft state is leader. It does not contact a quorum.

@@ -12,7 +12,7 @@ import (
 // restart one server has only just started replaying.
 
 const (
-	maxTransferTargetLag = 8 // entries; a follower learns of a commit only with the next entry
+	maxAppliedLag        = 8 // entries; a follower learns of a commit only with the next entry
 	transferProbeTimeout = 500 * time.Millisecond
 )
 
@@ -22,24 +22,16 @@ const (
 func PickTransferTarget(candidates []string, leaderIndex uint64, getStatus func(ctx context.Context, id string) (*pb.ClusterStatus, error)) string {
 	ctx, cancel := context.WithTimeout(context.Background(), transferProbeTimeout)
 	defer cancel()
-	type answer struct {
-		serverID string
-		index    uint64
-		err      error
-	}
-	responses := make(chan answer, len(candidates))
-	for _, id := range candidates {
-		go func() {
-			status, err := getStatus(ctx, id)
-			responses <- answer{id, status.GetAppliedIndex(), err}
-		}()
-	}
-	var best answer
+	responses := fetchStatuses(ctx, candidates, getStatus)
+	var best statusResponse
 	for range candidates {
-		if a := <-responses; a.err == nil && a.index >= best.index {
-			if best = a; a.index+maxTransferTargetLag >= leaderIndex {
-				break
-			}
+		response := <-responses
+		if response.err != nil || response.progress.applied < best.progress.applied {
+			continue
+		}
+		best = response
+		if best.progress.applied+maxAppliedLag >= leaderIndex {
+			break
 		}
 	}
 	return best.serverID

@@ -26,6 +26,7 @@ import (
 type Transport struct {
 	*raft.NetworkTransport
 	stream      *streamLayer
+	candidacy   *candidacy
 	heartbeats  *heartbeatTracker
 	Gate        *raftrecovery.ElectionGate // restricts this server's part in elections
 	archive     *archive.Archive           // sent together with snapshots
@@ -54,10 +55,10 @@ var (
 // Consumer returns the incoming RPCs, except for those that the election gate rejects.
 func (t *Transport) Consumer() <-chan raft.RPC { return t.Gate.Consumer(t.NetworkTransport.Consumer()) }
 
-// RequestPreVote sends a pre-vote request. While the election gate forbids campaigning, it sends
-// nothing and leaves resp as a rejection.
+// RequestPreVote sends a pre-vote request. While the election gate forbids campaigning, or
+// this server yields to the voter, it sends nothing and leaves resp as a rejection.
 func (t *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if !t.Gate.CanCampaign() {
+	if !t.Gate.CanCampaign() || t.candidacy.skipsPreVote(t.stream.running, string(id), args.Term) {
 		return nil
 	}
 	return t.NetworkTransport.RequestPreVote(id, addr, args, resp)
@@ -88,6 +89,7 @@ type transportConfig struct {
 	Archive     *archive.Archive                                             // sent together with snapshots
 	Dir         string                                                       // directory for temporary exports of the archive
 	WaitDurable func(index uint64) error                                     // blocks until the local log is durable up to index
+	Candidacy   *candidacy
 }
 
 // Limits for Raft connections.
@@ -105,13 +107,23 @@ func newTransport(c transportConfig, logger hclog.Logger, isLeader func(term uin
 		_, known := c.Locate(id)
 		return known && isLeader(term)
 	}
-	return &Transport{archive: c.Archive, dir: c.Dir, waitDurable: c.WaitDurable, stream: stream, Gate: raftrecovery.NewElectionGate(), heartbeats: newHeartbeatTracker(shouldHold), NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: known,
 		Logger:                logger,
 		Stream:                stream,
 		MaxPool:               maxRaftConns,
 		Timeout:               raftIOTimeout,
-	})}
+	})
+	return &Transport{
+		NetworkTransport: network,
+		stream:           stream,
+		candidacy:        c.Candidacy,
+		heartbeats:       newHeartbeatTracker(shouldHold),
+		Gate:             raftrecovery.NewElectionGate(),
+		archive:          c.Archive,
+		dir:              c.Dir,
+		waitDurable:      c.WaitDurable,
+	}
 }
 
 // abortCalls makes all current and future outgoing RPCs fail. Otherwise an RPC to an unresponsive

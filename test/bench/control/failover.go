@@ -14,7 +14,7 @@ import (
 // measureFailover measures the write outage after the leader is killed, in two situations.
 //
 // A restarted server is a voter before it has replayed its log. If the leader is killed during that
-// replay, the restarted server may win the election, and then serves nothing until the replay ends.
+// replay, the restarted server must yield the election, and the replay competes for the CPUs.
 // That is a second failure during the recovery from the first, so it is reported separately.
 func (m *meter) measureFailover(f *results) error {
 	single, err := m.killLeaders(m.waitForReplay)

@@ -26,6 +26,7 @@ import (
 
 const (
 	busyThreadsPerCPU = 4 // busy threads per CPU
+	submitConns       = 32
 	pollInterval      = time.Second
 	stopTimeout       = 30 * time.Second
 	readyTimeout      = time.Minute
@@ -36,6 +37,7 @@ type options struct {
 	kills   int
 	stops   int
 	minutes float64
+	jobs    int
 }
 
 // results is the JSON output of the benchmark. The field tags include the units.
@@ -44,6 +46,8 @@ type results struct {
 	KillMax   float64 `json:"kill_max_ms"`
 	StopP50   float64 `json:"stop_p50_ms"`
 	StopMax   float64 `json:"stop_max_ms"`
+	ReplayP50 float64 `json:"kill_in_replay_p50_ms"`
+	ReplayMax float64 `json:"kill_in_replay_max_ms"`
 	Minutes   float64 `json:"crowded_minutes"`
 	Elections uint64  `json:"crowded_elections"`
 }
@@ -54,6 +58,7 @@ func main() {
 	flag.IntVar(&o.kills, "kills", 30, "how often the leader is killed")
 	flag.IntVar(&o.stops, "stops", 10, "how often it is asked to stop")
 	flag.Float64Var(&o.minutes, "minutes", 3, "how long the machine has too much to do")
+	flag.IntVar(&o.jobs, "jobs", 20_000, "jobs in the log that a restarted server replays")
 	flag.Parse()
 	if err := run(o); err != nil {
 		fmt.Fprintln(os.Stderr, "bench-leader:", err)
@@ -86,6 +91,14 @@ func run(o options) error {
 		return err
 	}
 	fmt.Printf("  %-52s %d in %.3g minutes\n", fmt.Sprintf("elections beside %d busy threads a processor", busyThreadsPerCPU), f.Elections, f.Minutes)
+	// With a long log, the leader is killed while the previous leader still replays that log.
+	if _, err := trivial.SubmitMany(ctx, cluster, o.jobs, submitConns, "true"); err != nil {
+		return err
+	}
+	f.ReplayP50, f.ReplayMax, err = measureFailover(ctx, cluster, cl, o.kills, "killed while another server replays its log", killLeader)
+	if err != nil {
+		return err
+	}
 	line, err := json.Marshal(f)
 	if err == nil {
 		fmt.Println(string(line))
