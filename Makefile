@@ -297,8 +297,9 @@ bench-saves: programs ## measure the bytes read and sent for a checkpoint in a d
 bench-datapath: build ## measure and check the network bytes and disk space of sharded checkpoints on each node; needs root (NODES=a,b MIB=n)
 	@go build -o $(BIN)/bench-datapath ./test/bench/datapath && $(BIN)/bench-datapath -bin $(BIN) $(if $(NODES),-nodes $(NODES)) $(if $(MIB),-mib $(MIB))
 
-bench-weights: build ## measure how fast 1 GiB of changed weights reaches replicas, beside a full copy and XOR with zstd; needs root (MIB=n)
-	@go build -o $(BIN)/bench-weights ./test/bench/follow && $(BIN)/bench-weights -bin $(BIN) $(if $(MIB),-mib $(MIB))
+bench-weights: build ## measure how fast 1 GiB of changed weights reaches replicas, beside a full copy and XOR with zstd; needs root (MIB=n RUNS=n BUSY=n IN=DIR)
+	@go build -o $(BIN)/bench-weights ./test/bench/follow && $(if $(IN),TMPDIR="$(IN)") $(BIN)/bench-weights -bin $(BIN) \
+	  $(if $(MIB),-mib $(MIB)) $(if $(RUNS),-runs $(RUNS)) $(if $(BUSY),-busy $(BUSY))
 
 bench-goodput: programs ## measure goodput under real failures and on 16,384 simulated GPUs (PARTS=real,large,loss,slow,simulated BASE=COMMIT TIMES=5 WRITE=1 PYTHON=BINARY)
 	@go build -o $(BIN)/goodput ./test/bench/goodput && $(BIN)/goodput -bin $(BIN) $(if $(PARTS),-parts $(PARTS)) $(if $(BASE),-base $(BASE)) $(if $(TIMES),-times $(TIMES)) \

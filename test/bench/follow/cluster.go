@@ -1,14 +1,17 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"syscall"
 	"time"
 
 	"llmos/proto/client"
@@ -24,8 +27,8 @@ const (
 )
 
 // trainer copies each version from $0 into its checkpoint directory, and finishes the save on request.
-const trainer = `cd $LLMOS_CHECKPOINT_DIR; for n in 1 2 3; do
-  until [ -e $0/copy-$n ]; do sleep 0.1; done; mkdir .tmp; cp $0/model/* .tmp; touch $0/copied-$n
+const trainer = `cd $LLMOS_CHECKPOINT_DIR; for n in $(seq 1000); do
+  until [ -e $0/copy-$n ]; do sleep 0.1; done; rm -rf step-$((n-2)); mkdir .tmp; cp $0/model/* .tmp; touch $0/copied-$n
   until [ -e $0/save-$n ]; do sleep 0.01; done; mv .tmp step-$n
 done; sleep 1h`
 
@@ -41,7 +44,7 @@ type cluster struct {
 func hostName(kind string, i int) string { return kind + strconv.Itoa(i) }
 
 // startCluster starts the trainer, and replicas that serve model. Each replica's node receives at most 1 Gbit/s.
-func startCluster(ctx context.Context, bin string, model []byte) (c *cluster, err error) {
+func startCluster(ctx context.Context, bin string, m model) (c *cluster, err error) {
 	hosts := []wires.Host{{Name: hostName("server", 0), IP: "10.77.0.2"}}
 	for i := range 1 + replicas {
 		hosts = append(hosts, wires.Host{Name: hostName("agent", i), IP: fmt.Sprintf("10.77.0.%d", 10+i)})
@@ -51,14 +54,14 @@ func startCluster(ctx context.Context, bin string, model []byte) (c *cluster, er
 	}
 	c = &cluster{}
 	c.Cluster, c.close, err = rig.StartTemp(ctx, bin, rig.Config{Servers: 1, Agents: 1 + replicas, NoSharedDir: true, Devices: "1xH100-80GB",
-		AgentArgs: func(int) []string { return []string{"--user", "nobody"} },
+		AgentArgs: func(int) []string { return []string{"--user", "nobody", "--log-level", "debug"} },
 		Host: func(kind string, i int) ([]string, string) {
 			return wires.CommandPrefix(hostName(kind, i)), hosts[slices.IndexFunc(hosts, func(h wires.Host) bool { return h.Name == hostName(kind, i) })].IP
 		}})
 	if err != nil {
 		return nil, err
 	}
-	if err = c.deploy(ctx, model); err == nil {
+	if err = c.deploy(ctx, m); err == nil {
 		for _, h := range hosts[2:] {
 			err = errors.Join(err, exec.Command("tc", "qdisc", "add", "dev", h.Name, "root", "tbf", "rate", "1gbit", "burst", "1mb", "latency", "50ms").Run())
 		}
@@ -69,7 +72,7 @@ func startCluster(ctx context.Context, bin string, model []byte) (c *cluster, er
 	return c, err
 }
 
-func (c *cluster) deploy(ctx context.Context, model []byte) (err error) {
+func (c *cluster) deploy(ctx context.Context, m model) (err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -78,7 +81,7 @@ func (c *cluster) deploy(ctx context.Context, model []byte) (err error) {
 	service := fmt.Sprintf(`{name: policy, workdir: /, command: [%q, -engine], inputs: [base], resources: {gpus: 1},
   service: {replicas: %d, weights: {follow: train, initial: base, reload: /reload, update: together}}}`, self, replicas)
 	job := fmt.Sprintf(`{name: train, command: [sh, -c, %q, %q], inputs: [base], where: node = agent1, resources: {gpus: 1}, checkpoint: {path: out, keep: 1, copies: 1}}`, trainer, c.files)
-	if err := errors.Join(os.Chmod(c.Dir, 0o755), os.MkdirAll(c.files+"/model", 0o755), os.Chmod(c.files, 0o777), os.WriteFile(c.files+"/model/model.safetensors", model, 0o644),
+	if err := errors.Join(os.Chmod(c.Dir, 0o755), os.MkdirAll(c.files+"/model", 0o755), os.Chmod(c.files, 0o777), c.writeModel(m),
 		os.WriteFile(c.files+"/train.yaml", []byte(job), 0o644), os.WriteFile(c.files+"/policy.yaml", []byte(service), 0o644)); err != nil {
 		return err
 	}
@@ -118,33 +121,89 @@ func (c *cluster) waitForVersion(ctx context.Context, version int) error {
 	return err
 }
 
-// measure makes the trainer save model. It also returns the most bytes that a node received during its engine's pause.
-func (c *cluster) measure(ctx context.Context, version int, model []byte) (own cost, duringPause int64, err error) {
+// writeModel replaces the files that the trainer copies.
+func (c *cluster) writeModel(m model) error {
+	for i, data := range m {
+		f, err := os.OpenFile(filepath.Join(c.files, "model", fileName(i)), os.O_WRONLY|os.O_CREATE, 0o644)
+		if err != nil {
+			return err
+		}
+		_, err = f.Write(data)
+		if err := errors.Join(err, f.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// errProbed means that the byte counters include a bandwidth probe of up to 25 MB.
+var errProbed = errors.New("an agent measured its bandwidth during the update")
+
+// countProbeEvents returns how often the agents have logged the start or the end of a bandwidth probe.
+func (c *cluster) countProbeEvents() (n int) {
+	for _, agent := range c.Agents {
+		log, _ := os.ReadFile(agent.LogFile) // without a log, no measurement is repeated
+		n += bytes.Count(log, []byte("bandwidth probe"))
+	}
+	return n
+}
+
+// measure makes the trainer save m, and checks that the replicas serve exactly those bytes.
+func (c *cluster) measure(ctx context.Context, version int, m model) (cost, error) {
 	marker := func(name string) string { return fmt.Sprintf("%s/%s-%d", c.files, name, version) }
-	if err := errors.Join(os.WriteFile(c.files+"/model/model.safetensors", model, 0o644), os.WriteFile(marker("copy"), nil, 0o644)); err != nil {
-		return own, 0, err
+	if err := c.writeModel(m); err != nil {
+		return cost{}, err
+	}
+	if err := os.WriteFile(marker("copy"), nil, 0o644); err != nil {
+		return cost{}, err
 	}
 	copying, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	if err := wait.Poll(copying, func() error { _, err := os.Stat(marker("copied")); return err }); err != nil {
-		return own, 0, err
+		return cost{}, err
 	}
-	if err := exec.Command("sync").Run(); err != nil { // the earlier steps must not keep the disk busy
-		return own, 0, err
+	syscall.Sync() // the earlier steps must not keep the disk busy
+	probeEvents := c.countProbeEvents()
+	before := c.counters()
+	start := time.Now()
+	if err := os.WriteFile(marker("save"), nil, 0o644); err != nil {
+		return cost{}, err
 	}
-	before, start := c.counters(), time.Now()
-	if err := errors.Join(os.WriteFile(marker("save"), nil, 0o644), c.waitForVersion(ctx, version)); err != nil {
-		return own, 0, err
+	if err := c.waitForVersion(ctx, version); err != nil {
+		return cost{}, err
 	}
+	wall := time.Since(start)
+	syscall.Sync() // the nodes' syncs count as CPU time, and must not slow the other methods
 	after := c.counters()
-	own = cost{bytes: (after.bytes - before.bytes) / replicas, cpu: after.cpu - before.cpu, wall: time.Since(start)}
+	if c.countProbeEvents() != probeEvents {
+		return cost{}, errProbed
+	}
+	own := cost{bytes: (after.bytes - before.bytes) / replicas, cpu: after.cpu - before.cpu, wall: wall}
+	return own, c.checkReplicas(ctx, m)
+}
+
+func (c *cluster) checkReplicas(ctx context.Context, m model) error {
+	var want uint32
+	for _, data := range m {
+		want = crc32.Update(want, crc32.IEEETable, data)
+	}
 	for _, addr := range c.addrs {
-		n, err := callEngine(ctx, addr, "/pause", nil)
-		if duringPause = max(duringPause, n); err != nil {
-			return own, 0, err
+		duringPause, err := callEngine(ctx, addr, "/pause", nil)
+		if err != nil {
+			return err
+		}
+		if duringPause > maxControlBytes {
+			return fmt.Errorf("a node received %d bytes while its engine was paused; the limit is %d", duringPause, maxControlBytes)
+		}
+		got, err := callEngine(ctx, addr, "/checksum", nil)
+		if err != nil {
+			return err
+		}
+		if got != int64(want) {
+			return fmt.Errorf("the weights of replica %s differ from the trainer's", addr)
 		}
 	}
-	return own, duringPause, nil
+	return nil
 }
 
 // counters returns the CPU time of the server and the agents, and the bytes that the replicas' nodes have received.

@@ -6,10 +6,13 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -24,61 +27,84 @@ import (
 
 const blockBytes = 4 << 20
 
-func servedFile() string { return filepath.Join(os.Getenv("LLMOS_WEIGHTS"), "model.safetensors") }
+func servedFile(i int) string { return filepath.Join(os.Getenv("LLMOS_WEIGHTS"), fileName(i)) }
 
-// runEngine serves /reload for llmos, and /full and /xor for the other methods. Loading means reading the file.
+// receivedFile returns the path to which the other methods write a file.
+func receivedFile(i int) string {
+	return filepath.Join(os.TempDir(), fmt.Sprintf("received-%d-%d", os.Getpid(), i))
+}
+
+// runEngine serves /reload for llmos, and /full and /xor for the other methods. Loading means reading the files.
 func runEngine() error {
 	var duringPause int64
-	handle := func(path string, do func(body io.Reader) (int64, error)) {
+	handle := func(path string, do func(file int, body io.Reader) (int64, error)) {
 		http.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
-			n, err := do(r.Body)
+			file, _ := strconv.Atoi(r.PathValue("file"))
+			n, err := do(file, r.Body)
 			if err != nil {
 				w.WriteHeader(http.StatusInternalServerError)
 			}
 			fmt.Fprintln(w, n, err)
 		})
 	}
-	handle("/reload", func(io.Reader) (int64, error) {
+	handle("/reload", func(int, io.Reader) (int64, error) {
 		before, _, err := wires.Counters(os.Getpid(), "eth0")
-		loadErr := load(servedFile())
+		loadErr := load(io.Discard, servedFile)
 		after, _, _ := wires.Counters(os.Getpid(), "eth0")
 		duringPause = after - before
 		return 0, errors.Join(err, loadErr)
 	})
-	handle("/pause", func(io.Reader) (int64, error) { return duringPause, nil })
-	handle("/full", func(body io.Reader) (int64, error) {
-		return receive(func(to io.Writer) error { _, err := io.CopyBuffer(to, body, make([]byte, blockBytes)); return err })
+	handle("/pause", func(int, io.Reader) (int64, error) { return duringPause, nil })
+	handle("/checksum", func(int, io.Reader) (int64, error) {
+		sum := crc32.NewIEEE()
+		err := load(sum, servedFile)
+		return int64(sum.Sum32()), err
 	})
-	handle("/xor", func(body io.Reader) (int64, error) {
-		return receive(func(to io.Writer) error { return applyXOR(to, body) })
+	handle("/full/{file}", func(file int, body io.Reader) (int64, error) {
+		return receive(file, func(to io.Writer) error { _, err := io.CopyBuffer(to, body, make([]byte, blockBytes)); return err })
+	})
+	handle("/xor/{file}", func(file int, body io.Reader) (int64, error) {
+		return receive(file, func(to io.Writer) error { return applyXOR(to, servedFile(file), body) })
+	})
+	handle("/load", func(int, io.Reader) (int64, error) { return 0, load(io.Discard, receivedFile) })
+	handle("/remove", func(int, io.Reader) (_ int64, err error) {
+		for i := range numFiles {
+			err = errors.Join(err, os.Remove(receivedFile(i)))
+		}
+		return 0, err
 	})
 	return (&http.Server{Addr: ":" + os.Getenv("LLMOS_PORT_HTTP"), ReadHeaderTimeout: time.Minute}).ListenAndServe()
 }
 
-func load(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
+// load copies all files of a version to w.
+func load(w io.Writer, path func(i int) string) error {
+	buf := make([]byte, blockBytes)
+	for i := range numFiles {
+		f, err := os.Open(path(i))
+		if err != nil {
+			return err
+		}
+		_, err = io.CopyBuffer(struct{ io.Writer }{w}, struct{ io.Reader }{f}, buf)
+		if err := errors.Join(err, f.Close()); err != nil {
+			return err
+		}
 	}
-	defer f.Close()
-	_, err = io.CopyBuffer(struct{ io.Writer }{io.Discard}, struct{ io.Reader }{f}, make([]byte, blockBytes))
-	return err
+	return nil
 }
 
-// receive writes a version to a file and loads the file. It returns the CPU time of the writing, in nanoseconds.
-func receive(write func(io.Writer) error) (int64, error) {
-	f, err := os.CreateTemp("", "")
+// receive writes a file of a version, and returns the CPU time in nanoseconds.
+func receive(file int, write func(io.Writer) error) (int64, error) {
+	f, err := os.Create(receivedFile(file))
 	if err != nil {
 		return 0, err
 	}
-	defer os.Remove(f.Name())
 	before := ownCPU()
 	err = errors.Join(write(struct{ io.Writer }{f}), f.Close())
-	return int64(ownCPU() - before), errors.Join(err, load(f.Name()))
+	return int64(ownCPU() - before), err
 }
 
-func applyXOR(to io.Writer, delta io.Reader) error {
-	old, err := os.Open(servedFile())
+func applyXOR(to io.Writer, oldPath string, delta io.Reader) error {
+	old, err := os.Open(oldPath)
 	if err != nil {
 		return err
 	}
@@ -118,24 +144,42 @@ func encodeXOR(old, next []byte) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// measureBaseline sends the result of encode to all replicas at once.
-func measureBaseline(ctx context.Context, addrs []string, path string, encode func() ([]byte, error)) (cost, error) {
-	start, cpu := time.Now(), ownCPU()
-	data, err := encode()
-	if err != nil {
-		return cost{}, err
+// measureBaseline sends the results of encode to all replicas at once. It encodes the next file while the
+// replicas receive the previous file.
+func measureBaseline(ctx context.Context, addrs []string, path string, encode func(file int) ([]byte, error)) (cost, error) {
+	var c cost
+	var engineCPU atomic.Int64
+	var calls errgroup.Group
+	callAll := func(path string, body []byte) {
+		for _, addr := range addrs {
+			calls.Go(func() error {
+				ns, err := callEngine(ctx, addr, path, body)
+				engineCPU.Add(ns)
+				return err
+			})
+		}
 	}
-	var all errgroup.Group
-	spent := make([]int64, len(addrs))
-	for i, addr := range addrs {
-		all.Go(func() (err error) { spent[i], err = callEngine(ctx, addr, path, data); return err })
+	start := time.Now()
+	cpu := ownCPU()
+	for file := range numFiles {
+		data, err := encode(file)
+		if err := errors.Join(err, calls.Wait()); err != nil {
+			return c, err
+		}
+		c.bytes += int64(len(data))
+		callAll(fmt.Sprintf("%s/%d", path, file), data)
 	}
-	err = all.Wait()
-	c := cost{bytes: int64(len(data)), wall: time.Since(start), cpu: ownCPU() - cpu}
-	for _, ns := range spent {
-		c.cpu += time.Duration(ns)
+	if err := calls.Wait(); err != nil {
+		return c, err
 	}
-	return c, err
+	callAll("/load", nil)
+	if err := calls.Wait(); err != nil {
+		return c, err
+	}
+	c.wall = time.Since(start)
+	c.cpu = ownCPU() - cpu + time.Duration(engineCPU.Load())
+	callAll("/remove", nil)
+	return c, calls.Wait()
 }
 
 func callEngine(ctx context.Context, addr, path string, body []byte) (n int64, err error) {

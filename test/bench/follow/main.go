@@ -4,26 +4,47 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"os/signal"
 	"syscall"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/test/bench/stats"
 	"llmos/test/bench/weights"
 	"llmos/test/rig/wires"
 )
 
-const replicas = 2
+const (
+	replicas = 2
+	numFiles = 4
+	// coldUpdates is the number of versions that a node receives before it has retired files to reuse.
+	coldUpdates = 2
+	// maxRepeats bounds the repetitions of a measurement that overlapped with an agent's bandwidth probe.
+	maxRepeats = 4
+)
 
-// firstLinkProbeWithin is the time by which each agent has sent its first bandwidth probe, which would add up
-// to 25 MB to a measurement. The next probe follows at least 5 minutes later.
-const firstLinkProbeWithin = 130 * time.Second
+// The methods that the benchmark compares.
+const (
+	methodLLMOS = iota
+	methodXOR
+	methodFull
+	numMethods
+)
+
+var methodNames = [numMethods]string{"llmos", "XOR and zstd", "full copy"}
+
+// model holds the files of one version.
+type model [numFiles][]byte
+
+func fileName(i int) string { return fmt.Sprintf("model-%05d-of-%05d.safetensors", i+1, numFiles) }
 
 // cost is what one version costs, from the end of the save until the last replica has read the version.
 type cost struct {
@@ -34,6 +55,8 @@ type cost struct {
 func main() {
 	bin := flag.String("bin", "bin", "directory of the built programs")
 	mib := flag.Int("mib", 1024, "size of the weights in MiB")
+	runs := flag.Int("runs", 3, "updates for each share of changed values")
+	busy := flag.Int("busy", 0, "number of processes that keep the CPUs busy; only the bytes are judged if positive")
 	engine := flag.Bool("engine", false, "run as a replica")
 	isolated := flag.Bool("isolated", false, "set by the program itself inside its namespaces")
 	flag.Parse()
@@ -44,7 +67,7 @@ func main() {
 	case err == nil && !*isolated:
 		os.Exit(wires.Reexec())
 	case err == nil:
-		err = run(*bin, *mib<<20)
+		err = run(*bin, *mib<<20, *runs, *busy)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "follow:", err)
@@ -52,45 +75,127 @@ func main() {
 	}
 }
 
-func run(bin string, size int) error {
+func run(bin string, size, runs, busy int) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	model := weights.BF16(size, 1)
-	started := time.Now()
-	c, err := startCluster(ctx, bin, model)
+	b := &benchmark{valueBytes: size / numFiles}
+	for i := range b.model {
+		b.model[i] = weights.BF16(b.valueBytes, uint64(i))
+		// Each tensor needs its own name.
+		at := bytes.Index(b.model[i], []byte("weight"))
+		copy(b.model[i][at:], fmt.Sprintf("layer%d", i))
+	}
+	var err error
+	b.cluster, err = startCluster(ctx, bin, b.model)
 	if err != nil {
 		return err
 	}
-	defer c.close()
-	if err := ctxtime.Sleep(ctx, firstLinkProbeWithin-time.Since(started)); err != nil {
-		return err
+	defer b.close()
+	for range busy {
+		loop := exec.Command("sh", "-c", "while :; do :; done")
+		if err := loop.Start(); err != nil {
+			return err
+		}
+		defer func() {
+			_ = loop.Process.Kill()
+			_ = loop.Wait()
+		}()
 	}
-	fmt.Printf("%d MiB of bf16, %d replicas, each behind a link of 1 Gbit/s\n", size>>20, replicas)
-	fmt.Println("changed  method          MB per replica  CPU s  save to last replica, s")
-	for step, share := range []float64{0.005, 0.01, 0.03} {
-		old := append([]byte(nil), model...)
-		change(model[len(model)-size:], share, uint64(step))
-		full, err := measureBaseline(ctx, c.addrs, "/full", func() ([]byte, error) { return model, nil })
-		if err != nil {
-			return err
+	fmt.Printf("%d MiB of bf16 in %d files in %s, %d replicas, each behind a link of 1 Gbit/s\n", size>>20, numFiles, os.TempDir(), replicas)
+	rows := []*row{{label: "1.0%, cold", share: 0.01, runs: coldUpdates}}
+	for _, share := range []float64{0.005, 0.01, 0.03} {
+		rows = append(rows, &row{label: fmt.Sprintf("%.1f%%", 100*share), share: share, runs: runs, mustBeFastest: busy == 0})
+	}
+	fmt.Println("changed       method          MB per replica  CPU s  save to last replica, s")
+	// Each method sends all its versions in a row, so that it finds the page cache as it has left it.
+	for method := range numMethods {
+		for _, r := range rows {
+			if err := b.measureRow(ctx, method, r); err != nil {
+				return err
+			}
 		}
-		xor, err := measureBaseline(ctx, c.addrs, "/xor", func() ([]byte, error) { return encodeXOR(old, model) })
-		if err != nil {
-			return err
-		}
-		own, duringPause, err := c.measure(ctx, step+1, model)
-		if err != nil {
-			return err
-		}
-		for i, r := range []cost{own, xor, full} {
-			fmt.Printf("%6.1f%%  %-14s  %14.1f  %5.1f  %23.1f\n", 100*share, []string{"llmos", "XOR and zstd", "full copy"}[i], float64(r.bytes)/1e6, r.cpu.Seconds(), r.wall.Seconds())
-		}
-		fmt.Printf("         a replica's node received at most %d bytes while the engine was paused\n", duringPause)
-		if own.bytes >= xor.bytes || duringPause > maxControlBytes {
-			return fmt.Errorf("llmos must send less than XOR with zstd, and at most %d bytes of control messages during a pause", maxControlBytes)
+	}
+	for _, r := range rows {
+		if err := r.check(); err != nil {
+			return fmt.Errorf("%s: %w", r.label, err)
 		}
 	}
 	return nil
+}
+
+// row holds the measurements for one share of changed values.
+type row struct {
+	label         string
+	share         float64
+	runs          int
+	mustBeFastest bool
+	costs         [numMethods][]cost
+}
+
+func (r *row) check() error {
+	for i, own := range r.costs[methodLLMOS] {
+		if xor := r.costs[methodXOR][i]; own.bytes >= xor.bytes {
+			return fmt.Errorf("llmos sent %d bytes, and XOR with zstd only %d", own.bytes, xor.bytes)
+		}
+	}
+	wall := func(method int) time.Duration { return medianCost(r.costs[method]).wall }
+	if r.mustBeFastest && wall(methodLLMOS) >= min(wall(methodXOR), wall(methodFull)) {
+		return errors.New("llmos was not the fastest method")
+	}
+	return nil
+}
+
+// benchmark sends successive versions of a model to the replicas.
+type benchmark struct {
+	*cluster
+	model, previous model
+	valueBytes      int // size of the tensor at the end of each file
+	version         int
+}
+
+// measureRow adds the costs of a method to r, and prints their median.
+func (b *benchmark) measureRow(ctx context.Context, method int, r *row) error {
+	for repeats := 0; len(r.costs[method]) < r.runs; {
+		c, err := b.update(ctx, method, r.share)
+		if errors.Is(err, errProbed) && repeats < maxRepeats {
+			repeats++
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		r.costs[method] = append(r.costs[method], c)
+	}
+	c := medianCost(r.costs[method])
+	fmt.Printf("%-12s  %-14s  %14.1f  %5.1f  %23.1f\n", r.label, methodNames[method], float64(c.bytes)/1e6, c.cpu.Seconds(), c.wall.Seconds())
+	return nil
+}
+
+func medianCost(costs []cost) cost {
+	var sizes []int64
+	var cpu, wall []time.Duration
+	for _, c := range costs {
+		sizes = append(sizes, c.bytes)
+		cpu = append(cpu, c.cpu)
+		wall = append(wall, c.wall)
+	}
+	return cost{bytes: stats.Median(sizes), cpu: stats.Median(cpu), wall: stats.Median(wall)}
+}
+
+// update creates the next version and sends it with a method.
+func (b *benchmark) update(ctx context.Context, method int, share float64) (cost, error) {
+	b.version++
+	for i, file := range b.model {
+		b.previous[i] = append(b.previous[i][:0], file...)
+		change(file[len(file)-b.valueBytes:], share, uint64(b.version*numFiles+i))
+	}
+	switch method {
+	case methodFull:
+		return measureBaseline(ctx, b.addrs, "/full", func(i int) ([]byte, error) { return b.model[i], nil })
+	case methodXOR:
+		return measureBaseline(ctx, b.addrs, "/xor", func(i int) ([]byte, error) { return encodeXOR(b.previous[i], b.model[i]) })
+	}
+	return b.measure(ctx, b.version, b.model)
 }
 
 // maxControlBytes allows for heartbeats and reports.
