@@ -174,6 +174,8 @@ func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
 	}
 	// The port rejects a protocol that has no listener, so create the listeners before serving.
 	requests, bulk := c.port.Listener(transport.ProtoGRPC), c.port.Listener(transport.ProtoBulk)
+	direct := c.port.Listener(transport.ProtoDirect)
+	serving.Go(func() { c.transfers.ServeDirect(direct) })
 	serve("cannot accept connections", c.port.Serve)
 	serve("cannot serve gRPC requests", func() error { return c.server.Serve(requests) })
 	serve("cannot serve content to other nodes", func() error { return c.content.ServePeers(ctx, bulk) })

@@ -51,6 +51,7 @@ type components struct {
 	inventoryChanges  <-chan device.Inventory
 	runtimeMonitor    *nodestatus.RuntimeMonitor
 	content           *content.Manager
+	transfers         *content.Service
 	logs              *logstore.Replicator
 	linkMonitor       nodestatus.LinkMonitor
 	supervisor        *supervisor
@@ -142,8 +143,9 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	sup.runner.secrets.removeStaleSecrets()
 	sup.runner.hooks = newHookManager(cfg, data, j, devices.Record)
 	linkMonitor := nodestatus.LinkMonitor{Rates: rates, NodeID: id, Creds: data.creds, Fetches: contentManager.Fetcher.ActiveFetches, Members: gossipMemberLister(gossipNode), Fast: cfg.FastGossip, Log: cfg.Log}
+	transfers := content.NewService(contentManager)
 	server := newGRPCServer(&agentService{
-		contentService:     content.NewService(contentManager),
+		contentService:     transfers,
 		interactiveService: interactive.NewService(site, idleTracker),
 		linkService:        nodestatus.NewLinkProbeService(site.NodeName),
 		logService:         logstore.NewService(site, logs),
@@ -154,7 +156,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	discovery := newServerDiscovery(cfg, data, sessionManager, gossipNode)
 	pb.RegisterJoinServiceServer(server, discovery)
 	p := &components{cfg: cfg, dataDir: data, site: site, port: port, gossip: gossipNode, driver: driver, devices: devices, inventoryChanges: changes, runtimeMonitor: engine, content: contentManager,
-		logs: logs, linkMonitor: linkMonitor, supervisor: sup, sessions: sessionManager, reachability: reachability, discovery: discovery, server: server}
+		logs: logs, linkMonitor: linkMonitor, supervisor: sup, sessions: sessionManager, reachability: reachability, discovery: discovery, server: server, transfers: transfers}
 	sessionManager.rejoin = p.rejoinAfterRejection
 	p.departure = newDepartureMonitor(departure.OpenDir(data.Path(), procfs.BootID(), cfg.Log), devices.Record, sup, cfg.Log)
 	sessionManager.onDeparture = p.departure.progress.Store

@@ -90,10 +90,21 @@ func (b *BulkConn) Close() error {
 // The two ends therefore alternate strictly: the client sends the request, the server sends the
 // response, the client sends one plaintext byte, and only then may the server send plaintext data.
 func DialBulk(ctx context.Context, addr string, creds *Credentials, want pb.MemberRole, memberID string, request []byte) (*BulkConn, []byte, error) {
+	return dialBulk(ctx, addr, ProtoBulk, creds, want, memberID, request)
+}
+
+// DialDirect is like DialBulk for an agent's ProtoDirect listener. The request is the token of a
+// pb.DirectOffer.
+func DialDirect(ctx context.Context, addr string, creds *Credentials, nodeID string, token []byte) (*BulkConn, error) {
+	conn, _, err := dialBulk(ctx, addr, ProtoDirect, creds, pb.MemberRole_MEMBER_ROLE_AGENT, nodeID, token)
+	return conn, err
+}
+
+func dialBulk(ctx context.Context, addr, alpn string, creds *Credentials, want pb.MemberRole, memberID string, request []byte) (*BulkConn, []byte, error) {
 	if len(request) > maxBulkMessageBytes {
 		return nil, nil, fmt.Errorf("cannot open a bulk transfer connection: the request is %d bytes long; the limit is %d", len(request), maxBulkMessageBytes)
 	}
-	c, err := dialMember(ctx, addr, ProtoBulk, creds, want, memberID)
+	c, err := dialMember(ctx, addr, alpn, creds, want, memberID)
 	if err != nil {
 		return nil, nil, err
 	}

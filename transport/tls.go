@@ -22,6 +22,7 @@ var allowedRolesByProtocol = map[string][]pb.MemberRole{
 	ProtoBulk:   {pb.MemberRole_MEMBER_ROLE_SERVER, pb.MemberRole_MEMBER_ROLE_AGENT, pb.MemberRole_MEMBER_ROLE_USER},
 
 	ProtoCallback: {pb.MemberRole_MEMBER_ROLE_AGENT},
+	ProtoDirect:   {pb.MemberRole_MEMBER_ROLE_USER},
 	ProtoRelay:    {pb.MemberRole_MEMBER_ROLE_AGENT},
 }
 

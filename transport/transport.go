@@ -25,6 +25,7 @@ const (
 
 	ProtoCallback = "llmos-callback/1" // opened by an agent so that a server can call the agent
 	ProtoRelay    = "llmos-relay/1"    // joins the connections of two agents; see Relay
+	ProtoDirect   = "llmos-direct/1"   // a bulk connection from a user to an agent; see DialDirect
 
 	ProtoHTTP = "http/1.1" // also covers HTTP/2 clients that offer HTTP/1.1; see ServeWeb
 )

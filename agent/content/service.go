@@ -3,6 +3,7 @@ package content
 import (
 	"context"
 	"errors"
+	"net"
 	"sync/atomic"
 	"time"
 
@@ -29,12 +30,16 @@ type Service struct {
 	probes      atomic.Int32 // number of active directory probes
 	imports     sharedImports
 	uploadSlots uploadSlots
+	direct      clienttransfer.DirectServer
 }
 
 // NewService returns a Service backed by v.
 func NewService(v *Manager) *Service {
 	return &Service{manager: v}
 }
+
+// ServeDirect serves the direct connections of pushes and pulls until l is closed.
+func (s *Service) ServeDirect(l net.Listener) { s.direct.Serve(l) }
 
 // admitTransfer checks that the caller is a server and reserves a transfer slot, which done
 // releases.
@@ -74,7 +79,7 @@ func (s *Service) SendContent(stream grpc.BidiStreamingServer[pb.SendContentInpu
 	}
 	var m *chunk.Manifest
 	err = s.manager.repairFromUpload(stream.Context(), d, func() (err error) {
-		m, err = clienttransfer.ReceiveContent(stream, first.GetStart(), s.manager.Store.Store)
+		m, err = clienttransfer.ReceiveContent(stream, first.GetStart(), s.manager.Store.Store, &s.direct)
 		return err
 	})
 	if err != nil {
@@ -93,8 +98,15 @@ func manifestToStat(m *chunk.Manifest) *pb.ContentStat {
 	return &pb.ContentStat{Name: m.Name(), SizeBytes: m.TotalSize(), Files: clampFileCount(m.NumFiles())}
 }
 
-// ReadContent streams content to a server, which forwards it to the user.
+// ReadContent streams content to a server, which forwards it to the user. For a request with
+// direct, ReadContent sends an offer instead.
 func (s *Service) ReadContent(req *pb.ReadContentRequest, stream grpc.ServerStreamingServer[pb.ContentPart]) error {
+	if req.GetDirect() { // offers have their own limit, so that an offer cannot block the client's other call
+		if err := requireTransferServer(stream.Context()); err != nil {
+			return err
+		}
+		return s.toAPIError(s.direct.OfferContent(stream.Context(), s.manager.Store.Store, req, stream.Send))
+	}
 	done, err := s.admitTransfer(stream)
 	if err != nil {
 		return err

@@ -31,11 +31,32 @@ func (s *clusterService) SendContent(caller grpc.BidiStreamingServer[pb.SendCont
 		return err
 	}
 	start.Uploader = describeUploader(ctx, st, node.Id, start.ManifestSha256)
+	start.Direct = start.Direct && node.Unreached == ""
 	stream, err := agent.SendContent(ctx)
 	if err != nil {
 		return fault.Crossed(err, false)
 	}
-	return relayBidiStream(caller, stream, first)
+	return relayBidiStream(uploadRelay{caller, node}, stream, first)
+}
+
+// uploadRelay is the stream to a client that uploads content to node.
+type uploadRelay struct {
+	grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput]
+	node *pb.Node
+}
+
+// Send forwards a message of the node to the client.
+func (r uploadRelay) Send(out *pb.SendContentOutput) error {
+	addressOffer(out.GetOffer(), r.node)
+	return r.BidiStreamingServer.Send(out)
+}
+
+// addressOffer adds the identity and the address of node to the node's offer, which may be nil.
+func addressOffer(offer *pb.DirectOffer, node *pb.Node) {
+	if offer != nil {
+		offer.NodeId = node.Id
+		offer.Addr = node.Addr
+	}
 }
 
 // FetchContent makes a node download content from a URL, and relays the progress reports.
@@ -89,13 +110,18 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 
 // relayContent sends what req asks for from the nodes that store the content.
 func (s *clusterService) relayContent(ctx context.Context, st *state.State, content *readableContent, req *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart]) error {
-	requested := &pb.ReadContentRequest{ManifestSha256: content.digest, Manifest: req.Manifest, Chunks: req.Chunks, Files: req.Files}
+	requested := &pb.ReadContentRequest{ManifestSha256: content.digest, Manifest: req.Manifest, Chunks: req.Chunks, Files: req.Files, Direct: req.Direct}
 	last := content.unreachable
 	for _, id := range content.nodeIDs {
-		if st.Node(id).GetState() != pb.NodeState_NODE_STATE_READY {
+		node := st.Node(id)
+		if node.GetState() != pb.NodeState_NODE_STATE_READY {
 			continue
 		}
-		relay := &contentRelay{ServerStreamingServer: caller}
+		if req.Direct && node.Unreached != "" { // an outbound-only node makes no offer
+			last = nil
+			continue
+		}
+		relay := &contentRelay{ServerStreamingServer: caller, node: node}
 		last = s.streamContentFromNode(ctx, id, requested, relay)
 		if last == nil || ctx.Err() != nil {
 			return last

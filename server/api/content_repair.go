@@ -21,6 +21,7 @@ const verifyRequestTimeout = 2 * time.Second
 // has supplied, so that another node can continue the read.
 type contentRelay struct {
 	grpc.ServerStreamingServer[pb.ContentPart]
+	node                  *pb.Node
 	started, clientFailed bool
 	chunks                []int32
 }
@@ -28,6 +29,7 @@ type contentRelay struct {
 // Send forwards a part to the client.
 func (r *contentRelay) Send(part *pb.ContentPart) error {
 	r.started = true
+	addressOffer(part.GetOffer(), r.node)
 	if k := part.GetChunk(); k != nil {
 		r.chunks = append(r.chunks, k.GetNumber())
 	}

@@ -42,6 +42,7 @@ func (t *teamCluster) startContentAgent() *contentAgent {
 	s := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.WaitForHandlers(true))...)
 	pb.RegisterAgentServiceServer(s, a)
 	go s.Serve(port.Listener(transport.ProtoGRPC))
+	go a.service.ServeDirect(port.Listener(transport.ProtoDirect))
 	go port.Serve()
 	t.t.Cleanup(func() { s.Stop(); port.Close() })
 	t.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: "n-2", Name: "gpu-2", Addr: port.Addr().String(), BootId: "boot",
@@ -100,7 +101,7 @@ func (t *teamCluster) uploadFiles(ctx context.Context, api pb.ClusterServiceClie
 	stream, err := api.SendContent(ctx)
 	t.mustSucceed(nil, err)
 	var last clienttransfer.Progress
-	t.mustSucceed(clienttransfer.SendContent(ctx, stream, "n-2", files, func(p clienttransfer.Progress) { last = p }))
+	t.mustSucceed(clienttransfer.SendContent(ctx, stream, "n-2", files, nil, func(p clienttransfer.Progress) { last = p }))
 	if last.Moved != want {
 		t.t.Errorf("SendContent() uploaded %d bytes, want %d", last.Moved, want)
 	}

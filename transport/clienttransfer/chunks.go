@@ -1,6 +1,6 @@
-// Package clienttransfer moves content between clients and nodes over API streams. It implements both
-// ends of the protocol that llmos data push and llmos data pull use to reach an agent through any
-// server.
+// Package clienttransfer moves content between clients and nodes. It implements both ends of the
+// protocol of llmos data push and llmos data pull. Every transfer is an API call through a server.
+// The chunks travel over direct connections if the client can reach the node, and in the call otherwise.
 //
 // Chunks are encoded and sent in any order. Only chunks that the receiver lacks are sent, so an
 // interrupted transfer resumes where it stopped. Memory use is bounded because each worker holds
@@ -13,9 +13,7 @@ package clienttransfer
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
-	"runtime"
 	"sync"
 	"time"
 
@@ -27,7 +25,6 @@ import (
 
 const (
 	manifestPieceBytes = 1 << 20 // manifest bytes per message
-	maxWorkers         = 4       // encoding or decoding goroutines per transfer
 	ewmaWeight         = 0.2     // weight of the newest throughput sample
 )
 
@@ -43,148 +40,110 @@ type Progress struct {
 type progressTracker struct {
 	mu         sync.Mutex
 	progress   Progress
-	start      time.Time
 	rate       float64 // moving average of encoded bytes per second
 	onProgress func(Progress)
 }
 
 func newProgressTracker(m *chunk.Manifest, missing []chunk.Range, onProgress func(Progress)) *progressTracker {
-	t := &progressTracker{start: time.Now(), onProgress: onProgress, progress: Progress{Total: m.TotalSize(), Bytes: m.TotalSize()}}
-	for _, r := range missing {
-		for i := r.From; i < r.To; i++ {
-			t.progress.Bytes -= int64(m.Chunk(i).Size)
-		}
-	}
-	t.recordChunk(0, 0, 0)
+	present := m.TotalSize() - sizeOfRanges(m, missing)
+	t := &progressTracker{onProgress: onProgress, progress: Progress{Total: m.TotalSize(), Bytes: present}}
+	t.recordChunk(0, 0)
 	return t
 }
 
-// recordChunk records a transferred chunk with its content size, encoded size and the time spent
-// sending or receiving it.
-func (t *progressTracker) recordChunk(content, wire int, took time.Duration) {
+// recordChunk records a transferred chunk with its content size and its encoded size.
+func (t *progressTracker) recordChunk(content, wire int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.progress.Bytes += int64(content)
 	t.progress.Moved += int64(content)
 	t.progress.Wire += int64(wire)
-	if rate := float64(wire) / max(took.Seconds(), 1e-6); t.rate == 0 {
-		t.rate = rate
-	} else {
-		t.rate += ewmaWeight * (rate - t.rate)
-	}
 	if t.onProgress != nil {
 		t.onProgress(t.progress)
 	}
 }
 
-func (t *progressTracker) linkStats() codec.LinkStats {
+// recordSend records the time that an API stream took to accept wire bytes.
+func (t *progressTracker) recordSend(wire int, took time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return codec.LinkStats{Goodput: t.rate, IdleCores: numWorkers(), Encrypted: true}
+	if rate := float64(wire) / max(took.Seconds(), 1e-6); t.rate == 0 {
+		t.rate = rate
+	} else {
+		t.rate += ewmaWeight * (rate - t.rate)
+	}
 }
 
-func numWorkers() int { return min(maxWorkers, runtime.NumCPU()) }
-
-// encodedChunk is a chunk ready to send. After the send, the buffer is returned through recycle.
-type encodedChunk struct {
-	message *pb.ContentChunk
-	size    int
-	recycle chan<- []byte
+func (t *progressTracker) linkStats(workers int) codec.LinkStats {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return codec.LinkStats{Goodput: t.rate, IdleCores: workers, Encrypted: true}
 }
+
+// readChunkFunc reads chunk i, into dst if dst has enough capacity.
+type readChunkFunc func(i int, dst []byte) ([]byte, error)
 
 // errSkipChunk is the error with which a read function makes sendChunks omit one chunk.
 var errSkipChunk = errors.New("the chunk is skipped")
 
 // sendChunks encodes the chunks in ranges in parallel and calls send for one chunk at a time.
-func sendChunks(ctx context.Context, m *chunk.Manifest, ranges []chunk.Range, read func(i int, dst []byte) ([]byte, error), t *progressTracker,
+func sendChunks(ctx context.Context, m *chunk.Manifest, ranges []chunk.Range, read readChunkFunc, t *progressTracker,
 	send func(*pb.ContentChunk) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	indexes, out := make(chan int), make(chan encodedChunk)
-	var all sync.WaitGroup
-	all.Go(func() {
-		defer close(indexes)
-		for _, r := range ranges {
-			for i := r.From; i < r.To; i++ {
-				select {
-				case indexes <- i:
-				case <-ctx.Done():
-					return
-				}
-			}
+	workers, release := reserveWorkers()
+	defer release()
+	var sendMu sync.Mutex
+	sendOne := func(k *pb.ContentChunk, size int) {
+		sendMu.Lock()
+		defer sendMu.Unlock()
+		if ctx.Err() != nil {
+			return
 		}
-	})
-	var encoding sync.WaitGroup
-	for range numWorkers() {
-		encoding.Go(func() {
-			if err := encodeChunks(ctx, m, indexes, read, t, out); err != nil {
+		start := time.Now()
+		if err := send(k); err != nil {
+			cancel(err)
+			return
+		}
+		t.recordSend(len(k.Data), time.Since(start))
+		t.recordChunk(size, len(k.Data))
+	}
+	queue := newChunkQueue(ranges)
+	work := func() error {
+		var encoder chunkEncoder
+		var buf []byte
+		for ctx.Err() == nil {
+			i, ok := queue.take()
+			if !ok {
+				break
+			}
+			raw, err := read(i, buf)
+			if errors.Is(err, errSkipChunk) {
+				continue
+			}
+			if err != nil {
+				return err
+			}
+			buf = raw
+			k, err := encoder.encode(t.linkStats(workers), i, m.Chunk(i).DType, raw)
+			if err != nil {
+				return err
+			}
+			sendOne(k, len(raw))
+		}
+		return nil
+	}
+	var all sync.WaitGroup
+	for range workers {
+		all.Go(func() {
+			if err := work(); err != nil {
 				cancel(err)
 			}
 		})
 	}
-	all.Go(func() { encoding.Wait(); close(out) })
-	err := error(nil)
-	for e := range out {
-		if err == nil {
-			start := time.Now()
-			if err = send(e.message); err != nil {
-				cancel(err)
-			} else {
-				t.recordChunk(e.size, len(e.message.Data), time.Since(start))
-			}
-		}
-		e.recycle <- e.message.Data
-	}
 	all.Wait()
-	if err == nil && ctx.Err() != nil {
-		err = context.Cause(ctx)
-	}
-	return err
+	return context.Cause(ctx)
 }
-
-// encodeChunks runs one encoding worker. The worker waits until its chunk is sent before reading
-// the next chunk.
-func encodeChunks(ctx context.Context, m *chunk.Manifest, indexes <-chan int, read func(i int, dst []byte) ([]byte, error), t *progressTracker, out chan<- encodedChunk) error {
-	var enc codec.Encoder
-	chooser := codec.NewSelector(localCodecRates())
-	raw, buf, recycle := []byte(nil), []byte(nil), make(chan []byte, 1)
-	for i := range indexes {
-		k := m.Chunk(i)
-		var err error
-		if raw, err = read(i, raw); errors.Is(err, errSkipChunk) {
-			continue
-		} else if err != nil {
-			return err
-		}
-		selected, err := chooser.Select(t.linkStats(), k.DType, nil, raw)
-		if err != nil {
-			return fmt.Errorf("choose how to encode chunk %d: %w", i, err)
-		}
-		start := time.Now()
-		data, used, err := enc.Encode(buf[:0], selected, k.DType, raw)
-		if err != nil {
-			return fmt.Errorf("encode chunk %d: %w", i, err)
-		}
-		chooser.ObserveEncode(used, k.DType, k.Size, len(data), time.Since(start))
-		select {
-		case out <- encodedChunk{&pb.ContentChunk{Number: int32(i), Codec: int32(used), Data: data}, k.Size, recycle}:
-			buf = <-recycle
-		case <-ctx.Done():
-			return nil
-		}
-	}
-	return nil
-}
-
-// localCodecRates benchmarks the codecs on this machine on first use.
-var localCodecRates = sync.OnceValue(func() codec.Rates {
-	start := time.Now()
-	r, err := codec.BenchmarkRates(func() time.Duration { return time.Since(start) })
-	if err != nil {
-		return codec.Rates{} // With zero rates, chunks are sent uncompressed.
-	}
-	return r
-})
 
 // chunkWriter is the destination of a transfer.
 type chunkWriter interface {
@@ -198,12 +157,13 @@ func receiveChunks(ctx context.Context, c chunkWriter, t *progressTracker, next 
 	defer cancel(nil)
 	in := make(chan *pb.ContentChunk)
 	var all sync.WaitGroup
-	for range numWorkers() {
+	workers, release := reserveWorkers()
+	defer release()
+	for range workers {
 		all.Go(func() {
-			var dec codec.Decoder
-			raw := make([]byte, chunk.MaxSize)
+			var decoder chunkDecoder
 			for k := range in {
-				if err := decodeAndWriteChunk(c, &dec, raw, k); err != nil {
+				if err := decoder.write(c, k); err != nil {
 					cancel(err)
 				}
 			}
@@ -212,15 +172,14 @@ func receiveChunks(ctx context.Context, c chunkWriter, t *progressTracker, next 
 	err := error(nil)
 	for err == nil {
 		var k *pb.ContentChunk
-		start := time.Now()
 		if k, err = next(); err != nil {
 			break
 		}
-		if k == nil || k.GetNumber() < 0 || int(k.GetNumber()) >= c.Manifest().NumChunks() {
-			err = fmt.Errorf("there is no chunk %d: %w", k.GetNumber(), codec.ErrCorrupt)
+		err = checkChunkNumber(c.Manifest(), k)
+		if err != nil {
 			break
 		}
-		t.recordChunk(c.Manifest().Chunk(int(k.Number)).Size, len(k.Data), time.Since(start))
+		t.recordChunk(c.Manifest().Chunk(int(k.Number)).Size, len(k.Data))
 		select {
 		case in <- k:
 		case <-ctx.Done():
@@ -236,17 +195,6 @@ func receiveChunks(ctx context.Context, c chunkWriter, t *progressTracker, next 
 		}
 	}
 	return err
-}
-
-func decodeAndWriteChunk(c chunkWriter, dec *codec.Decoder, raw []byte, k *pb.ContentChunk) error {
-	at := c.Manifest().Chunk(int(k.Number))
-	if k.Codec < 0 || k.Codec > 255 {
-		return fmt.Errorf("decode chunk %d: %w", k.Number, codec.ErrUnknownCodec)
-	}
-	if err := dec.Decode(raw[:at.Size], codec.Codec(k.Codec), at.DType, k.Data); err != nil {
-		return fmt.Errorf("decode chunk %d: %w", k.Number, err)
-	}
-	return c.WriteChunk(int(k.Number), raw[:at.Size])
 }
 
 // rangesToProto converts chunk ranges to their protobuf form.

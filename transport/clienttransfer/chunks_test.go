@@ -25,6 +25,7 @@ import (
 type fakeAgent struct {
 	pb.UnimplementedAgentServiceServer
 	store    *chunk.Store
+	direct   clienttransfer.DirectServer
 	breakAt  atomic.Int64 // the connection breaks after this many chunks; 0 means never
 	received atomic.Int64
 }
@@ -34,7 +35,7 @@ func (n *fakeAgent) SendContent(stream grpc.BidiStreamingServer[pb.SendContentIn
 	if err != nil {
 		return err
 	}
-	m, err := clienttransfer.ReceiveContent(&countingUploadStream{stream, n}, first.GetStart(), n.store)
+	m, err := clienttransfer.ReceiveContent(&countingUploadStream{stream, n}, first.GetStart(), n.store, &n.direct)
 	if err != nil {
 		return err
 	}
@@ -134,7 +135,7 @@ func pushContent(t *testing.T, api pb.AgentServiceClient, out *chunk.LocalFiles,
 	if err != nil {
 		t.Fatal(err)
 	}
-	return clienttransfer.SendContent(t.Context(), stream, "n-1", out, onProgress)
+	return clienttransfer.SendContent(t.Context(), stream, "n-1", out, nil, onProgress)
 }
 
 // TestInterruptedPushResumesWithoutCorruptingData pushes a directory, breaks the connection

@@ -14,6 +14,7 @@ import (
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport"
 	"llmos/transport/chunk"
 )
 
@@ -106,6 +107,10 @@ type PullRequest struct {
 	OnProgress func(Progress)
 	OnCompared func(bytes int64) // called with the number of local bytes newly compared
 
+	// If OpenOffer and Creds are set, the pull tries to connect directly to a node.
+	OpenOffer OpenOfferFunc
+	Creds     *transport.Credentials
+
 	// Include, if set, selects the files of a directory for a new destination. Packed content is
 	// downloaded completely, because its manifest does not list the files.
 	Include func(path string) bool
@@ -151,7 +156,7 @@ func (r *PullRequest) pullIncluded(ctx context.Context) error {
 		return err
 	}
 	defer staging.removeIfEmpty()
-	if err := RetryTransient(ctx, func() error { return fetchSubset(ctx, part, indexes, staging.store, r.OpenStream, r.OnProgress) }); err != nil {
+	if err := RetryTransient(ctx, func() error { return r.fetchSubset(ctx, part, indexes, staging.store) }); err != nil {
 		return err
 	}
 	return staging.extract(part.Digest(), func(dir string) error {
@@ -175,7 +180,7 @@ func (r *PullRequest) pullNew(ctx context.Context) error {
 	}
 	defer staging.removeIfEmpty()
 	err = RetryTransient(ctx, func() error {
-		_, err := FetchToStore(ctx, r.Digest, staging.store, r.OpenStream, r.OnProgress)
+		_, err := r.fetchAll(ctx, staging.store)
 		return err
 	})
 	if err != nil {
@@ -202,7 +207,7 @@ func (r *PullRequest) updateExisting(ctx context.Context) error {
 	}
 	u := &syncOperation{Manifest: m, Dest: filepath.Join(r.DestDir, r.Name), Delete: r.Delete, OnCompared: r.OnCompared,
 		Fetch: func(ctx context.Context, part *chunk.Manifest, indexes []int32, store *chunk.Store) error {
-			return RetryTransient(ctx, func() error { return fetchSubset(ctx, part, indexes, store, r.OpenStream, r.OnProgress) })
+			return RetryTransient(ctx, func() error { return r.fetchSubset(ctx, part, indexes, store) })
 		}}
 	return u.Run(ctx)
 }

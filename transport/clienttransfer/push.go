@@ -10,23 +10,32 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport"
 	"llmos/transport/chunk"
 )
 
 // SendContent uploads the chunks of files that the node requests and waits until the node confirms
 // that the content is complete on disk. onProgress, if not nil, is called after each chunk. Errors
-// from the peer are returned as faults.
+// from the peer are returned as faults. If creds is nil, all chunks travel through the server.
 func SendContent(ctx context.Context, stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentOutput], nodeID string, files *chunk.LocalFiles,
-	onProgress func(Progress)) (*pb.ContentStat, error) {
+	creds *transport.Credentials, onProgress func(Progress)) (*pb.ContentStat, error) {
 	m := files.Manifest()
-	return upload(stream, &pb.SendContentStart{NodeId: nodeID}, m, func(wanted []chunk.Range, send func(*pb.ContentChunk) error) error {
-		return sendChunks(ctx, m, wanted, files.ReadChunk, newProgressTracker(m, wanted, onProgress), send)
+	start := &pb.SendContentStart{NodeId: nodeID, Direct: creds != nil}
+	return upload(stream, start, m, func(wanted []chunk.Range, offer *pb.DirectOffer, send func(*pb.ContentChunk) error) error {
+		t := &directTransfer{creds: creds, offer: offer, manifest: m, progress: newProgressTracker(m, wanted, onProgress)}
+		t.request = func(conn *directConn, i int) (*pb.ContentChunk, error) {
+			return conn.load(m, i, files.ReadChunk)
+		}
+		t.throughServer = func(ranges []chunk.Range) error {
+			return sendChunks(ctx, m, ranges, files.ReadChunk, t.progress, send)
+		}
+		return t.run(ctx, wanted)
 	})
 }
 
 // upload implements SendContent. It completes start, and calls sendWanted for the chunks that the node requests.
 func upload(stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart, m *chunk.Manifest,
-	sendWanted func(wanted []chunk.Range, send func(*pb.ContentChunk) error) error) (*pb.ContentStat, error) {
+	sendWanted func(wanted []chunk.Range, offer *pb.DirectOffer, send func(*pb.ContentChunk) error) error) (*pb.ContentStat, error) {
 	digest, text := m.Digest(), m.Encode()
 	start.ManifestSha256 = digest[:]
 	start.ManifestBytes = int64(len(text))
@@ -49,7 +58,7 @@ func upload(stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentO
 	if response, err = s.receive(); err != nil {
 		return nil, err
 	}
-	err = sendWanted(rangesFromProto(m, response.GetChunksWanted()), func(k *pb.ContentChunk) error {
+	err = sendWanted(rangesFromProto(m, response.GetChunksWanted()), response.GetOffer(), func(k *pb.ContentChunk) error {
 		return s.send(&pb.SendContentInput{Input: &pb.SendContentInput_Chunk{Chunk: k}})
 	})
 	if err != nil {
@@ -94,7 +103,8 @@ func (s sendStream) receive() (*pb.SendContentOutput, error) {
 // ReceiveContent writes an upload from SendContent to store and returns the manifest. start is the
 // first message, which the caller has already read. On success, the content is complete and pinned
 // once for the caller, and the store has a proof for the uploader.
-func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart, store *chunk.Store) (*chunk.Manifest, error) {
+func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart, store *chunk.Store,
+	direct *DirectServer) (*chunk.Manifest, error) {
 	d, err := chunk.DigestFromBytes(start.GetManifestSha256())
 	if err != nil || start.GetManifestBytes() <= 0 || start.GetManifestBytes() > chunk.MaxManifestBytes {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid upload request: the manifest is %d bytes long and its digest is %d bytes long", start.GetManifestBytes(),
@@ -118,15 +128,7 @@ func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.Send
 		return nil, err
 	}
 	defer upload.Close()
-	wanted := upload.WantedChunks()
-	if err := stream.Send(&pb.SendContentOutput{Output: &pb.SendContentOutput_ChunksWanted{ChunksWanted: rangesToProto(wanted)}}); err != nil {
-		return nil, err
-	}
-	err = receiveChunks(stream.Context(), upload, newProgressTracker(m, wanted, nil), func() (*pb.ContentChunk, error) {
-		in, err := stream.Recv()
-		return in.GetChunk(), err
-	})
-	if err != nil {
+	if err := receiveWanted(stream, start, upload, direct); err != nil {
 		return nil, err
 	}
 	if err := upload.Commit(); errors.Is(err, chunk.ErrUploadIncomplete) {
@@ -135,6 +137,28 @@ func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.Send
 		return nil, err
 	}
 	return m, store.Pin(d)
+}
+
+// receiveWanted requests the chunks that upload wants, and stores chunks until the client ends the stream.
+func receiveWanted(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart, upload *chunk.Upload,
+	direct *DirectServer) error {
+	ctx, fail := context.WithCancelCause(stream.Context())
+	defer fail(nil)
+	m := upload.Manifest()
+	wanted := upload.WantedChunks()
+	request := &pb.SendContentOutput{Output: &pb.SendContentOutput_ChunksWanted{ChunksWanted: rangesToProto(wanted)}}
+	if start.Direct && sizeOfRanges(m, wanted) >= minDirectBytes {
+		offer, withdraw := direct.offerUpload(ctx, upload, fail)
+		defer withdraw()
+		request.Offer = offer
+	}
+	if err := stream.Send(request); err != nil {
+		return err
+	}
+	return receiveChunks(ctx, upload, newProgressTracker(m, wanted, nil), func() (*pb.ContentChunk, error) {
+		in, err := stream.Recv()
+		return in.GetChunk(), err
+	})
 }
 
 // UploaderFromProto converts the server's description of the caller. A server of an earlier release

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -166,7 +165,9 @@ func (o *syncOperation) findMatchingChunks(ctx context.Context) error {
 	}
 	var next atomic.Int64
 	var all sync.WaitGroup
-	for range runtime.GOMAXPROCS(0) {
+	workers, release := reserveWorkers()
+	defer release()
+	for range workers {
 		all.Go(func() {
 			buf := make([]byte, chunk.MaxSize)
 			for i := int(next.Add(1)) - 1; i < m.NumChunks() && ctx.Err() == nil; i = int(next.Add(1)) - 1 {

@@ -11,7 +11,6 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
-	"llmos/transport/codec"
 	"llmos/transport/savetree"
 )
 
@@ -71,8 +70,8 @@ func fetchIndex(ctx context.Context, m *chunk.Manifest, read OpenStreamFunc) (*s
 		return nil, fault.Crossed(err, false)
 	}
 	buffer := &chunkBuffer{manifest: m, first: chunks.From, chunks: make([][]byte, chunks.To-chunks.From)}
-	var decoder codec.Decoder
-	for raw := make([]byte, chunk.MaxSize); ; {
+	var decoder chunkDecoder
+	for {
 		part, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
 			return savetree.Decode(slices.Concat(buffer.chunks...))
@@ -81,7 +80,7 @@ func fetchIndex(ctx context.Context, m *chunk.Manifest, read OpenStreamFunc) (*s
 			return nil, fault.Crossed(err, false)
 		}
 		if n := int(part.GetChunk().GetNumber()); part.GetChunk() != nil && chunks.From <= n && n < chunks.To {
-			if err := decodeAndWriteChunk(buffer, &decoder, raw, part.GetChunk()); err != nil {
+			if err := decoder.write(buffer, part.GetChunk()); err != nil {
 				return nil, err
 			}
 		}
@@ -160,11 +159,7 @@ func relayChunks(ctx context.Context, read OpenStreamFunc, chunks []int, send fu
 	}
 	var ranges []chunk.Range
 	for _, i := range slices.Sorted(slices.Values(chunks)) {
-		if last := len(ranges) - 1; last >= 0 && ranges[last].To == i {
-			ranges[last].To++
-		} else {
-			ranges = append(ranges, chunk.Range{From: i, To: i + 1})
-		}
+		ranges = appendChunk(ranges, i)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -190,7 +185,7 @@ func (v *View) Read(ctx context.Context, manifest bool, chunks *pb.ContentRanges
 
 // SendTo uploads the view to a node, like SendContent. start holds the node and the uploader.
 func (v *View) SendTo(ctx context.Context, stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart) (*pb.ContentStat, error) {
-	return upload(stream, start, v.Manifest, func(wanted []chunk.Range, send func(*pb.ContentChunk) error) error {
+	return upload(stream, start, v.Manifest, func(wanted []chunk.Range, _ *pb.DirectOffer, send func(*pb.ContentChunk) error) error {
 		return v.Serve(ctx, &pb.ReadContentRequest{Chunks: rangesToProto(wanted)}, func(part *pb.ContentPart) error { return send(part.GetChunk()) })
 	})
 }

@@ -128,7 +128,7 @@ func (a *app) pullCheckpointContent(ctx context.Context, digest []byte, read cli
 	if err := chunk.CheckLocalName(name); err != nil || filepath.Base(name) != name { // anyone with access to a store can write the name
 		return invalidInputf("the name %q is not valid on this machine", name)
 	}
-	return a.pullContent(ctx, digest, read, flags, dir, name, "name another directory")
+	return a.pullContent(ctx, digest, contentSource{read: read}, flags, dir, name, "name another directory")
 }
 
 // pullTree implements pullParts for a checkpoint directory.

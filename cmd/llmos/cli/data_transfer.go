@@ -19,6 +19,7 @@ import (
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
+	"llmos/transport"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 	"llmos/transport/extstore"
@@ -168,7 +169,7 @@ func sendLocalFiles(ctx context.Context, s *session, path string, files *chunk.L
 			return err
 		}
 		var moved atomic.Int64
-		_, err = clienttransfer.SendContent(ctx, stream, to.NodeId, files, func(p clienttransfer.Progress) { moved.Store(p.Moved); bar.update(p) })
+		_, err = clienttransfer.SendContent(ctx, stream, to.NodeId, files, s.creds, func(p clienttransfer.Progress) { moved.Store(p.Moved); bar.update(p) })
 		sent += moved.Load()
 		return clienttransfer.WrapPushError(path, err)
 	})
@@ -252,15 +253,26 @@ func (a *app) downloadArtifact(ctx context.Context, s *session, timeout time.Dur
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact version %s", jobspec.FormatArtifact(ref)).Hint("to list the versions, run: llmos data ls %s", ref.Name)
 	}
 	exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
-	read := func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+	source := contentSource{creds: s.creds}
+	source.read = func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: p.queue, Index: list.Index, Manifest: manifest, Chunks: chunks})
 	}
-	return s.diagnoseError(a.pullContent(ctx, v.ManifestSha256, read, p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
+	source.offer = func(ctx context.Context) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: p.queue, Index: list.Index, Direct: true})
+	}
+	return s.diagnoseError(a.pullContent(ctx, v.ManifestSha256, source, p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
+}
+
+// contentSource is the origin of a download. offer and creds are optional, and enable direct connections.
+type contentSource struct {
+	read  clienttransfer.OpenStreamFunc
+	offer clienttransfer.OpenOfferFunc
+	creds *transport.Credentials
 }
 
 // pullContent downloads content to dest/name, and prints that path. alternative completes the hint for an
 // existing destination.
-func (a *app) pullContent(ctx context.Context, digest []byte, read clienttransfer.OpenStreamFunc, p *dataPullFlags, dest, name, alternative string) error {
+func (a *app) pullContent(ctx context.Context, digest []byte, source contentSource, p *dataPullFlags, dest, name, alternative string) error {
 	d, err := chunk.DigestFromBytes(digest)
 	if err != nil {
 		return err
@@ -273,7 +285,8 @@ func (a *app) pullContent(ctx context.Context, digest []byte, read clienttransfe
 	bar := a.newTransferProgressBar()
 	defer bar.clear()
 	compared := int64(0)
-	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, Include: p.include, OpenStream: read, OnProgress: bar.update,
+	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, Include: p.include,
+		OpenStream: source.read, OpenOffer: source.offer, Creds: source.creds, OnProgress: bar.update,
 		OnCompared: func(n int64) { bar.setText("comparing: " + humanize.CompactBytes(atomic.AddInt64(&compared, n))) }})
 	if err != nil {
 		return err

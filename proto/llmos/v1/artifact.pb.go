@@ -2407,7 +2407,9 @@ type SendContentStart struct {
 	ManifestSha256 []byte                 `protobuf:"bytes,2,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
 	ManifestBytes  int64                  `protobuf:"varint,3,opt,name=manifest_bytes,json=manifestBytes,proto3" json:"manifest_bytes,omitempty"`
 	// Set by the server, which discards the client's value. Servers of earlier releases omit it.
-	Uploader      *ContentUploader `protobuf:"bytes,940,opt,name=uploader,proto3" json:"uploader,omitempty"`
+	Uploader *ContentUploader `protobuf:"bytes,940,opt,name=uploader,proto3" json:"uploader,omitempty"`
+	// Requests a DirectOffer for the upload.
+	Direct        bool `protobuf:"varint,941,opt,name=direct,proto3" json:"direct,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2470,6 +2472,83 @@ func (x *SendContentStart) GetUploader() *ContentUploader {
 	return nil
 }
 
+func (x *SendContentStart) GetDirect() bool {
+	if x != nil {
+		return x.Direct
+	}
+	return false
+}
+
+// DirectOffer lets a client exchange chunks with a node without a server in between. The offer is
+// valid until the call that returned it ends.
+type DirectOffer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Token         []byte                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`                 // Secret that the client presents on each connection.
+	Connections   int32                  `protobuf:"varint,2,opt,name=connections,proto3" json:"connections,omitempty"`    // Number of connections that the node accepts.
+	NodeId        string                 `protobuf:"bytes,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // Set by the server.
+	Addr          string                 `protobuf:"bytes,4,opt,name=addr,proto3" json:"addr,omitempty"`                   // host:port of the agent. Set by the server. If empty, ignore the offer.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DirectOffer) Reset() {
+	*x = DirectOffer{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DirectOffer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DirectOffer) ProtoMessage() {}
+
+func (x *DirectOffer) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DirectOffer.ProtoReflect.Descriptor instead.
+func (*DirectOffer) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *DirectOffer) GetToken() []byte {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
+func (x *DirectOffer) GetConnections() int32 {
+	if x != nil {
+		return x.Connections
+	}
+	return 0
+}
+
+func (x *DirectOffer) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *DirectOffer) GetAddr() string {
+	if x != nil {
+		return x.Addr
+	}
+	return ""
+}
+
 // ContentUploader describes the caller of an upload to a node. The node requests every chunk that
 // the caller has not sent before and may not read, even if the node stores the chunk.
 type ContentUploader struct {
@@ -2484,7 +2563,7 @@ type ContentUploader struct {
 
 func (x *ContentUploader) Reset() {
 	*x = ContentUploader{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2575,7 @@ func (x *ContentUploader) String() string {
 func (*ContentUploader) ProtoMessage() {}
 
 func (x *ContentUploader) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2588,7 @@ func (x *ContentUploader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentUploader.ProtoReflect.Descriptor instead.
 func (*ContentUploader) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ContentUploader) GetId() string {
@@ -2541,14 +2620,16 @@ type SendContentOutput struct {
 	//	*SendContentOutput_ManifestWanted
 	//	*SendContentOutput_ChunksWanted
 	//	*SendContentOutput_Whole
-	Output        isSendContentOutput_Output `protobuf_oneof:"output"`
+	Output isSendContentOutput_Output `protobuf_oneof:"output"`
+	// Can accompany chunks_wanted, if the client has requested an offer.
+	Offer         *DirectOffer `protobuf:"bytes,5,opt,name=offer,proto3" json:"offer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SendContentOutput) Reset() {
 	*x = SendContentOutput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2560,7 +2641,7 @@ func (x *SendContentOutput) String() string {
 func (*SendContentOutput) ProtoMessage() {}
 
 func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2573,7 +2654,7 @@ func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentOutput.ProtoReflect.Descriptor instead.
 func (*SendContentOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SendContentOutput) GetOutput() isSendContentOutput_Output {
@@ -2610,6 +2691,13 @@ func (x *SendContentOutput) GetWhole() *ContentStat {
 	return nil
 }
 
+func (x *SendContentOutput) GetOffer() *DirectOffer {
+	if x != nil {
+		return x.Offer
+	}
+	return nil
+}
+
 type isSendContentOutput_Output interface {
 	isSendContentOutput_Output()
 }
@@ -2642,7 +2730,7 @@ type ContentRanges struct {
 
 func (x *ContentRanges) Reset() {
 	*x = ContentRanges{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2654,7 +2742,7 @@ func (x *ContentRanges) String() string {
 func (*ContentRanges) ProtoMessage() {}
 
 func (x *ContentRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2667,7 +2755,7 @@ func (x *ContentRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRanges.ProtoReflect.Descriptor instead.
 func (*ContentRanges) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ContentRanges) GetRanges() []*ContentRange {
@@ -2688,7 +2776,7 @@ type ContentRange struct {
 
 func (x *ContentRange) Reset() {
 	*x = ContentRange{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2700,7 +2788,7 @@ func (x *ContentRange) String() string {
 func (*ContentRange) ProtoMessage() {}
 
 func (x *ContentRange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2713,7 +2801,7 @@ func (x *ContentRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRange.ProtoReflect.Descriptor instead.
 func (*ContentRange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ContentRange) GetFrom() int32 {
@@ -2742,7 +2830,7 @@ type ContentChunk struct {
 
 func (x *ContentChunk) Reset() {
 	*x = ContentChunk{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2754,7 +2842,7 @@ func (x *ContentChunk) String() string {
 func (*ContentChunk) ProtoMessage() {}
 
 func (x *ContentChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2767,7 +2855,7 @@ func (x *ContentChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentChunk.ProtoReflect.Descriptor instead.
 func (*ContentChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ContentChunk) GetNumber() int32 {
@@ -2806,7 +2894,7 @@ type ContentStat struct {
 
 func (x *ContentStat) Reset() {
 	*x = ContentStat{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2818,7 +2906,7 @@ func (x *ContentStat) String() string {
 func (*ContentStat) ProtoMessage() {}
 
 func (x *ContentStat) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2831,7 +2919,7 @@ func (x *ContentStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentStat.ProtoReflect.Descriptor instead.
 func (*ContentStat) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ContentStat) GetName() string {
@@ -2876,7 +2964,7 @@ type StatContentRequest struct {
 
 func (x *StatContentRequest) Reset() {
 	*x = StatContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2888,7 +2976,7 @@ func (x *StatContentRequest) String() string {
 func (*StatContentRequest) ProtoMessage() {}
 
 func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2901,7 +2989,7 @@ func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatContentRequest.ProtoReflect.Descriptor instead.
 func (*StatContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *StatContentRequest) GetManifestSha256() []byte {
@@ -2945,13 +3033,16 @@ type ReadContentRequest struct {
 	// In a request to a server: read the checkpoint of this job that has the digest manifest_sha256,
 	// instead of an artifact.
 	CheckpointJob string `protobuf:"bytes,980,opt,name=checkpoint_job,json=checkpointJob,proto3" json:"checkpoint_job,omitempty"`
+	// Requests only a DirectOffer. After an offer, the call stays open until the client cancels it.
+	// The call ends without a message if no offer is available.
+	Direct        bool `protobuf:"varint,981,opt,name=direct,proto3" json:"direct,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadContentRequest) Reset() {
 	*x = ReadContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3054,7 @@ func (x *ReadContentRequest) String() string {
 func (*ReadContentRequest) ProtoMessage() {}
 
 func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3067,7 @@ func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadContentRequest.ProtoReflect.Descriptor instead.
 func (*ReadContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ReadContentRequest) GetArtifact() *ArtifactRef {
@@ -3035,6 +3126,13 @@ func (x *ReadContentRequest) GetCheckpointJob() string {
 	return ""
 }
 
+func (x *ReadContentRequest) GetDirect() bool {
+	if x != nil {
+		return x.Direct
+	}
+	return false
+}
+
 // ContentPart is a message in a ReadContent stream.
 type ContentPart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3043,6 +3141,7 @@ type ContentPart struct {
 	//	*ContentPart_Manifest
 	//	*ContentPart_Chunk
 	//	*ContentPart_Files
+	//	*ContentPart_Offer
 	Part          isContentPart_Part `protobuf_oneof:"part"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3050,7 +3149,7 @@ type ContentPart struct {
 
 func (x *ContentPart) Reset() {
 	*x = ContentPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3062,7 +3161,7 @@ func (x *ContentPart) String() string {
 func (*ContentPart) ProtoMessage() {}
 
 func (x *ContentPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3075,7 +3174,7 @@ func (x *ContentPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentPart.ProtoReflect.Descriptor instead.
 func (*ContentPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ContentPart) GetPart() isContentPart_Part {
@@ -3112,6 +3211,15 @@ func (x *ContentPart) GetFiles() *ContentFiles {
 	return nil
 }
 
+func (x *ContentPart) GetOffer() *DirectOffer {
+	if x != nil {
+		if x, ok := x.Part.(*ContentPart_Offer); ok {
+			return x.Offer
+		}
+	}
+	return nil
+}
+
 type isContentPart_Part interface {
 	isContentPart_Part()
 }
@@ -3128,11 +3236,17 @@ type ContentPart_Files struct {
 	Files *ContentFiles `protobuf:"bytes,3,opt,name=files,proto3,oneof"` // Checksums and sizes for a batch of files.
 }
 
+type ContentPart_Offer struct {
+	Offer *DirectOffer `protobuf:"bytes,4,opt,name=offer,proto3,oneof"` // The response to a request with direct.
+}
+
 func (*ContentPart_Manifest) isContentPart_Part() {}
 
 func (*ContentPart_Chunk) isContentPart_Part() {}
 
 func (*ContentPart_Files) isContentPart_Part() {}
+
+func (*ContentPart_Offer) isContentPart_Part() {}
 
 // ContentFiles lists file checksums and sizes. The values identify duplicate files, which a node
 // stores on disk only once.
@@ -3146,7 +3260,7 @@ type ContentFiles struct {
 
 func (x *ContentFiles) Reset() {
 	*x = ContentFiles{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3158,7 +3272,7 @@ func (x *ContentFiles) String() string {
 func (*ContentFiles) ProtoMessage() {}
 
 func (x *ContentFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3171,7 +3285,7 @@ func (x *ContentFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentFiles.ProtoReflect.Descriptor instead.
 func (*ContentFiles) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ContentFiles) GetSums() [][]byte {
@@ -3225,7 +3339,7 @@ type FetchContentRequest struct {
 
 func (x *FetchContentRequest) Reset() {
 	*x = FetchContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3237,7 +3351,7 @@ func (x *FetchContentRequest) String() string {
 func (*FetchContentRequest) ProtoMessage() {}
 
 func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3250,7 +3364,7 @@ func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchContentRequest.ProtoReflect.Descriptor instead.
 func (*FetchContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FetchContentRequest) GetNodeId() string {
@@ -3358,7 +3472,7 @@ type FetchProgress struct {
 
 func (x *FetchProgress) Reset() {
 	*x = FetchProgress{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3484,7 @@ func (x *FetchProgress) String() string {
 func (*FetchProgress) ProtoMessage() {}
 
 func (x *FetchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3497,7 @@ func (x *FetchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchProgress.ProtoReflect.Descriptor instead.
 func (*FetchProgress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FetchProgress) GetBytes() int64 {
@@ -3453,7 +3567,7 @@ type HubSelection struct {
 
 func (x *HubSelection) Reset() {
 	*x = HubSelection{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3465,7 +3579,7 @@ func (x *HubSelection) String() string {
 func (*HubSelection) ProtoMessage() {}
 
 func (x *HubSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3478,7 +3592,7 @@ func (x *HubSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HubSelection.ProtoReflect.Descriptor instead.
 func (*HubSelection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HubSelection) GetDirectory() string {
@@ -3532,7 +3646,7 @@ type ArtifactProvenance struct {
 
 func (x *ArtifactProvenance) Reset() {
 	*x = ArtifactProvenance{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3544,7 +3658,7 @@ func (x *ArtifactProvenance) String() string {
 func (*ArtifactProvenance) ProtoMessage() {}
 
 func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3557,7 +3671,7 @@ func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
 func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ArtifactProvenance) GetGeneration() uint64 {
@@ -3780,20 +3894,27 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05start\x18\x01 \x01(\v2\x1a.llmos.v1.SendContentStartH\x00R\x05start\x12\x1c\n" +
 	"\bmanifest\x18\x02 \x01(\fH\x00R\bmanifest\x12.\n" +
 	"\x05chunk\x18\x03 \x01(\v2\x16.llmos.v1.ContentChunkH\x00R\x05chunkB\a\n" +
-	"\x05input\"\xb3\x01\n" +
+	"\x05input\"\xcc\x01\n" +
 	"\x10SendContentStart\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
 	"\x0fmanifest_sha256\x18\x02 \x01(\fR\x0emanifestSha256\x12%\n" +
 	"\x0emanifest_bytes\x18\x03 \x01(\x03R\rmanifestBytes\x126\n" +
-	"\buploader\x18\xac\a \x01(\v2\x19.llmos.v1.ContentUploaderR\buploader\"]\n" +
+	"\buploader\x18\xac\a \x01(\v2\x19.llmos.v1.ContentUploaderR\buploader\x12\x17\n" +
+	"\x06direct\x18\xad\a \x01(\bR\x06direct\"r\n" +
+	"\vDirectOffer\x12\x14\n" +
+	"\x05token\x18\x01 \x01(\fR\x05token\x12 \n" +
+	"\vconnections\x18\x02 \x01(\x05R\vconnections\x12\x17\n" +
+	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12\x12\n" +
+	"\x04addr\x18\x04 \x01(\tR\x04addr\"]\n" +
 	"\x0fContentUploader\x12\x0f\n" +
 	"\x02id\x18\xac\a \x01(\tR\x02id\x12\x1c\n" +
 	"\treads_all\x18\xad\a \x01(\bR\breadsAll\x12\x1b\n" +
-	"\breadable\x18\xae\a \x03(\fR\breadable\"\xb7\x01\n" +
+	"\breadable\x18\xae\a \x03(\fR\breadable\"\xe4\x01\n" +
 	"\x11SendContentOutput\x12)\n" +
 	"\x0fmanifest_wanted\x18\x01 \x01(\bH\x00R\x0emanifestWanted\x12>\n" +
 	"\rchunks_wanted\x18\x02 \x01(\v2\x17.llmos.v1.ContentRangesH\x00R\fchunksWanted\x12-\n" +
-	"\x05whole\x18\x04 \x01(\v2\x15.llmos.v1.ContentStatH\x00R\x05wholeB\b\n" +
+	"\x05whole\x18\x04 \x01(\v2\x15.llmos.v1.ContentStatH\x00R\x05whole\x12+\n" +
+	"\x05offer\x18\x05 \x01(\v2\x15.llmos.v1.DirectOfferR\x05offerB\b\n" +
 	"\x06output\"?\n" +
 	"\rContentRanges\x12.\n" +
 	"\x06ranges\x18\x01 \x03(\v2\x16.llmos.v1.ContentRangeR\x06ranges\"2\n" +
@@ -3814,7 +3935,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x17\n" +
 	"\x06verify\x18\x98\a \x01(\bR\x06verify\x12 \n" +
 	"\vuploader_id\x18\xac\a \x01(\tR\n" +
-	"uploaderId\"\xac\x02\n" +
+	"uploaderId\"\xc5\x02\n" +
 	"\x12ReadContentRequest\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x19\n" +
 	"\bas_queue\x18\x02 \x01(\tR\aasQueue\x12\x14\n" +
@@ -3823,11 +3944,13 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\bmanifest\x18\x05 \x01(\bR\bmanifest\x12/\n" +
 	"\x06chunks\x18\x06 \x01(\v2\x17.llmos.v1.ContentRangesR\x06chunks\x12\x14\n" +
 	"\x05files\x18\a \x01(\bR\x05files\x12&\n" +
-	"\x0echeckpoint_job\x18\xd4\a \x01(\tR\rcheckpointJob\"\x93\x01\n" +
+	"\x0echeckpoint_job\x18\xd4\a \x01(\tR\rcheckpointJob\x12\x17\n" +
+	"\x06direct\x18\xd5\a \x01(\bR\x06direct\"\xc2\x01\n" +
 	"\vContentPart\x12\x1c\n" +
 	"\bmanifest\x18\x01 \x01(\fH\x00R\bmanifest\x12.\n" +
 	"\x05chunk\x18\x02 \x01(\v2\x16.llmos.v1.ContentChunkH\x00R\x05chunk\x12.\n" +
-	"\x05files\x18\x03 \x01(\v2\x16.llmos.v1.ContentFilesH\x00R\x05filesB\x06\n" +
+	"\x05files\x18\x03 \x01(\v2\x16.llmos.v1.ContentFilesH\x00R\x05files\x12-\n" +
+	"\x05offer\x18\x04 \x01(\v2\x15.llmos.v1.DirectOfferH\x00R\x05offerB\x06\n" +
 	"\x04part\"8\n" +
 	"\fContentFiles\x12\x12\n" +
 	"\x04sums\x18\x01 \x03(\fR\x04sums\x12\x14\n" +
@@ -3896,7 +4019,7 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_llmos_v1_artifact_proto_goTypes = []any{
 	(InputShard)(0),                 // 0: llmos.v1.InputShard
 	(InputUse)(0),                   // 1: llmos.v1.InputUse
@@ -3930,38 +4053,39 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*PublishArtifactResponse)(nil), // 29: llmos.v1.PublishArtifactResponse
 	(*SendContentInput)(nil),        // 30: llmos.v1.SendContentInput
 	(*SendContentStart)(nil),        // 31: llmos.v1.SendContentStart
-	(*ContentUploader)(nil),         // 32: llmos.v1.ContentUploader
-	(*SendContentOutput)(nil),       // 33: llmos.v1.SendContentOutput
-	(*ContentRanges)(nil),           // 34: llmos.v1.ContentRanges
-	(*ContentRange)(nil),            // 35: llmos.v1.ContentRange
-	(*ContentChunk)(nil),            // 36: llmos.v1.ContentChunk
-	(*ContentStat)(nil),             // 37: llmos.v1.ContentStat
-	(*StatContentRequest)(nil),      // 38: llmos.v1.StatContentRequest
-	(*ReadContentRequest)(nil),      // 39: llmos.v1.ReadContentRequest
-	(*ContentPart)(nil),             // 40: llmos.v1.ContentPart
-	(*ContentFiles)(nil),            // 41: llmos.v1.ContentFiles
-	(*FetchContentRequest)(nil),     // 42: llmos.v1.FetchContentRequest
-	(*FetchProgress)(nil),           // 43: llmos.v1.FetchProgress
-	(*HubSelection)(nil),            // 44: llmos.v1.HubSelection
-	(*ArtifactProvenance)(nil),      // 45: llmos.v1.ArtifactProvenance
-	(*ArtifactStoreStatus)(nil),     // 46: llmos.v1.ArtifactStoreStatus
-	(*RightsLimit)(nil),             // 47: llmos.v1.RightsLimit
+	(*DirectOffer)(nil),             // 32: llmos.v1.DirectOffer
+	(*ContentUploader)(nil),         // 33: llmos.v1.ContentUploader
+	(*SendContentOutput)(nil),       // 34: llmos.v1.SendContentOutput
+	(*ContentRanges)(nil),           // 35: llmos.v1.ContentRanges
+	(*ContentRange)(nil),            // 36: llmos.v1.ContentRange
+	(*ContentChunk)(nil),            // 37: llmos.v1.ContentChunk
+	(*ContentStat)(nil),             // 38: llmos.v1.ContentStat
+	(*StatContentRequest)(nil),      // 39: llmos.v1.StatContentRequest
+	(*ReadContentRequest)(nil),      // 40: llmos.v1.ReadContentRequest
+	(*ContentPart)(nil),             // 41: llmos.v1.ContentPart
+	(*ContentFiles)(nil),            // 42: llmos.v1.ContentFiles
+	(*FetchContentRequest)(nil),     // 43: llmos.v1.FetchContentRequest
+	(*FetchProgress)(nil),           // 44: llmos.v1.FetchProgress
+	(*HubSelection)(nil),            // 45: llmos.v1.HubSelection
+	(*ArtifactProvenance)(nil),      // 46: llmos.v1.ArtifactProvenance
+	(*ArtifactStoreStatus)(nil),     // 47: llmos.v1.ArtifactStoreStatus
+	(*RightsLimit)(nil),             // 48: llmos.v1.RightsLimit
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
 	8,  // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	46, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
+	47, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
 	7,  // 3: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
 	6,  // 4: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
-	47, // 5: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	48, // 5: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
 	9,  // 6: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
 	0,  // 7: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
 	1,  // 8: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
 	2,  // 9: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
 	5,  // 10: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	47, // 11: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	48, // 11: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
 	5,  // 12: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	45, // 13: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	46, // 13: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
 	9,  // 14: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
 	8,  // 15: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
 	15, // 16: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
@@ -3976,23 +4100,25 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	14, // 25: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
 	9,  // 26: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
 	31, // 27: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	36, // 28: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	32, // 29: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	34, // 30: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	37, // 31: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	35, // 32: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	9,  // 33: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	34, // 34: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	36, // 35: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	41, // 36: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	32, // 37: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
-	37, // 38: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	44, // 39: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	37, // 28: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	33, // 29: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	35, // 30: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	38, // 31: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	32, // 32: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
+	36, // 33: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	9,  // 34: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	35, // 35: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	37, // 36: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	42, // 37: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	32, // 38: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
+	33, // 39: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
+	38, // 40: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	45, // 41: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	42, // [42:42] is the sub-list for method output_type
+	42, // [42:42] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -4009,15 +4135,16 @@ func file_llmos_v1_artifact_proto_init() {
 		(*SendContentInput_Manifest)(nil),
 		(*SendContentInput_Chunk)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[30].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[31].OneofWrappers = []any{
 		(*SendContentOutput_ManifestWanted)(nil),
 		(*SendContentOutput_ChunksWanted)(nil),
 		(*SendContentOutput_Whole)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[37].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[38].OneofWrappers = []any{
 		(*ContentPart_Manifest)(nil),
 		(*ContentPart_Chunk)(nil),
 		(*ContentPart_Files)(nil),
+		(*ContentPart_Offer)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4025,7 +4152,7 @@ func file_llmos_v1_artifact_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
