@@ -274,7 +274,7 @@ bench-scale: build ## measure submit rate, CPU and memory with long queues (QUEU
 bench-soak: build ## run at full load for an hour and check that memory, descriptors, goroutines and files level off (FOR=TIME AGENTS=n PROFILES=DIR)
 	@go build -o $(BIN)/bench-soak ./test/bench/soak && $(BIN)/bench-soak -bin $(BIN) $(if $(FOR),-for $(FOR)) $(if $(AGENTS),-agents $(AGENTS)) $(if $(PROFILES),-profiles "$(PROFILES)")
 
-bench-model: build ## measure push, pull and read of a model in Hugging Face's cache layout, versus cp and sha256sum (GIB=5 IN=DIR)
+bench-model: build ## measure push and pull of a model, versus an earlier release and rsync over SSH (GIB=2 IN=DIR)
 	@go build -o $(BIN)/bench-model ./test/bench/model && $(BIN)/bench-model -bin $(BIN) $(if $(GIB),-gib $(GIB)) $(if $(IN),-in "$(IN)")
 
 SUBMITIT := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/submitit-1.5.4

@@ -1,41 +1,58 @@
-// Command model measures how fast llmos transfers model weights. It generates a directory in the
-// Hugging Face cache layout, pushes and pulls the directory, and reads the files from a job. The
-// baselines are cp and sha256sum of the same files on the same disk.
+// Command model measures how fast llmos pushes and pulls model weights in the Hugging Face cache
+// layout. The baselines are an earlier release, and rsync over SSH followed by a sync.
 //
-// The command starts a server and an agent as real processes, verifies every checksum, and prints a
-// table. Run it with `make bench-model`.
+// The command starts real processes on loopback, compares every pulled file with its original, and
+// prints the medians of three runs. It fails if a ratio or the memory misses its target. Run it with
+// `make bench-model`.
 package main
 
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
-	"io"
-	"math"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"strings"
+	"slices"
 	"syscall"
 	"time"
 
+	"llmos/test/releases"
 	"llmos/test/rig"
 )
 
-const shardBytes = 1 << 30 // size of one weights file
+const (
+	runs      = 3
+	modelName = "big"
+
+	baseStateVersion = 8   // the release that sends all chunks through a server
+	maxCPURatio      = 0.5 // relative to that release
+	maxMemoryMiB     = 200 // for each process
+)
+
+// sample is the cost of one push or pull. cpu and peakMiB are zero for rsync.
+type sample struct {
+	took, cpu time.Duration
+	peakMiB   int
+}
+
+// method is one way to push and pull the model.
+type method struct {
+	name string
+	// run pushes snapshot to a place in the empty directory dir, and pulls the files to dir/modelName.
+	run     func(ctx context.Context, snapshot, dir string) (push, pull sample, err error)
+	samples map[string][]sample // by operation
+}
 
 func main() {
-	bin := flag.String("bin", "bin", "folder of the built programs")
-	size := flag.Int64("gib", 5, "GiB of weights")
-	where := flag.String("in", "", "folder on the disk that is measured (default: that of temporary files)")
+	bin := flag.String("bin", "bin", "directory of the binaries")
+	gib := flag.Float64("gib", 2, "GiB of weights")
+	where := flag.String("in", os.TempDir(), "directory on the disk to measure")
 	flag.Parse()
-	if err := run(*bin, *where, *size<<30); err != nil {
+	if err := run(*bin, *where, int64(*gib*(1<<30))); err != nil {
 		fmt.Fprintln(os.Stderr, "bench-model:", err)
 		os.Exit(1)
 	}
@@ -44,6 +61,18 @@ func main() {
 func run(bin, where string, size int64) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	bin, err := filepath.Abs(bin)
+	if err != nil {
+		return err
+	}
+	where, err = filepath.Abs(where)
+	if err != nil {
+		return err
+	}
+	baseBin, err := buildBase(ctx)
+	if err != nil {
+		return err
+	}
 	dir, err := os.MkdirTemp(where, "bench-model-")
 	if err != nil {
 		return err
@@ -53,141 +82,104 @@ func run(bin, where string, size int64) error {
 	if err != nil {
 		return err
 	}
-	b := &bench{size: size, dir: dir}
-	if err := b.measureBaseline(ctx, snapshot); err != nil {
-		return err
-	}
-	cluster, end, err := rig.StartTemp(ctx, bin, rig.Config{Servers: 1, Agents: 1, Devices: "none"})
+	closedPort, err := rig.FreePort()
 	if err != nil {
 		return err
 	}
-	defer end()
-	defer cluster.Agents[0].KillHost()
-	if err := b.measureLlmos(ctx, cluster, snapshot); err != nil {
-		return err
+	direct := llmosMethod("llmos", bin)
+	relayed := llmosMethod("llmos, through the server", bin, "--advertise", fmt.Sprint("127.0.0.1:", closedPort))
+	base := llmosMethod(fmt.Sprint("llmos with state version ", baseStateVersion), baseBin)
+	rsync := &method{name: "`rsync` over SSH, then `sync`", run: runRsync}
+	methods := []*method{direct, relayed, base, rsync}
+	for range runs {
+		for _, m := range methods {
+			if err := m.measure(ctx, snapshot, filepath.Join(dir, "run")); err != nil {
+				return fmt.Errorf("%s: %w", m.name, err)
+			}
+		}
 	}
-	fmt.Printf("\nMost memory: %d MiB of llmos data, %d MiB of the agent, %d MiB of the server.\n", b.clientPeakMiB, peakMemoryMiB(cluster.Agents[0].Pid()), peakMemoryMiB(cluster.Servers[0].Pid()))
-	return nil
+	printTable(methods)
+	var misses []error
+	for _, op := range operations {
+		got := direct.summary(op)
+		timeRatio := got.took.Seconds() / rsync.summary(op).took.Seconds()
+		cpuRatio := got.cpu.Seconds() / base.summary(op).cpu.Seconds()
+		fmt.Printf("%s: %.2f of the duration of rsync, %.2f of the CPU time of the earlier release\n", op, timeRatio, cpuRatio)
+		if timeRatio >= 1 {
+			misses = append(misses, fmt.Errorf("%s is not faster than rsync", op))
+		}
+		if cpuRatio > maxCPURatio {
+			misses = append(misses, fmt.Errorf("%s uses more than %.2f of the CPU time of the earlier release", op, maxCPURatio))
+		}
+		if max(got.peakMiB, relayed.summary(op).peakMiB) >= maxMemoryMiB {
+			misses = append(misses, fmt.Errorf("%s needs %d MiB or more in one process", op, maxMemoryMiB))
+		}
+	}
+	return errors.Join(misses...)
 }
 
-// writeSnapshot creates a model snapshot in the Hugging Face cache layout, in which files are
-// symlinks to blobs named by hash. The weights are BF16 values with a distribution like that of
-// trained weights.
-func writeSnapshot(repo string, size int64) (snapshot string, err error) {
-	blobs, snapshot := filepath.Join(repo, "blobs"), filepath.Join(repo, "snapshots", "0123abcd")
-	if err := errors.Join(os.MkdirAll(blobs, 0o755), os.MkdirAll(snapshot, 0o755)); err != nil {
+var operations = []string{"push", "pull"}
+
+// buildBase returns the directory of the earlier release's binary.
+func buildBase(ctx context.Context) (string, error) {
+	root, err := rig.Root()
+	if err != nil {
 		return "", err
 	}
-	random := rand.NewChaCha8([32]byte{1})
-	for i := 0; size > 0; i++ {
-		n := min(size, shardBytes)
-		size -= n
-		blob := filepath.Join(blobs, fmt.Sprintf("%064x", i))
-		if err := writeWeights(blob, n, random); err != nil {
-			return "", err
+	commit, err := rig.FindCommit(ctx, root, releases.FirstWithStateVersion(baseStateVersion).Commit)
+	if err != nil {
+		return "", err
+	}
+	return commit.BinDir(ctx, rig.BuildConfig{Name: "model", Packages: []string{"./cmd/llmos"}})
+}
+
+// measure runs the method once in the new directory dir, and verifies the pulled files.
+func (m *method) measure(ctx context.Context, snapshot, dir string) error {
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	syscall.Sync() // the previous method's deletions must not slow this method
+	push, pull, err := m.run(ctx, snapshot, dir)
+	if err != nil {
+		return err
+	}
+	if m.samples == nil {
+		m.samples = map[string][]sample{}
+	}
+	m.samples["push"] = append(m.samples["push"], push)
+	m.samples["pull"] = append(m.samples["pull"], pull)
+	_, err = timed(exec.CommandContext(ctx, "diff", "-rq", snapshot, filepath.Join(dir, modelName)))
+	return err
+}
+
+// summary returns the median times and the highest memory use of an operation.
+func (m *method) summary(op string) sample {
+	var took, cpu []time.Duration
+	peak := 0
+	for _, s := range m.samples[op] {
+		took = append(took, s.took)
+		cpu = append(cpu, s.cpu)
+		peak = max(peak, s.peakMiB)
+	}
+	slices.Sort(took)
+	slices.Sort(cpu)
+	return sample{took: took[runs/2], cpu: cpu[runs/2], peakMiB: peak}
+}
+
+func printTable(methods []*method) {
+	fmt.Println("| Operation | Method | Duration | CPU time | Peak memory |\n|---|---|--:|--:|--:|")
+	for _, op := range operations {
+		for _, m := range methods {
+			s := m.summary(op)
+			usage := "|"
+			if s.cpu > 0 {
+				usage = fmt.Sprintf("%.1f s | %d MiB", s.cpu.Seconds(), s.peakMiB)
+			}
+			fmt.Printf("| %s | %s | %.1f s | %s |\n", op, m.name, s.took.Seconds(), usage)
 		}
-		if err := os.Symlink("../../blobs/"+filepath.Base(blob), filepath.Join(snapshot, fmt.Sprintf("model-%05d.safetensors", i+1))); err != nil {
-			return "", err
-		}
 	}
-	return snapshot, nil
-}
-
-// writeWeights writes a safetensors file that contains one tensor.
-func writeWeights(path string, size int64, random *rand.ChaCha8) error {
-	numbers := size &^ 1
-	head, err := json.Marshal(map[string]any{"w": map[string]any{"dtype": "BF16", "shape": []int64{numbers / 2}, "data_offsets": []int64{0, numbers}}})
-	if err != nil {
-		return err
-	}
-	f, err := os.Create(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	_, err = f.Write(append(binary.LittleEndian.AppendUint64(nil, uint64(len(head))), head...))
-	buf := make([]byte, 1<<20)
-	normal := rand.New(random)
-	table := make([]uint16, 1<<16) // precomputed, because sampling every value would take longer than the benchmark
-	for i := range table {
-		table[i] = uint16(math.Float32bits(float32(normal.NormFloat64())*0.02) >> 16)
-	}
-	for ; numbers > 0 && err == nil; numbers -= int64(len(buf)) {
-		buf = buf[:min(int64(len(buf)), numbers)]
-		_, _ = random.Read(buf)
-		for i := 0; i < len(buf); i += 2 {
-			binary.LittleEndian.PutUint16(buf[i:], table[binary.LittleEndian.Uint16(buf[i:])])
-		}
-		_, err = f.Write(buf)
-	}
-	return errors.Join(err, f.Sync())
-}
-
-// bench holds the measurements of one run.
-type bench struct {
-	size          int64
-	dir           string
-	sums          string        // sha256sum output for the original files
-	copyTime      time.Duration // duration of cp, including the sync to disk
-	checksumTime  time.Duration
-	clientPeakMiB int // peak memory of the CLI, in MiB
-}
-
-// measureBaseline measures cp and sha256sum.
-func (b *bench) measureBaseline(ctx context.Context, snapshot string) (err error) {
-	copied := filepath.Join(b.dir, "copy")
-	if b.copyTime, err = timed(exec.CommandContext(ctx, "sh", "-c", `cp -rL "$0" "$1" && sync "$1"/*`, snapshot, copied)); err != nil {
-		return err
-	}
-	if b.checksumTime, b.sums, err = sha256sum(ctx, snapshot); err != nil {
-		return err
-	}
-	fmt.Printf("| %d GiB | took | beside `cp` and `sha256sum` |\n|---|---|---|\n", b.size>>30)
-	fmt.Printf("| `cp`, until it is on the disk | %.1f s | |\n| `sha256sum` | %.1f s | |\n", b.copyTime.Seconds(), b.checksumTime.Seconds())
-	return os.RemoveAll(copied)
-}
-
-// measureLlmos measures pushing the files to a cluster, pulling them, and reading them from a job.
-func (b *bench) measureLlmos(ctx context.Context, cluster *rig.Cluster, snapshot string) error {
-	verb := func(args ...string) (time.Duration, error) {
-		cmd := cluster.Command(ctx, args...)
-		took, err := timed(cmd)
-		if use, ok := cmd.ProcessState.SysUsage().(*syscall.Rusage); ok {
-			b.clientPeakMiB = max(b.clientPeakMiB, int(use.Maxrss>>10))
-		}
-		return took, err
-	}
-	pushed, err := verb("data", "push", snapshot, "big:v1")
-	if err != nil {
-		return err
-	}
-	b.printRow("`llmos data push`", pushed, b.copyTime+b.checksumTime)
-	pulled, err := verb("data", "pull", "big:v1", b.dir)
-	if err != nil {
-		return err
-	}
-	b.printRow("`llmos data pull`", pulled, b.copyTime+b.checksumTime)
-	if _, sums, err := sha256sum(ctx, filepath.Join(b.dir, "big")); err != nil || sums != b.sums {
-		return fmt.Errorf("other files came back: %w", errors.Join(err))
-	}
-	job := filepath.Join(b.dir, "read.yaml")
-	if err := os.WriteFile(job, []byte("name: read\ninputs: [big:v1]\ncommand: cd $LLMOS_INPUTS/big && sha256sum *\n"), 0o644); err != nil {
-		return err
-	}
-	read, err := verb("run", "--wait", job)
-	if err != nil {
-		return err
-	}
-	b.printRow("a job that sums them with `sha256sum`", read, b.checksumTime)
-	log, err := cluster.Run(ctx, "logs", "read")
-	if err != nil || !strings.Contains(log, b.sums) {
-		return fmt.Errorf("the job read other files: %w\n%s", errors.Join(err), log)
-	}
-	return nil
-}
-
-func (b *bench) printRow(what string, took, beside time.Duration) {
-	fmt.Printf("| %s | %.1f s | %.2f times as fast |\n", what, took.Seconds(), beside.Seconds()/took.Seconds())
+	fmt.Println()
 }
 
 func timed(cmd *exec.Cmd) (time.Duration, error) {
@@ -196,26 +188,4 @@ func timed(cmd *exec.Cmd) (time.Duration, error) {
 		return 0, fmt.Errorf("%s: %w: %s", cmd, err, bytes.TrimSpace(out))
 	}
 	return time.Since(began), nil
-}
-
-func sha256sum(ctx context.Context, dir string) (took time.Duration, sums string, err error) {
-	cmd := exec.CommandContext(ctx, "sh", "-c", "sha256sum *")
-	cmd.Dir = dir
-	began := time.Now()
-	out, err := cmd.Output()
-	return time.Since(began), string(out), err
-}
-
-// peakMemoryMiB returns the peak resident memory of a process, or 0 if the value is unavailable.
-func peakMemoryMiB(pid int) (mib int) {
-	f, err := os.Open(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return 0
-	}
-	defer f.Close()
-	text, _ := io.ReadAll(f)
-	if _, after, found := strings.Cut(string(text), "VmHWM:"); found {
-		_, _ = fmt.Sscan(after, &mib)
-	}
-	return mib >> 10
 }
