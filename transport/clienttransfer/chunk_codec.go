@@ -24,16 +24,13 @@ var localCodecRates = sync.OnceValue(func() codec.Rates {
 
 // chunkEncoder compresses the chunks of one worker with the codec that suits the link.
 type chunkEncoder struct {
-	selector *codec.Selector
+	selector lazySelector
 	encoder  codec.Encoder
 	buf      []byte
 }
 
 // encode returns the message for chunk i. Its data is raw itself, or is valid until the next call.
 func (e *chunkEncoder) encode(link codec.LinkStats, i int, dtype codec.DType, raw []byte) (*pb.ContentChunk, error) {
-	if e.selector == nil {
-		e.selector = codec.NewSelector(localCodecRates())
-	}
 	selected, err := e.selector.Select(link, dtype, nil, raw)
 	if err != nil {
 		return nil, fmt.Errorf("choose how to encode chunk %d: %w", i, err)
