@@ -77,7 +77,14 @@ func (m *Manifest) FileSum(file int) [sha256.Size]byte {
 // OpenFilesForWrite is like OpenForWrite, but allocates space and reuses chunks only for the selected
 // files. The handle does not sync a pending update; see BeginUpdate.
 func (s *Store) OpenFilesForWrite(ctx context.Context, m *Manifest, files FileSet) (*Content, error) {
-	return s.openForWrite(ctx, m, files, s.sharedTreeFiles(m, files), files == nil)
+	return s.openForWrite(ctx, m, files, s.sharedFilesOf(m, files), files == nil)
+}
+
+func (s *Store) sharedFilesOf(m *Manifest, files FileSet) sharedFiles {
+	if m.isSnapshot() && !s.InMemory {
+		return s.sharedSnapshotFiles(m, files)
+	}
+	return s.sharedTreeFiles(m, files)
 }
 
 // HasFiles reports whether the store has all chunks of the selected files.
@@ -127,11 +134,11 @@ func (c *Content) MissingChunksOf(files FileSet) (missing []Range) {
 
 // allocateMissingFiles allocates the selected files that an earlier fetch of other files has left
 // empty. The caller must hold Store.spaceMu.
-func (c *Content) allocateMissingFiles(files FileSet, shared map[int]bool) error {
+func (c *Content) allocateMissingFiles(files FileSet, shared map[int]string) error {
 	var empty []int
 	var need int64
 	for i, e := range c.manifest.Entries {
-		if e.Size == 0 || !files.Contains(i) || shared[i] || c.HasFiles(FileSet{i}) {
+		if e.Size == 0 || !files.Contains(i) || shared[i] != "" || c.HasFiles(FileSet{i}) {
 			continue
 		}
 		info, err := c.root.Stat(dataFileName(i))

@@ -22,6 +22,7 @@ type LocalFiles struct {
 	files       []int32       // listing index by manifest entry
 	packs       []plannedPack // by manifest entry; nil unless the content is packed
 	checksums   []Checksum    // by chunk, as computed by HashListing
+	cache       *hashCache
 	mu          sync.Mutex
 	recentPacks []cachedPack // LRU cache, most recently used last
 }
@@ -30,36 +31,26 @@ type LocalFiles struct {
 // is not nil, onRead is called with the size of each chunk that has been read. The error wraps
 // ErrUnsupportedSource or ErrSourceChanged where applicable.
 func HashListing(ctx context.Context, list *Listing, onRead func(bytes int64)) (*LocalFiles, error) {
-	return hashListing(ctx, list, false, onRead)
+	return hashListing(ctx, list, false, nil, onRead)
 }
 
 // HashEditedListing is like HashListing, for a tree that is uploaded again after small edits. A tree
 // with many files becomes small packs, of which an edit changes only one or two. A node then handles a
-// tenth as many files for each version.
-func HashEditedListing(ctx context.Context, list *Listing, onRead func(bytes int64)) (*LocalFiles, error) {
-	return hashListing(ctx, list, list.Len() > maxUnpackedEditedEntries, onRead)
+// tenth as many files for each version. If cacheDir is not empty, hashes are cached in that directory.
+func HashEditedListing(ctx context.Context, list *Listing, cacheDir string, onRead func(bytes int64)) (*LocalFiles, error) {
+	return hashListing(ctx, list, list.Len() > maxUnpackedEditedEntries, loadHashCache(cacheDir, list.rootPath), onRead)
 }
 
-func hashListing(ctx context.Context, list *Listing, smallPacks bool, onRead func(bytes int64)) (*LocalFiles, error) {
-	o := &LocalFiles{manifest: &Manifest{}, listing: list}
+func hashListing(ctx context.Context, list *Listing, smallPacks bool, cache *hashCache, onRead func(bytes int64)) (*LocalFiles, error) {
+	o := &LocalFiles{manifest: &Manifest{}, listing: list, cache: cache}
 	if smallPacks || !o.tryUnpackedManifest() {
-		if err := o.planPacks(smallPacks); err != nil {
-			return nil, err
-		}
+		o.planPacks(smallPacks)
+	}
+	if err := cache.stampFiles(ctx, o); err != nil {
+		return nil, err
 	}
 	m := o.manifest
-	err := forEachParallel(ctx, len(m.Entries), func(i int, _ []byte) error {
-		e := &m.Entries[i]
-		if e.Dir || e.Size == 0 {
-			return nil
-		}
-		in, err := o.openFile(i)
-		if err != nil {
-			return err
-		}
-		e.spans = codec.DetectLayout(in, e.Size)
-		return in.Close()
-	})
+	err := forEachParallel(ctx, len(m.Entries), func(file int, _ []byte) error { return o.detectLayout(file) })
 	if err != nil {
 		return nil, err
 	}
@@ -68,15 +59,49 @@ func hashListing(ctx context.Context, list *Listing, smallPacks bool, onRead fun
 	if err != nil {
 		return nil, err
 	}
-	for i := range list.Len() {
-		if at := list.EntryAt(i); at.Mode.IsRegular() && list.HasChanged(i) {
-			return nil, fmt.Errorf("%w: %s changed while llmos was reading it", ErrSourceChanged, list.DiskPath(i))
+	for file := range m.Entries {
+		if cache.find(file) != nil {
+			continue
+		}
+		if changed := o.findChangedPath(file); changed != "" {
+			return nil, fmt.Errorf("%w: %s changed while llmos was reading it", ErrSourceChanged, changed)
 		}
 	}
 	if err := m.finalize(sums); err != nil {
 		return nil, unsupportedSourceError("%v", err)
 	}
+	cache.save(o)
 	return o, nil
+}
+
+// detectLayout sets the spans of a manifest entry, and the size of a pack.
+func (l *LocalFiles) detectLayout(file int) error {
+	e := &l.manifest.Entries[file]
+	if e.Dir || l.packs == nil && e.Size == 0 {
+		return nil
+	}
+	if cached := l.cache.find(file); cached != nil {
+		e.Size = cached.Size
+		e.spans = cached.Spans
+		return nil
+	}
+	in, err := l.openFile(file)
+	if err != nil {
+		return err
+	}
+	if pack, isPack := in.(*VirtualTar); isPack {
+		e.Size = pack.Size()
+	}
+	e.spans = codec.DetectLayout(in, e.Size)
+	return in.Close()
+}
+
+// listedRange returns the listing entries [first, last) that a manifest entry contains.
+func (l *LocalFiles) listedRange(file int) (first, last int) {
+	if l.packs != nil {
+		return int(l.packs[file].first), int(l.packs[file].last)
+	}
+	return int(l.files[file]), int(l.files[file]) + 1
 }
 
 // tryUnpackedManifest fills the manifest with one entry per file and directory. The result is false
@@ -114,6 +139,12 @@ func (l *LocalFiles) hashChunks(ctx context.Context, onRead func(int64)) ([]Sum,
 	l.checksums = make([]Checksum, m.numChunks)
 	return sums, forEachParallel(ctx, m.numChunks, func(i int, buf []byte) error {
 		k := m.Chunk(i)
+		if cached := l.cache.find(k.File); cached != nil {
+			n := i - m.chunksOf(k.File).From
+			sums[i] = cached.Sums[n]
+			l.checksums[i] = cached.Checksums[n]
+			return nil
+		}
 		raw, err := l.readCurrentChunk(k, buf)
 		if err != nil {
 			return err
@@ -185,6 +216,7 @@ func (l *LocalFiles) ReadChunk(i int, dst []byte) ([]byte, error) {
 		clear(raw)
 	}
 	if computeChecksum(raw) != l.checksums[i] {
+		l.cache.remove() // the cache may have missed the change
 		return nil, fmt.Errorf("%w: %s has changed since its checksum was computed", ErrSourceChanged, l.changedFilePath(k))
 	}
 	return raw, nil
@@ -200,13 +232,16 @@ func (l *LocalFiles) displayPath(file int) string {
 
 // changedFilePath returns the path of the file whose modification changed chunk k.
 func (l *LocalFiles) changedFilePath(k Chunk) string {
-	if l.packs == nil {
-		return l.displayPath(k.File)
-	}
-	for i := l.packs[k.File].first; i < l.packs[k.File].last; i++ {
-		if l.listing.EntryAt(int(i)).Mode.IsRegular() && l.listing.HasChanged(int(i)) {
-			return l.listing.DiskPath(int(i))
+	return cmp.Or(l.findChangedPath(k.File), l.displayPath(k.File), "a file")
+}
+
+// findChangedPath returns the path of a file in a manifest entry that differs from the listing, or "".
+func (l *LocalFiles) findChangedPath(file int) string {
+	first, last := l.listedRange(file)
+	for i := first; i < last; i++ {
+		if l.listing.entries[i].mode.IsRegular() && l.listing.HasChanged(i) {
+			return l.listing.DiskPath(i)
 		}
 	}
-	return cmp.Or(l.displayPath(k.File), "a file")
+	return ""
 }

@@ -71,7 +71,7 @@ func TestEditOfLargeTreeChangesOnlyNearbyPacks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		files, err := HashEditedListing(t.Context(), list, nil)
+		files, err := HashEditedListing(t.Context(), list, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -34,8 +34,8 @@ func startsEditedPack(at ListingEntry, size int64) bool {
 }
 
 // planPacks divides the listing into packs. Unless small is true, the division must match packWriter,
-// so that the same files produce the same digest.
-func (l *LocalFiles) planPacks(small bool) error {
+// so that the same files produce the same digest. detectLayout sets the sizes of the packs.
+func (l *LocalFiles) planPacks(small bool) {
 	name := l.listing.EntryAt(0).Path
 	files, size, packs, limit := 0, int64(-1), []plannedPack{}, int64(smallPackBytes)
 	for i := range l.listing.Len() {
@@ -58,13 +58,8 @@ func (l *LocalFiles) planPacks(small bool) error {
 	l.packs = make([]plannedPack, 2, 2+len(packs))
 	l.packs = append(l.packs, packs...)
 	for i := range packs {
-		archive, err := l.listing.NewVirtualTar(int(packs[i].first), int(packs[i].last))
-		if err != nil {
-			return err
-		}
-		l.manifest.Entries = append(l.manifest.Entries, Entry{Path: fmt.Sprintf("%s/%06d%s", within, i+1, packSuffix), Mode: 0o644, Size: archive.Size()})
+		l.manifest.Entries = append(l.manifest.Entries, Entry{Path: fmt.Sprintf("%s/%06d%s", within, i+1, packSuffix), Mode: 0o644})
 	}
-	return nil
 }
 
 // openPack returns a reader for the pack with the given manifest index.

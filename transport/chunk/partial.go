@@ -27,7 +27,7 @@ const (
 // other content in the store already has are reused. Several handles may write concurrently. The
 // error wraps ErrNoSpace if the whole content does not fit.
 func (s *Store) OpenForWrite(ctx context.Context, m *Manifest) (*Content, error) {
-	return s.openForWrite(ctx, m, nil, s.sharedTreeFiles(m, nil), false)
+	return s.openForWrite(ctx, m, nil, s.sharedFilesOf(m, nil), false)
 }
 
 // OpenComposed is like OpenForWrite for the result of Compose. If this store has the pieces' content,
@@ -82,7 +82,7 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, wanted FileSet
 		return c, nil
 	}
 	s.mu.Unlock()
-	isFetched := func(file int) bool { return wanted.Contains(file) && !shared[file] }
+	isFetched := func(file int) bool { return wanted.Contains(file) && shared[file] == "" }
 	recycled, err := s.recycleFiles(s.updateSeries(m.digest), m, isFetched)
 	defer os.RemoveAll(recycled.dir)
 	if err != nil {
@@ -99,7 +99,7 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, wanted FileSet
 	if err := s.ensureSpace(size, need); err != nil {
 		return nil, err
 	}
-	if err := s.createPartialDir(m, needsSpace, recycled); err != nil {
+	if err := s.createPartialDir(m, shared, needsSpace, recycled); err != nil {
 		return nil, err
 	}
 	o = &contentRecord{digest: m.digest, size: size, scrubbedAt: time.Now()}
@@ -113,7 +113,7 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, wanted FileSet
 
 // createPartialDir creates the directory for new content, with the manifest and all data files. Only
 // the files that satisfy needsSpace are preallocated.
-func (s *Store) createPartialDir(m *Manifest, needsSpace func(file int) bool, recycled recycledFiles) error {
+func (s *Store) createPartialDir(m *Manifest, shared map[int]string, needsSpace func(file int) bool, recycled recycledFiles) error {
 	tmp, err := os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
 	if err != nil {
 		return err
@@ -125,6 +125,7 @@ func (s *Store) createPartialDir(m *Manifest, needsSpace func(file int) bool, re
 		}
 		return m.allocateFile(f, file)
 	}
+	linkSnapshotFiles(tmp, m, shared)
 	if err := createContentFiles(tmp, m, allocate); err != nil {
 		return err
 	}
@@ -140,13 +141,16 @@ func (s *Store) createPartialDir(m *Manifest, needsSpace func(file int) bool, re
 	return syncDir(filepath.Join(s.dir, partialDir))
 }
 
-// createContentFiles creates the data files of m in dir and calls resize on each file.
+// createContentFiles creates the missing data files of m in dir and calls resize on each new file.
 func createContentFiles(dir string, m *Manifest, resize func(f *os.File, file int) error) error {
 	for i, e := range m.Entries {
 		if e.Dir {
 			continue
 		}
 		f, err := os.OpenFile(filepath.Join(dir, dataFileName(i)), os.O_WRONLY|os.O_CREATE|os.O_EXCL, filePerm)
+		if errors.Is(err, fs.ErrExist) {
+			continue
+		}
 		if err != nil {
 			return err
 		}

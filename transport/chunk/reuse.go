@@ -210,6 +210,11 @@ func (c *Content) linkVerifiedFileTo(ctx context.Context, file int, root *os.Roo
 
 // replaceWithHardLink atomically replaces dstPath in to with a hard link to name in from.
 func replaceWithHardLink(from *os.Root, name string, to *os.Root, dstPath string) error {
+	source, _ := from.Lstat(name)
+	target, _ := to.Lstat(dstPath)
+	if os.SameFile(source, target) {
+		return nil
+	}
 	in, err := from.Open(".")
 	if err != nil {
 		return err

@@ -1,5 +1,7 @@
 package chunk
 
+import "path/filepath"
+
 // This file links the files that new content is known to share with other content. The files are not
 // verified, because every save would then read all earlier saves. The scrub, staging and the receivers of
 // a transfer verify them.
@@ -46,13 +48,13 @@ func (s *Store) sharedPieceFiles(m *Manifest, pieces []Piece) sharedFiles {
 	}
 }
 
-// find returns the files that linkSharedFiles will link. They need no space.
-func (f sharedFiles) find() (shared map[int]bool, err error) {
-	err = f(func(file int, _ *Content, _ int) bool {
+// find returns the source path of each file that linkSharedFiles will link. Those files need no space.
+func (f sharedFiles) find() (shared map[int]string, err error) {
+	err = f(func(file int, from *Content, fromFile int) bool {
 		if shared == nil {
-			shared = map[int]bool{}
+			shared = map[int]string{}
 		}
-		shared[file] = true
+		shared[file] = filepath.Join(from.store.contentDir(from.object.digest, true), dataFileName(fromFile))
 		return true
 	})
 	return shared, err

@@ -32,16 +32,7 @@ type tarMember struct {
 // directories that enclose entry first.
 func (l *Listing) NewVirtualTar(first, last int) (*VirtualTar, error) {
 	v := &VirtualTar{listing: l}
-	var entries []int
-	for i := first; i > 0; {
-		i = l.ParentIndex(i)
-		entries = append(entries, i)
-	}
-	slices.Reverse(entries)
-	for i := first; i < last; i++ {
-		entries = append(entries, i)
-	}
-	for _, i := range entries {
+	for _, i := range l.withAncestors(first, last) {
 		head, err := l.tarHeader(i)
 		if err != nil {
 			return nil, &UnsupportedFileError{l.DiskPath(i), "cannot be added to a tar archive: " + err.Error(), "rename the file"}
@@ -52,6 +43,20 @@ func (l *Listing) NewVirtualTar(first, last int) (*VirtualTar, error) {
 	v.members = append(v.members, tarMember{offset: v.size, entry: -1, headerSize: 2 * tarBlockSize})
 	v.size += 2 * tarBlockSize
 	return v, nil
+}
+
+// withAncestors returns the directories that enclose entry first, followed by the entries [first, last).
+func (l *Listing) withAncestors(first, last int) []int {
+	var entries []int
+	for i := first; i > 0; {
+		i = l.ParentIndex(i)
+		entries = append(entries, i)
+	}
+	slices.Reverse(entries)
+	for i := first; i < last; i++ {
+		entries = append(entries, i)
+	}
+	return entries
 }
 
 // tarHeader returns the encoded tar header of entry i.

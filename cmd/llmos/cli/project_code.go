@@ -14,7 +14,6 @@ import (
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
-	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 )
 
@@ -96,7 +95,7 @@ func (p *jobPreparer) uploadSnapshot(ctx context.Context, spec *pb.JobSpec, loca
 	}
 	bar := p.a.newTransferProgressBar()
 	defer bar.clear()
-	files, err := chunk.HashEditedListing(ctx, snapshot.Listing, bar.readCounter())
+	files, err := snapshot.Hash(ctx, bar.readCounter())
 	if err != nil {
 		return nil, clienttransfer.WrapPushError(dir, err)
 	}

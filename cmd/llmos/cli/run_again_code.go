@@ -11,7 +11,6 @@ import (
 	"llmos/cmd/llmos/project"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
-	"llmos/transport/chunk"
 )
 
 // warnIfCodeChanged prints a warning if an earlier job's code was uploaded from this machine, and the
@@ -53,7 +52,7 @@ func changedSnapshotDir(ctx context.Context, s *session, queue string, ref *pb.A
 	if err != nil || local.TooLarge != nil {
 		return ""
 	}
-	files, err := chunk.HashEditedListing(ctx, local.Code.Listing, func(int64) {})
+	files, err := local.Code.Hash(ctx, nil)
 	if err != nil {
 		return ""
 	}

@@ -13,6 +13,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
 )
 
 // Request selects a project.
@@ -140,7 +141,7 @@ func (p *Project) list(ctx context.Context, dir string, o Options) (*Snapshot, e
 func (s *Snapshot) has(name string) bool {
 	for i := range s.Listing.Len() {
 		e := s.Listing.EntryAt(i)
-		if at := strings.TrimPrefix(e.Path, contentName+"/"); at == name && !e.Mode.IsDir() || e.Link != "" && envspec.IsBelow(name, at) {
+		if at := strings.TrimPrefix(e.Path, chunk.SnapshotName+"/"); at == name && !e.Mode.IsDir() || e.Link != "" && envspec.IsBelow(name, at) {
 			return true
 		}
 	}
@@ -151,7 +152,7 @@ func (s *Snapshot) has(name string) bool {
 func (s *Snapshot) Names() (names []string) {
 	for i := range s.Listing.Len() {
 		if e := s.Listing.EntryAt(i); !e.Mode.IsDir() {
-			names = append(names, strings.TrimPrefix(e.Path, contentName+"/"))
+			names = append(names, strings.TrimPrefix(e.Path, chunk.SnapshotName+"/"))
 		}
 	}
 	return names
@@ -207,7 +208,7 @@ func (p *Project) buildTree() envspec.Tree {
 	add := func(s *Snapshot, dir string) {
 		for i := 0; s != nil && i < s.Listing.Len(); i++ {
 			e := s.Listing.EntryAt(i)
-			if name := path.Join(dir, strings.TrimPrefix(e.Path, contentName+"/")); e.Link != "" {
+			if name := path.Join(dir, strings.TrimPrefix(e.Path, chunk.SnapshotName+"/")); e.Link != "" {
 				t.Links[name] = e.Link
 			} else if !e.Mode.IsDir() {
 				t.Files[name] = s.Listing.DiskPath(i)

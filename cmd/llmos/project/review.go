@@ -33,7 +33,7 @@ func listedEntries(l *chunk.Listing) []chunk.ListingEntry {
 	entries := make([]chunk.ListingEntry, l.Len()-1)
 	for i := range entries {
 		entries[i] = l.EntryAt(i + 1)
-		entries[i].Path = entries[i].Path[len(contentName)+1:]
+		entries[i].Path = entries[i].Path[len(chunk.SnapshotName)+1:]
 	}
 	return entries
 }

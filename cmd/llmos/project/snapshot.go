@@ -25,9 +25,8 @@ const (
 	maxPathsInError = 5
 )
 
-// contentName is the name of a snapshot's root. It is fixed, so that the digest depends only on the
-// files.
-const contentName = "code"
+// minCachedBytes is the size below which a snapshot is always read completely.
+const minCachedBytes = 1 << 20
 
 // Snapshot is the selection of a directory's files that is uploaded with a job.
 type Snapshot struct {
@@ -42,6 +41,16 @@ type Snapshot struct {
 	emptySubmodules []string
 	lfsPointers     []string
 	warnings        []string // about git and the ignore files
+}
+
+// Hash builds the snapshot's manifest. It reads only the files that have changed since this user last
+// hashed the directory. If onRead is not nil, onRead receives the size of each read.
+func (s *Snapshot) Hash(ctx context.Context, onRead func(bytes int64)) (*chunk.LocalFiles, error) {
+	var cacheDir string
+	if dir, err := os.UserCacheDir(); err == nil && s.Bytes >= minCachedBytes {
+		cacheDir = filepath.Join(dir, "llmos", "hashes")
+	}
+	return chunk.HashEditedListing(ctx, s.Listing, cacheDir, onRead)
 }
 
 // Notices returns a message for each kind of omission that the user should know about.
@@ -121,7 +130,7 @@ func List(ctx context.Context, dir string, o Options) (*Snapshot, error) {
 
 // list sets s.Listing to the paths in dir that skip does not reject, and returns their entries.
 func (s *Snapshot) list(ctx context.Context, dir string, skip func(name string, isDir bool) bool) (entries []chunk.ListingEntry, err error) {
-	s.Listing, err = chunk.ListTree(ctx, dir, contentName, skip)
+	s.Listing, err = chunk.ListTree(ctx, dir, chunk.SnapshotName, skip)
 	if unsupported, ok := errors.AsType[*chunk.UnsupportedFileError](err); ok {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot upload the working directory: %w", unsupported).Hint("add the path to %s", IgnoreFile)
 	}

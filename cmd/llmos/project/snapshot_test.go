@@ -11,6 +11,7 @@ import (
 
 	"llmos/server/gateway/routes"
 	"llmos/transport"
+	"llmos/transport/chunk"
 )
 
 // writeTree creates files from pairs of a name and a content, in a new directory if dir is empty.
@@ -48,7 +49,7 @@ func listFiles(t *testing.T, dir string, required ...string) (files string, s *S
 	var names []string
 	for i := range s.Listing.Len() {
 		if e := s.Listing.EntryAt(i); !e.Mode.IsDir() && !strings.HasSuffix(e.Path, "ignore") {
-			names = append(names, strings.TrimPrefix(e.Path, contentName+"/"))
+			names = append(names, strings.TrimPrefix(e.Path, chunk.SnapshotName+"/"))
 		}
 	}
 	return strings.Join(names, " "), s
