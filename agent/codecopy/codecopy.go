@@ -1,6 +1,6 @@
 // Package codecopy manages a task's private working directory. Install puts a writable copy of
 // uploaded code there, and Restore adds the files of an earlier task. Scan finds the files that the
-// task has written. After the task has finished, KeepWrittenFiles deletes all other files.
+// task has written. After the task has finished, KeepWrittenFiles recycles or deletes all other files.
 package codecopy
 
 import (
@@ -42,23 +42,15 @@ func Install(taskDir, staged string, hasCheckpointDir bool) error {
 			return err
 		}
 	}
-	x := index{Files: map[string]fileState{}, Identities: map[string]fileIdentity{}}
+	x, newestChange, err := indexDir(home)
+	if err != nil {
+		return err
+	}
 	if hasCheckpointDir {
 		x.CheckpointDir = filepath.Base(exec.DefaultCheckpointDir(taskDir))
 	}
-	err := fs.WalkDir(os.DirFS(home), ".", func(name string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		info, err := d.Info()
-		if err == nil {
-			x.Files[name] = stateOf(info)
-			x.Identities[name] = identityOf(info)
-		}
-		return err
-	})
-	if err != nil {
-		return err
+	if !awaitLaterChangeTime(SpareLink(taskDir), newestChange) {
+		x.ChangedNS = nil
 	}
 	return writeIndex(taskDir, x)
 }
@@ -85,6 +77,7 @@ func KeepWrittenFiles(taskDir string) error {
 	kept := true
 	if err = errors.Join(gob.NewDecoder(f).Decode(&c.index), procfs.CheckNoMountsUnder(taskDir)); err == nil {
 		if c.root, err = os.OpenRoot(exec.HomeDir(taskDir)); err == nil {
+			_ = recycle(taskDir, c.root, &c.index) // without a spare, the next task copies its code
 			kept, err = c.cleanDir(".", maxDepth)
 			c.root.Close()
 		}

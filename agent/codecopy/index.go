@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
 	"llmos/agent/exec"
 	"llmos/proto/taskconventions"
 )
@@ -25,6 +27,7 @@ type index struct {
 	// The directory with the checkpoints that llmos stores by itself, or "".
 	CheckpointDir string
 	Identities    map[string]fileIdentity // by path; missing if an earlier release wrote the index
+	ChangedNS     map[string]int64        // change times by path; missing if the files cannot be recycled
 	KeepHidden    bool                    // a missing output may be in a hidden directory
 	Stored        []string                // further paths that llmos stores by itself, sorted
 	Interactive   bool                    // the task is a shell or notebook, and its earlier files are restored
@@ -44,6 +47,43 @@ type fileIdentity struct {
 func identityOf(info fs.FileInfo) fileIdentity {
 	stat := info.Sys().(*syscall.Stat_t)
 	return fileIdentity{uint32(stat.Mode), stat.Ino}
+}
+
+// indexDir lists a directory that no task has used yet, and also returns the newest change time.
+func indexDir(dir string) (x index, newestChangeNS int64, err error) {
+	x = index{Files: map[string]fileState{}, Identities: map[string]fileIdentity{}, ChangedNS: map[string]int64{}}
+	// Calls relative to the parent directory save the lookup of a long path for every file.
+	var add func(parent int, base, name string) error
+	add = func(parent int, base, name string) error {
+		var st unix.Stat_t
+		if err := unix.Fstatat(parent, base, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+			return &fs.PathError{Op: "stat", Path: name, Err: err}
+		}
+		x.Files[name] = fileState{st.Size, st.Mtim.Nano()}
+		x.Identities[name] = fileIdentity{st.Mode, st.Ino}
+		x.ChangedNS[name] = st.Ctim.Nano()
+		newestChangeNS = max(newestChangeNS, st.Ctim.Nano())
+		if st.Mode&unix.S_IFMT != unix.S_IFDIR {
+			return nil
+		}
+		d, err := os.Open(filepath.Join(dir, name))
+		if err != nil {
+			return err
+		}
+		defer d.Close()
+		children, err := d.Readdirnames(-1)
+		if err != nil {
+			return err
+		}
+		for _, child := range children {
+			if err := add(int(d.Fd()), child, path.Join(name, child)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	err = add(unix.AT_FDCWD, dir+"/.", ".")
+	return x, newestChangeNS, err
 }
 
 // isUnchanged reports whether a path is still as it was installed.
@@ -74,21 +114,26 @@ func containsSorted(names []string, name string) bool {
 }
 
 func readIndex(taskDir string) (x index, err error) {
-	f, err := os.Open(filepath.Join(taskDir, indexFile))
-	if err != nil {
-		return x, err
-	}
-	defer f.Close()
-	err = gob.NewDecoder(f).Decode(&x)
+	err = readGob(filepath.Join(taskDir, indexFile), &x)
 	return x, err
 }
 
-func writeIndex(taskDir string, x index) error {
-	var encoded bytes.Buffer
-	if err := gob.NewEncoder(&encoded).Encode(x); err != nil {
+func writeIndex(taskDir string, x index) error { return writeGob(filepath.Join(taskDir, indexFile), x) }
+
+func readGob(name string, value any) error {
+	f, err := os.Open(name)
+	if err != nil {
 		return err
 	}
-	name := filepath.Join(taskDir, indexFile)
+	defer f.Close()
+	return gob.NewDecoder(f).Decode(value)
+}
+
+func writeGob(name string, value any) error {
+	var encoded bytes.Buffer
+	if err := gob.NewEncoder(&encoded).Encode(value); err != nil {
+		return err
+	}
 	if err := os.WriteFile(name+".new", encoded.Bytes(), 0o600); err != nil {
 		return err
 	}

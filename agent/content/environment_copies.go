@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -47,10 +48,13 @@ type environmentCopies struct {
 	mu           sync.Mutex
 	beingCreated map[string]chan struct{} // by name; closed when the attempt has ended
 	idleBytes    int64                    // as of the last call to evict
+	// ownSparePrefix starts the names of this process's spares. A crash can damage other spares.
+	ownSparePrefix string
 }
 
 func newEnvironmentCopies(dir string) *environmentCopies {
 	c := &environmentCopies{dir: dir, beingCreated: map[string]chan struct{}{}}
+	c.ownSparePrefix = sparePrefix + rand.Text() + "-"
 	c.canOverlay = sync.OnceValue(c.probeOverlay)
 	return c
 }
@@ -120,12 +124,29 @@ func createCopy(dir string, create func(root string) (copyRecord, error)) error 
 	if err != nil {
 		return err
 	}
-	record.BootID = procfs.BootID()
-	data, err := json.Marshal(record)
-	if err = errors.Join(err, os.WriteFile(filepath.Join(dir, copyRecordName), data, 0o600)); err != nil {
+	if err := writeCopyRecord(dir, record); err != nil {
 		return err
 	}
 	return os.Rename(filepath.Join(partial, copyRootName), filepath.Join(dir, copyRootName))
+}
+
+func writeCopyRecord(dir string, record copyRecord) error {
+	record.BootID = procfs.BootID()
+	data, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(dir, copyRecordName), data, 0o600)
+}
+
+// isUsable reports whether the copy in dir is complete, and is not the spare of an earlier process.
+func (c *environmentCopies) isUsable(dir string) bool {
+	name := filepath.Base(dir)
+	if strings.HasPrefix(name, sparePrefix) && !strings.HasPrefix(name, c.ownSparePrefix) {
+		return false
+	}
+	_, err := os.Lstat(filepath.Join(dir, copyRootName))
+	return err == nil
 }
 
 // idleBudget returns how many bytes the unused copies may occupy now.
@@ -164,7 +185,8 @@ func (c *environmentCopies) evict(budget int64, keep func(checkpoint.Digest) boo
 	var trash []string
 	c.idleBytes = 0
 	for _, found := range idle {
-		if found.BootID == procfs.BootID() && c.idleBytes+found.Bytes <= budget && keep(found.Digest) {
+		isValid := found.BootID == procfs.BootID() && c.isUsable(found.dir)
+		if isValid && c.idleBytes+found.Bytes <= budget && keep(found.Digest) {
 			c.idleBytes += found.Bytes
 			continue
 		}
@@ -195,8 +217,8 @@ func hasCopyUsers(dir string) (used bool) {
 	return used || err != nil && !errors.Is(err, fs.ErrNotExist)
 }
 
-// IdleEnvironmentBytes returns the size of the unpacked environments that no task uses. The Manager
-// deletes them when tasks need the space.
+// IdleEnvironmentBytes returns the size of the unpacked environments and code that no task uses. The
+// Manager deletes them when tasks need the space.
 func (mgr *Manager) IdleEnvironmentBytes() int64 {
 	mgr.environments.mu.Lock()
 	defer mgr.environments.mu.Unlock()

@@ -39,6 +39,8 @@ type StageOptions struct {
 	Series string
 	// Share, if set, describes the shared copy of a file that must be copied. StageFiles sets the hash.
 	Share func(file int) SharedCopy
+	// Recycling, if set, supplies files that need no copy. It requires chunk hashes and a nil Files.
+	Recycling *Recycling
 }
 
 // Stage verifies content and atomically places it in the new directory dst for a task. It returns
@@ -109,14 +111,16 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 		if err := o.content.store.allocateOutsideStore(o.content.manifest.SizeOf(o.Files), ensureSpace); err != nil {
 			return err
 		}
-		if err := o.content.extractPacks(ctx, o.dir, o.UID, o.GID, o.Files.Contains, nil); err != nil {
+		if err := o.content.extractPacks(ctx, o.dir, o.StageOptions, nil); err != nil {
 			return err
 		}
 		return o.setModeAndOwner(o.dir, 0o755)
 	}
 	entries := o.content.manifest.Entries
+	recycled := make([]bool, len(entries))
 	for i, e := range entries {
 		if !e.Dir {
+			recycled[i] = o.Recycling.takeFile(o.content.manifest, i, o.entryPath(i))
 			continue
 		}
 		if err := os.Mkdir(o.entryPath(i), 0o700); err != nil {
@@ -126,7 +130,7 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 	// Links only verify their files, one file at a time on all cores.
 	isLargeCopy := func(file int) bool { return !o.link && o.Access != Shared && o.content.manifest.isLargeFile(file) }
 	err := o.content.manifest.forEachFile(ctx, isLargeCopy, func(file int) error {
-		if !o.Files.Contains(file) {
+		if !o.Files.Contains(file) || recycled[file] {
 			return nil
 		}
 		if err := o.stageFile(ctx, file); err != nil {

@@ -22,6 +22,9 @@ type packExtractor struct {
 	root     *os.Root
 	openDirs []openDir // directories on the current path, outermost first
 	buf      []byte
+
+	hasRecycledDirs bool // some directories exist before their entries are extracted
+	recordBudget    int  // memory left for the list of entries; negative once the list is incomplete
 }
 
 // openDir is a directory that is being extracted. The final mode may forbid writing, so the mode is
@@ -32,20 +35,32 @@ type openDir struct {
 	root *os.Root
 }
 
-// extractPacks extracts packed content into the existing directory dst. If include is not nil, only
-// the packs that satisfy include are extracted. If done is not nil, done is called after each
-// extracted pack.
-func (c *Content) extractPacks(ctx context.Context, dst string, uid, gid int, include func(file int) bool, done func(file int) error) (err error) {
+// extractPacks extracts the packs that o selects into the existing directory dst. If done is not nil,
+// done is called after each pack.
+func (c *Content) extractPacks(ctx context.Context, dst string, o StageOptions, done func(file int) error) (err error) {
 	top, err := os.OpenRoot(dst)
 	if err != nil {
 		return err
 	}
 	defer top.Close()
-	u := &packExtractor{name: c.manifest.Name(), uid: uid, gid: gid, root: top, buf: make([]byte, MaxSize)}
+	recycled := o.Recycling.takePacks(c.manifest, dst)
+	u := &packExtractor{name: c.manifest.Name(), uid: o.UID, gid: o.GID, root: top, buf: make([]byte, MaxSize), hasRecycledDirs: recycled != nil}
+	if o.Recycling != nil {
+		u.recordBudget = maxPartsBytes
+	}
 	defer func() { err = errors.Join(err, u.closeDirs(0)) }()
-	for i, pack := range c.readPacksAhead(include) {
-		if err := u.extractPack(ctx, tar.NewReader(pack)); err != nil {
+	for i, pack := range c.readPacksAhead(o.Files, recycled) {
+		entries := recycled[i]
+		if entries != nil {
+			err = u.completeRecycledPack(entries)
+		} else {
+			entries, err = u.extractPack(ctx, tar.NewReader(pack))
+		}
+		if err != nil {
 			return fmt.Errorf("%s: %w", c.manifest.Entries[i].Path, err)
+		}
+		if o.Recycling != nil && u.recordBudget >= 0 {
+			o.Recycling.record(c.manifest.packKey(i), entries)
 		}
 		if done != nil {
 			if err := done(i); err != nil {
@@ -58,17 +73,19 @@ func (c *Content) extractPacks(ctx context.Context, dst string, uid, gid int, in
 
 // readPacksAhead yields the index and a reader of each included pack. While the caller extracts one
 // pack, another goroutine reads and verifies the first chunk of the next pack. For the small packs of
-// a code snapshot, that chunk is the whole pack.
-func (c *Content) readPacksAhead(include func(file int) bool) iter.Seq2[int, io.Reader] {
+// a code snapshot, that chunk is the whole pack. Recycled packs are not read.
+func (c *Content) readPacksAhead(include FileSet, recycled map[int][]PartEntry) iter.Seq2[int, io.Reader] {
 	return func(yield func(int, io.Reader) bool) {
 		current, next, index := &fileReader{}, &fileReader{}, -1
 		for i, e := range c.manifest.Entries {
-			if e.Dir || include != nil && !include(i) {
+			if e.Dir || !include.Contains(i) {
 				continue
 			}
 			*next = fileReader{content: c, remaining: c.manifest.chunksOf(i), buf: next.buf}
 			var reading sync.WaitGroup
-			reading.Go(next.fill)
+			if recycled[i] == nil {
+				reading.Go(next.fill)
+			}
 			more := index < 0 || yield(index, current)
 			if reading.Wait(); !more {
 				return
@@ -81,28 +98,58 @@ func (c *Content) readPacksAhead(include func(file int) bool) iter.Seq2[int, io.
 	}
 }
 
-func (e *packExtractor) extractPack(ctx context.Context, in *tar.Reader) error {
+// extractPack extracts one pack and returns its entries.
+func (e *packExtractor) extractPack(ctx context.Context, in *tar.Reader) ([]PartEntry, error) {
+	var entries []PartEntry
 	for ctx.Err() == nil {
 		h, err := in.Next()
 		if errors.Is(err, io.EOF) {
-			return nil
+			return entries, nil
 		}
 		if errors.Is(err, tar.ErrHeader) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return fmt.Errorf("%w: invalid tar archive: %w", ErrCorrupt, err)
+			return nil, fmt.Errorf("%w: invalid tar archive: %w", ErrCorrupt, err)
 		}
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if err := e.extractEntry(h, in); err != nil {
+			return nil, fmt.Errorf("%s: %w", h.Name, err)
+		}
+		e.recordBudget -= partEntryBytes + len(h.Name) + len(h.Linkname)
+		if e.recordBudget >= 0 {
+			entries = append(entries, PartEntry{Path: h.Name, Type: h.Typeflag, Mode: h.Mode, Link: h.Linkname})
+		}
+	}
+	return nil, ctx.Err()
+}
+
+// completeRecycledPack creates the directories and links of a pack whose regular files are in place.
+func (e *packExtractor) completeRecycledPack(entries []PartEntry) error {
+	for _, entry := range entries {
+		e.recordBudget -= partEntryBytes + len(entry.Path) + len(entry.Link)
+		if entry.IsRegular() {
+			continue
+		}
+		h := &tar.Header{Name: entry.Path, Typeflag: entry.Type, Mode: entry.Mode, Linkname: entry.Link}
+		if err := e.extractEntry(h, nil); err != nil {
 			return fmt.Errorf("%s: %w", h.Name, err)
 		}
 	}
-	return ctx.Err()
+	return nil
+}
+
+func (e *packExtractor) makeDir(parent *os.Root, name string) error {
+	if e.hasRecycledDirs {
+		if info, err := parent.Lstat(name); err == nil && info.IsDir() {
+			return nil
+		}
+	}
+	return parent.Mkdir(name, 0o700)
 }
 
 // extractEntry creates a file, directory or symbolic link. Paths and link targets outside the
 // content are rejected. No path can traverse a link, because entries are created only in
-// directories that the extractor created and still has open.
+// directories that the extractor created or checked, and still has open.
 func (e *packExtractor) extractEntry(h *tar.Header, in io.Reader) error {
 	at := strings.TrimSuffix(h.Name, "/")
 	isDir := h.Typeflag == tar.TypeDir
@@ -124,7 +171,7 @@ func (e *packExtractor) extractEntry(h *tar.Header, in io.Reader) error {
 	}
 	name := path.Base(at)
 	if isDir {
-		if err := above.Mkdir(name, 0o700); err != nil {
+		if err := e.makeDir(above, name); err != nil {
 			return err
 		}
 		root, err := above.OpenRoot(name)
