@@ -24,6 +24,7 @@ type BuildConfig struct {
 	Version  string            // version that the binaries report; defaults to the short commit hash
 	Overlay  map[string]string // files to overlay: path relative to the tree's root to source path
 	Packages []string
+	Env      []string // additional environment variables of the build
 }
 
 // FindCommit resolves a git revision in the repository at root.
@@ -119,6 +120,7 @@ func Build(ctx context.Context, tree, dir string, r BuildConfig) error {
 		"-overlay", list.Name(), "-o", dir + "/"}, r.Packages...)
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = tree
+	cmd.Env = append(cmd.Environ(), r.Env...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the programs of %s: %w: %s", tree, err, out)
 	}

@@ -1,13 +1,8 @@
 package upgrade
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
-	"errors"
 	"os"
-	"path/filepath"
-	"runtime"
 	"testing"
 
 	"llmos/fsm"
@@ -45,47 +40,9 @@ func needsStateVersionRaise(r release) bool { return r.StateVersion < fsm.StateV
 // buildRelease returns the directory that contains the release's binaries. The binaries are cached between runs.
 func buildRelease(ctx context.Context, t *testing.T, r release) (binaryPath string) {
 	t.Helper()
-	root, err := rig.Root()
-	if err != nil {
-		t.Fatal(err)
-	}
-	commit, err := rig.FindCommit(ctx, root, r.Commit)
-	if err != nil {
-		t.Fatal(err)
-	}
-	const replay = "test/upgrade/replay/main.go"
-	added := map[string]string{replay: filepath.Join(root, replay)}
-	if r.ShimDir != "" {
-		added[filepath.Join(r.ShimDir, runtime.GOARCH+".gz")] = buildShim(ctx, t, commit)
-	}
-	bin, err := commit.BinDir(ctx, rig.BuildConfig{Name: "upgrade", Overlay: added,
-		Packages: []string{"./cmd/llmos", "./deploy/jobs/charlm", "./test/upgrade/replay"}})
+	bin, err := rig.ReleaseBinDir(ctx, r)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return bin
-}
-
-// buildShim builds and compresses a commit's shim as agent/shimbinary/build does, and returns the file's path.
-func buildShim(ctx context.Context, t *testing.T, commit rig.Commit) (binaryPath string) {
-	t.Helper()
-	cgo := os.Getenv("CGO_ENABLED")
-	t.Setenv("CGO_ENABLED", "0")
-	defer t.Setenv("CGO_ENABLED", cgo)
-	bin, err := commit.BinDir(ctx, rig.BuildConfig{Name: "shim", Packages: []string{"./cmd/shim"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	shim, err := os.ReadFile(filepath.Join(bin, "shim"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var compressed bytes.Buffer
-	w := gzip.NewWriter(&compressed)
-	_, err = w.Write(shim)
-	file := filepath.Join(t.TempDir(), "shim.gz")
-	if err := errors.Join(err, w.Close(), os.WriteFile(file, compressed.Bytes(), 0o644)); err != nil {
-		t.Fatal(err)
-	}
-	return file
 }

@@ -1,7 +1,8 @@
 // Command code measures how quickly a job starts after a one-line edit of a large project that the
 // nodes do not share, how many bytes the CLI sends, and how much memory the CLI uses.
 //
-// The command fails if a median exceeds its limit. Run it with `make bench-code`.
+// The command alternates between this build and release dbb52112. It fails if the ratio of the
+// median times, the bytes or the memory exceed their limits. Run it with `make bench-code`.
 package main
 
 import (
@@ -22,6 +23,7 @@ import (
 	"syscall"
 	"time"
 
+	"llmos/test/releases"
 	"llmos/test/rig"
 )
 
@@ -29,11 +31,16 @@ const (
 	fileCount   = 5000
 	fileBytes   = 40_000 // random, so that compression saves nothing
 	filesPerDir = 50
-	edits       = 7
+	edits       = 3
+	// editTime is the pause before each submission, in which the cluster cleans up after the previous job.
+	editTime = time.Second
 
-	maxStart       = 2 * time.Second
-	maxSentBytes   = 1_000_000
-	maxMemoryBytes = 100 << 20
+	baseStateVersion = 8 // selects the release to compare with
+
+	maxStartRatio    = 0.25
+	targetStartRatio = 0.1
+	maxSentBytes     = 1_000_000
+	maxMemoryBytes   = 100 << 20
 )
 
 func main() {
@@ -55,45 +62,97 @@ func (s sample) String() string {
 	return fmt.Sprintf("started after %.2f s, sent %.2f MB, CLI memory %d MiB", s.start.Seconds(), float64(s.sent)/1e6, s.memory>>20)
 }
 
+// contender is one build of llmos with its cluster.
+type contender struct {
+	name, bin string
+	cluster   *rig.Cluster
+	relay     *relay
+	edits     []sample
+}
+
+func (c *contender) medians() sample {
+	median := func(value func(sample) int64) int64 {
+		var values []int64
+		for _, s := range c.edits {
+			values = append(values, value(s))
+		}
+		slices.Sort(values)
+		return values[len(values)/2]
+	}
+	return sample{
+		start:  time.Duration(median(func(s sample) int64 { return int64(s.start) })),
+		sent:   median(func(s sample) int64 { return s.sent }),
+		memory: median(func(s sample) int64 { return s.memory }),
+	}
+}
+
 func run(bin string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	cluster, end, err := rig.StartTemp(ctx, bin, rig.Config{Servers: 1, Agents: 2, Devices: "none"})
+	release := releases.FirstWithStateVersion(baseStateVersion)
+	baseBin, err := rig.ReleaseBinDir(ctx, release)
 	if err != nil {
 		return err
 	}
-	defer end()
-	dir := filepath.Join(cluster.Dir, "project")
+	base := &contender{name: release.Commit, bin: baseBin}
+	current := &contender{name: "current", bin: bin}
+	contenders := []*contender{base, current}
+	for _, c := range contenders {
+		cluster, end, err := rig.StartTemp(ctx, c.bin, rig.Config{Servers: 1, Agents: 2, Devices: "none"})
+		if err != nil {
+			return err
+		}
+		defer end()
+		c.cluster = cluster
+		c.relay, err = startRelay(cluster.ServerAddrs())
+		if err != nil {
+			return err
+		}
+		defer c.relay.Close()
+	}
+	if err := measure(ctx, filepath.Join(current.cluster.Dir, "project"), contenders); err != nil {
+		return err
+	}
+	for _, c := range contenders {
+		fmt.Printf("%-8s median:       %v\n", c.name, c.medians())
+	}
+	s := current.medians()
+	ratio := s.start.Seconds() / base.medians().start.Seconds()
+	fmt.Printf("ratio of the times: %.2f (limit %.2f, target %.2f)\n", ratio, maxStartRatio, targetStartRatio)
+	switch {
+	case ratio > maxStartRatio:
+		return errors.New("the ratio exceeds its limit")
+	case s.sent > maxSentBytes:
+		return fmt.Errorf("the CLI sent more than %d bytes", maxSentBytes)
+	case s.memory > maxMemoryBytes:
+		return fmt.Errorf("the CLI used more than %d MiB of memory", maxMemoryBytes>>20)
+	}
+	return nil
+}
+
+// measure creates a project in dir, and submits each of its versions to every contender.
+func measure(ctx context.Context, dir string, contenders []*contender) error {
 	if err := writeProject(dir); err != nil {
 		return err
 	}
-	relay, err := startRelay(cluster.ServerAddrs())
-	if err != nil {
-		return err
-	}
-	defer relay.Close()
-	var starts, sent, memory []int64
 	for edit := range edits + 1 {
 		if err := os.WriteFile(filepath.Join(dir, "main.sh"), fmt.Appendf(nil, "date +%%s%%N # edit %d\n", edit), 0o644); err != nil {
 			return err
 		}
-		syscall.Sync() // the writes of the previous job must not delay this job
-		s, err := submit(ctx, cluster, dir, relay)
-		if err != nil {
-			return err
+		for _, c := range contenders {
+			time.Sleep(editTime)
+			syscall.Sync() // the writes of the previous job must not delay this job
+			s, err := submit(ctx, c.cluster, dir, c.relay)
+			if err != nil {
+				return fmt.Errorf("%s: %w", c.name, err)
+			}
+			if edit == 0 {
+				fmt.Printf("%-8s first upload: %v\n", c.name, s)
+				continue
+			}
+			fmt.Printf("%-8s edit %d:       %v\n", c.name, edit, s)
+			c.edits = append(c.edits, s)
 		}
-		if edit == 0 {
-			fmt.Println("first upload:", s)
-			continue
-		}
-		fmt.Printf("edit %d:       %v\n", edit, s)
-		starts, sent, memory = append(starts, int64(s.start)), append(sent, s.sent), append(memory, s.memory)
-	}
-	median := func(values []int64) int64 { slices.Sort(values); return values[len(values)/2] }
-	s := sample{time.Duration(median(starts)), median(sent), median(memory)}
-	fmt.Println("median:      ", s)
-	if s.start > maxStart || s.sent > maxSentBytes || s.memory > maxMemoryBytes {
-		return fmt.Errorf("a median exceeds its limit: %v", sample{maxStart, maxSentBytes, maxMemoryBytes})
 	}
 	return nil
 }
@@ -115,7 +174,9 @@ func submit(ctx context.Context, cluster *rig.Cluster, dir string, r *relay) (sa
 	cmd := cluster.Command(ctx, "run", "--server", r.Addr().String(), "--follow", "--", "sh", "main.sh")
 	var stderr strings.Builder
 	// The CLI takes the path of its working directory from PWD. For an agent, this path has other content.
-	cmd.Dir, cmd.Env, cmd.Stderr = dir, append(cmd.Env, "PWD=/proc/self/cwd"), &stderr
+	cmd.Env = append(cmd.Env, "PWD=/proc/self/cwd", "XDG_CACHE_HOME="+filepath.Join(cluster.Dir, "cache"))
+	cmd.Dir = dir
+	cmd.Stderr = &stderr
 	before, begin := r.sent.Load(), time.Now()
 	out, err := cmd.Output()
 	if err != nil {
