@@ -9,6 +9,10 @@ import (
 // Encoder encodes chunks. An Encoder reuses its buffers between calls and is not safe for
 // concurrent use. The zero value is ready to use.
 type Encoder struct {
+	// SparseBlocks allows EncodeDelta a format that releases before state version 9 cannot decode.
+	SparseBlocks bool
+
+	sparse         sparseEncoder
 	zstd           *zstd.Encoder
 	sample         planeSample
 	planes         bytePlanes
@@ -85,13 +89,20 @@ func (e *Encoder) encodeSampleWithoutBase(t DType, src []byte) ([]byte, error) {
 // appendBlocks encodes src block by block and appends any trailing partial element unchanged.
 func (e *Encoder) appendBlocks(dst []byte, c Codec, t DType, base, src []byte) []byte {
 	size := blockSize(t.Width())
+	mayBeSparse := e.SparseBlocks && base != nil && isSparseUpdate(t, base, src)
 	for len(src) >= t.Width() {
 		n := min(size, len(src)-len(src)%t.Width())
 		var b []byte
 		if base != nil {
 			b, base = base[:n], base[n:]
 		}
-		dst = e.appendBlock(dst, c, t, b, src[:n])
+		isSparse := false
+		if mayBeSparse {
+			dst, isSparse = e.sparse.appendBlock(dst, t.Width(), b, src[:n])
+		}
+		if !isSparse {
+			dst = e.appendBlock(dst, c, t, b, src[:n])
+		}
 		src = src[n:]
 	}
 	return append(dst, src...)

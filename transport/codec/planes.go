@@ -196,6 +196,9 @@ func (e *Encoder) appendPlane(dst, plane []byte, c Codec, low int) ([]byte, byte
 func (d *Decoder) decodeBlock(dst []byte, t DType, base, src []byte) ([]byte, error) {
 	width := t.Width()
 	n := len(dst) / width
+	if base != nil && len(src) > 0 && src[0] == blockSparse {
+		return decodeSparseBlock(dst, width, base, src)
+	}
 	if len(src) < width {
 		return nil, fmt.Errorf("truncated block header: %w", ErrCorrupt)
 	}

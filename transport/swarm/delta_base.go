@@ -98,11 +98,11 @@ func stripRootName(path string) string {
 
 // readBaseChunk reads the base chunk for chunk i, reusing dst. The result is nil if there is no
 // base chunk or the base chunk cannot be read.
-func (b *deltaBase) readBaseChunk(i int, dst []byte) []byte {
+func (b *deltaBase) readBaseChunk(i int, dst []byte, read func(*chunk.Content, int, []byte) ([]byte, error)) []byte {
 	if b == nil || b.baseChunkIndex[i] < 0 {
 		return nil
 	}
-	out, err := b.ReadChunk(int(b.baseChunkIndex[i]), dst)
+	out, err := read(b.Content, int(b.baseChunkIndex[i]), dst)
 	if err != nil {
 		return nil
 	}

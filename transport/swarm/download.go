@@ -61,6 +61,7 @@ func (f *activeFetch) dial(ctx context.Context, source Source, stripe bool) (in 
 	hello := &pb.BulkHello{Ticket: f.request.Ticket, Background: !f.foreground.Load(), HeaderTags: !f.fullTags, ControlTags: true, AcceptsStripes: !stripe, Stripe: stripe}
 	if base := f.request.Base; base != (chunk.Digest{}) {
 		hello.BaseSha256 = base[:]
+		hello.SparseDeltas = true
 	}
 	f.mu.Unlock()
 	conn, err := f.swarm.dialSource(ctx, source, hello)

@@ -46,7 +46,7 @@ func (e *frameEncoder) buildChunkFrame(i int) (*frame, error) {
 	if err == nil && hasBase {
 		scratch := getBuffer(k.Size)
 		defer putBuffer(scratch)
-		old = o.base.readBaseChunk(i, scratch)
+		old = o.base.readBaseChunk(i, scratch, (*chunk.Content).ReadChunk)
 	}
 	if err == nil && !selected {
 		h.codec, err = o.selector.selectCodec(k.DType, old, raw)

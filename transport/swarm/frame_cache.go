@@ -52,6 +52,8 @@ type frameKey struct {
 	base    chunk.Digest // digest of the delta base, or zero
 	// headerTag is true if the frame has a header tag. In a lookup, the receiver accepts such a frame.
 	headerTag bool
+	// sparse is true for a delta that may have sparse blocks, and for a receiver that decodes them.
+	sparse bool
 }
 
 // frame is an encoded and sealed chunk, ready to send. A frame is immutable and reference counted;
@@ -83,6 +85,8 @@ func newFrame(key frameKey, h frameHeader, base chunk.Digest, bytes []byte) *fra
 	f.headerTag = h.integrity.hasHeaderTag()
 	if h.codec == codec.Delta {
 		f.base = base
+	} else {
+		f.sparse = false
 	}
 	f.refs.Store(1)
 	return f
@@ -144,7 +148,9 @@ func (c *frameCache) usableFrameLocked(key frameKey, base chunk.Digest) *frame {
 // elementLocked looks up a delta frame against base, then a non-delta frame, then a frame with a
 // header tag if key accepts one. c.mu must be held.
 func (c *frameCache) elementLocked(key frameKey, base chunk.Digest) *list.Element {
-	delta, full := key, key
+	delta := key
+	key.sparse = false
+	full := key
 	delta.base, delta.headerTag = base, false
 	full.base, full.headerTag = chunk.Digest{}, false
 	key.base = chunk.Digest{}

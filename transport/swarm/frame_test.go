@@ -166,3 +166,14 @@ func TestCachedWholeChunkDoesNotReplaceDelta(t *testing.T) {
 		}
 	}
 }
+
+func TestSparseDeltaIsNotRelayedToOlderReceiver(t *testing.T) {
+	c := newFrameCache(1 << 20)
+	base := chunk.Digest{1}
+	c.put(newFrame(frameKey{sparse: true}, frameHeader{codec: codec.Delta}, base, getBuffer(100)))
+	for _, decodesSparse := range []bool{false, true} {
+		if got := c.has(frameKey{sparse: decodesSparse}, base); got != decodesSparse {
+			t.Errorf("has() = %t for a receiver with sparse_deltas = %t", got, decodesSparse)
+		}
+	}
+}

@@ -95,7 +95,7 @@ func (f *activeFetch) processChunk(dec *codec.Decoder, a receivedChunk) {
 		a.conn.cancel(err) // the chunk index is unreliable, so reconnect and repeat all pending requests
 		return
 	}
-	key := frameKey{content: f.digest, key: a.conn.grant.key, index: a.header.index}
+	key := frameKey{content: f.digest, key: a.conn.grant.key, index: a.header.index, sparse: true}
 	frame := newFrame(key, a.header, baseDigest, a.frame)
 	defer frame.release()
 	if a.conn.welcome.GetBase() {
@@ -134,20 +134,34 @@ func (f *activeFetch) decodeAndWrite(dec *codec.Decoder, h frameHeader, body []b
 	raw := getBuffer(h.size)[:h.size]
 	defer putBuffer(raw)
 	t := f.manifest.Chunk(h.index).DType
-	var err error
 	if h.codec == codec.Delta {
-		if old := f.base.readBaseChunk(h.index, raw); old == nil {
-			err = errBaseUnreadable
-		} else {
-			err = dec.DecodeDelta(raw, t, old, body)
-		}
-	} else {
-		err = dec.Decode(raw, h.codec, t, body)
+		return f.applyDelta(dec, h, body, raw)
 	}
-	if err != nil {
+	if err := dec.Decode(raw, h.codec, t, body); err != nil {
 		return err
 	}
 	return f.content.WriteChunkWithChecksum(h.index, raw, h.chunkChecksum())
+}
+
+// applyDelta decodes a delta into raw and writes the chunk. The store verifies the result, so the base is
+// verified only to find the cause of a failure.
+func (f *activeFetch) applyDelta(dec *codec.Decoder, h frameHeader, body, raw []byte) error {
+	read := (*chunk.Content).ReadChunkUnverified
+	if !f.manifest.HasChunkHashes() {
+		read = (*chunk.Content).ReadChunk
+	}
+	old := f.base.readBaseChunk(h.index, raw, read)
+	if old == nil {
+		return errBaseUnreadable
+	}
+	err := dec.DecodeDelta(raw, f.manifest.Chunk(h.index).DType, old, body)
+	if err == nil {
+		err = f.content.WriteChunkWithChecksum(h.index, raw, h.chunkChecksum())
+	}
+	if err != nil && f.base.readBaseChunk(h.index, raw, (*chunk.Content).ReadChunk) == nil {
+		return errBaseUnreadable
+	}
+	return err
 }
 
 // claimReceivedChunk marks the chunk of a verified frame as received. The result is false for a

@@ -35,6 +35,7 @@ type uploadConn struct {
 	content         *chunk.Content
 	manifest        []byte     // encoded manifest; nil for a stripe
 	base            *deltaBase // nil if deltas are not used
+	sparseDeltas    bool       // the receiver can decode sparse blocks
 	background      bool
 	headerTags      bool          // the transfer is unencrypted, and the receiver accepts header tags
 	controlTags     bool          // the receiver supports authenticated control frames
@@ -58,6 +59,7 @@ func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, hello *pb.BulkHel
 	o := &uploadConn{swarm: s, grant: p, content: c, background: hello.Background, changed: newBroadcastSignal(),
 		headerTags:      hello.HeaderTags && !p.sealer.encrypts() && c.Manifest().HasChunkHashes(),
 		controlTags:     hello.ControlTags,
+		sparseDeltas:    hello.SparseDeltas,
 		mayOfferStripes: hello.AcceptsStripes && !hello.Background && s.PeerBytesPerSecond == 0}
 	if !hello.Stripe {
 		o.manifest = c.Manifest().Encode()
@@ -239,13 +241,14 @@ func (c *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
 var ErrContentUnavailable = errors.New("the source node cannot provide the complete content")
 
 func (c *uploadConn) frameKeyFor(i int) frameKey {
-	return frameKey{content: c.grant.content, key: c.grant.key, index: i, headerTag: c.headerTags}
+	return frameKey{content: c.grant.content, key: c.grant.key, index: i, headerTag: c.headerTags, sparse: c.sparseDeltas}
 }
 
 // encodeLoop builds a frame for each requested chunk and sends the frame to ready. A nil frame
 // signals ErrContentUnavailable.
 func (c *uploadConn) encodeLoop(ctx context.Context, ready chan<- *frame) error {
 	enc := &frameEncoder{upload: c}
+	enc.codec.SparseBlocks = c.sparseDeltas
 	for {
 		i, err := c.nextAvailableChunk(ctx)
 		if errors.Is(err, ErrContentUnavailable) {

@@ -203,7 +203,9 @@ type BulkHello struct {
 	// If true, this is such an additional connection.
 	Stripe bool `protobuf:"varint,6,opt,name=stripe,proto3" json:"stripe,omitempty"`
 	// If true, the receiver supports authenticated control frames, such as chunk requests.
-	ControlTags   bool `protobuf:"varint,7,opt,name=control_tags,json=controlTags,proto3" json:"control_tags,omitempty"`
+	ControlTags bool `protobuf:"varint,7,opt,name=control_tags,json=controlTags,proto3" json:"control_tags,omitempty"`
+	// If true, the receiver can decode deltas that list only the changed elements.
+	SparseDeltas  bool `protobuf:"varint,8,opt,name=sparse_deltas,json=sparseDeltas,proto3" json:"sparse_deltas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -283,6 +285,13 @@ func (x *BulkHello) GetStripe() bool {
 func (x *BulkHello) GetControlTags() bool {
 	if x != nil {
 		return x.ControlTags
+	}
+	return false
+}
+
+func (x *BulkHello) GetSparseDeltas() bool {
+	if x != nil {
+		return x.SparseDeltas
 	}
 	return false
 }
@@ -867,7 +876,7 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"\fSignedTicket\x12\x16\n" +
 	"\x06ticket\x18\x01 \x01(\fR\x06ticket\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12'\n" +
-	"\x0fcertificate_der\x18\x03 \x01(\fR\x0ecertificateDer\"\x81\x02\n" +
+	"\x0fcertificate_der\x18\x03 \x01(\fR\x0ecertificateDer\"\xa6\x02\n" +
 	"\tBulkHello\x12.\n" +
 	"\x06ticket\x18\x01 \x01(\v2\x16.llmos.v1.SignedTicketR\x06ticket\x12\x1f\n" +
 	"\vbase_sha256\x18\x02 \x01(\fR\n" +
@@ -879,7 +888,8 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"headerTags\x12'\n" +
 	"\x0faccepts_stripes\x18\x05 \x01(\bR\x0eacceptsStripes\x12\x16\n" +
 	"\x06stripe\x18\x06 \x01(\bR\x06stripe\x12!\n" +
-	"\fcontrol_tags\x18\a \x01(\bR\vcontrolTags\"\x8a\x01\n" +
+	"\fcontrol_tags\x18\a \x01(\bR\vcontrolTags\x12#\n" +
+	"\rsparse_deltas\x18\b \x01(\bR\fsparseDeltas\"\x8a\x01\n" +
 	"\vBulkWelcome\x12%\n" +
 	"\x0emanifest_bytes\x18\x01 \x01(\x03R\rmanifestBytes\x12\x12\n" +
 	"\x04base\x18\x02 \x01(\bR\x04base\x12\x1d\n" +
