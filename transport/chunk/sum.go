@@ -2,6 +2,8 @@ package chunk
 
 import (
 	"crypto/sha256"
+	"slices"
+	"sync"
 
 	"lukechampine.com/blake3"
 )
@@ -24,5 +26,22 @@ func (v manifestVersion) hashChunk(raw []byte) Sum {
 	if v == manifestV2 {
 		return sha256.Sum256(raw)
 	}
-	return blake3.Sum256(raw)
+	if len(raw) <= serialHashBytes {
+		return blake3.Sum256(raw)
+	}
+	h := hasherPool.Get().(*blake3.Hasher)
+	defer hasherPool.Put(h)
+	h.Reset()
+	for piece := range slices.Chunk(raw, serialHashBytes) {
+		_, _ = h.Write(piece) // cannot fail
+	}
+	var sum Sum
+	h.Sum(sum[:0])
+	return sum
 }
+
+// serialHashBytes is the longest input that the library hashes on the calling goroutine. The library
+// spreads longer input over all cores, which would defeat the limits on workers.
+const serialHashBytes = 64 << 10
+
+var hasherPool = sync.Pool{New: func() any { return blake3.New(len(Sum{}), nil) }}
