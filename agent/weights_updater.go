@@ -21,6 +21,10 @@ import (
 const (
 	minWeightsRetryDelay = time.Second
 	maxWeightsRetryDelay = time.Minute
+	// A sync of the weights blocks the small writes with which the node's other replicas switch versions.
+	// The sync therefore starts syncDelayAfterLoad after the load, or maxSyncDelay after the staging.
+	syncDelayAfterLoad = 3 * time.Second
+	maxSyncDelay       = 30 * time.Second
 )
 
 // weightsUpdater stages and loads the weights of one task, in its own goroutine.
@@ -36,6 +40,7 @@ type weightsUpdater struct {
 
 	state         weights.State
 	persistStaged func() error // syncs the most recently staged version; nil if that is done
+	syncDue       <-chan time.Time
 }
 
 // weightsEvent carries the state of a task's weights. If failure is set, the engine must not serve any more.
@@ -111,6 +116,11 @@ func (u *weightsUpdater) run(ctx context.Context) {
 			return
 		case <-u.changed:
 		case <-retry:
+		case <-u.syncDue:
+			if !u.persist() {
+				return
+			}
+			continue
 		}
 		desired := u.desired.Load()
 		if u.state.Conflicts(desired.Next.GetVersion()) {
@@ -121,8 +131,7 @@ func (u *weightsUpdater) run(ctx context.Context) {
 		if v := desired.Target.Version; u.state.MustLoad(v) && !u.load(ctx, v) {
 			return
 		}
-		awaitsLoad := u.state.Staged != 0 && u.state.Staged == desired.Next.GetVersion().GetSerial()
-		if !awaitsLoad && !u.persist() {
+		if u.state.MustStage(desired.Next.GetVersion()) && !u.persist() {
 			return
 		}
 		err := u.stage(ctx, desired)
@@ -183,6 +192,7 @@ func (u *weightsUpdater) stage(ctx context.Context, desired *pb.AssignedWeights)
 			if hasChanged {
 				u.signalChange() // for the caller's loop
 			}
+			u.syncDue = time.After(maxSyncDelay)
 			return u.recordStaged(serial, err, stagingCtx.Err() != nil)
 		}
 	}
@@ -227,6 +237,7 @@ func (u *weightsUpdater) load(ctx context.Context, v *pb.WeightVersion) bool {
 	}
 	resumeProbes()
 	u.state.FinishLoad(v)
+	u.syncDue = time.After(syncDelayAfterLoad)
 	u.report("")
 	if err := u.dir.RemoveExcept(serial); err != nil {
 		u.warn("failed to remove old weights", "task", u.assignment.Task.Id, "error", err)

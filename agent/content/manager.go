@@ -313,6 +313,9 @@ func (mgr *Manager) fetchMissingHoldings(ctx context.Context) (next time.Time) {
 		if !wanted || mgr.reconcileHolding(holding, d) {
 			continue
 		}
+		if mgr.Store.IsUpdating(d) { // a replica's updater will sync and report the content
+			wait.until = mgr.now().Add(minFetchRetryDelay)
+		}
 		if mgr.now().Before(wait.until) {
 			next = earliestNonzero(next, wait.until)
 			continue

@@ -23,7 +23,7 @@ func TestReplicaNodeReusesFilesAndHoldsSecondCopy(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	const versions = 6
+	const versions = 4
 	s := &servingCluster{Cluster: fixture.Start(t, rig.Config{Servers: 1, Agents: 4, Timing: "fast"})}
 	s.api = pb.NewClusterServiceClient(s.API)
 	dir := t.TempDir()

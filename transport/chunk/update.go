@@ -45,6 +45,9 @@ func (s *Store) releaseUpdate(d Digest, u *pendingUpdate) {
 	}
 }
 
+// IsUpdating reports whether d is a pending update.
+func (s *Store) IsUpdating(d Digest) bool { return s.updateSeries(d) != "" }
+
 // updateSeries returns the series of which d is a pending update, or "".
 func (s *Store) updateSeries(d Digest) string {
 	s.mu.Lock()
