@@ -183,8 +183,8 @@ func (s *Store) Unpin(d Digest) {
 }
 
 // RemoveIfUnpinned removes content unless the content is pinned. Open content is removed when the
-// last handle is closed. A version of a series stays evictable for retiredRetention, so that the next
-// version can reuse its files.
+// last handle is closed. The last removed version of a series stays evictable for retiredRetention, so
+// that the next version can reuse its files.
 func (s *Store) RemoveIfUnpinned(d Digest) {
 	s.mu.Lock()
 	o := s.objects[d]
@@ -195,6 +195,9 @@ func (s *Store) RemoveIfUnpinned(d Digest) {
 	if o.series != "" && o.complete {
 		o.retiredAt = time.Now()
 		s.mu.Unlock()
+		s.evictMatching(func(other *contentRecord) bool {
+			return other != o && other.series == o.series && !other.retiredAt.IsZero()
+		})
 		return
 	}
 	o.removed = true

@@ -147,9 +147,15 @@ func TestUpdateOverwritesOnlyUnusedFiles(test *testing.T) {
 
 func TestRetiredVersionExpires(test *testing.T) {
 	t := newUpdateTest(test)
-	v := t.receive(randomBytes(1, 2<<20))
+	older := t.receive(randomBytes(1, 3<<20))
+	older.release()
+	t.store.RemoveIfUnpinned(older.digest)
+	v := t.receive(randomBytes(2, 2<<20))
 	v.release()
 	t.store.RemoveIfUnpinned(v.digest)
+	if t.store.Has(older.digest) {
+		t.Error("the store has two retired versions, want one")
+	}
 	o := t.store.objects[v.digest]
 	o.retiredAt = o.retiredAt.Add(-2 * retiredRetention)
 	t.store.EvictIfDiskLow()
