@@ -148,12 +148,10 @@ func (m LinkMonitor) Run(ctx context.Context) {
 				continue
 			}
 			if to, ok := m.Rates.nextPeerToProbe(m.otherAgents()); ok {
-				m.Log.Debug("bandwidth probe started", "node", to.ID)
 				rate, err := m.measureBandwidth(ctx, to)
 				if err != nil {
-					m.Log.Debug("bandwidth probe failed", "node", to.ID, "error", err)
+					m.Log.Debug("failed to measure the bandwidth to a node", "node", to.ID, "error", err)
 				} else {
-					m.Log.Debug("bandwidth probe finished", "node", to.ID, "bytes_per_second", rate)
 					m.Rates.recordRate(to.ID, rate, true)
 				}
 			}

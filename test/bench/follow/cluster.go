@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -54,7 +53,7 @@ func startCluster(ctx context.Context, bin string, m model) (c *cluster, err err
 	}
 	c = &cluster{}
 	c.Cluster, c.close, err = rig.StartTemp(ctx, bin, rig.Config{Servers: 1, Agents: 1 + replicas, NoSharedDir: true, Devices: "1xH100-80GB",
-		AgentArgs: func(int) []string { return []string{"--user", "nobody", "--log-level", "debug"} },
+		AgentArgs: func(int) []string { return []string{"--user", "nobody", "--no-gossip"} }, // without gossip, agents send no bandwidth probes
 		Host: func(kind string, i int) ([]string, string) {
 			return wires.CommandPrefix(hostName(kind, i)), hosts[slices.IndexFunc(hosts, func(h wires.Host) bool { return h.Name == hostName(kind, i) })].IP
 		}})
@@ -136,18 +135,6 @@ func (c *cluster) writeModel(m model) error {
 	return nil
 }
 
-// errProbed means that the byte counters include a bandwidth probe of up to 25 MB.
-var errProbed = errors.New("an agent measured its bandwidth during the update")
-
-// countProbeEvents returns how often the agents have logged the start or the end of a bandwidth probe.
-func (c *cluster) countProbeEvents() (n int) {
-	for _, agent := range c.Agents {
-		log, _ := os.ReadFile(agent.LogFile) // without a log, no measurement is repeated
-		n += bytes.Count(log, []byte("bandwidth probe"))
-	}
-	return n
-}
-
 // measure makes the trainer save m, and checks that the replicas serve exactly those bytes.
 func (c *cluster) measure(ctx context.Context, version int, m model) (cost, error) {
 	marker := func(name string) string { return fmt.Sprintf("%s/%s-%d", c.files, name, version) }
@@ -163,7 +150,6 @@ func (c *cluster) measure(ctx context.Context, version int, m model) (cost, erro
 		return cost{}, err
 	}
 	syscall.Sync() // the earlier steps must not keep the disk busy
-	probeEvents := c.countProbeEvents()
 	before := c.counters()
 	start := time.Now()
 	if err := os.WriteFile(marker("save"), nil, 0o644); err != nil {
@@ -175,9 +161,6 @@ func (c *cluster) measure(ctx context.Context, version int, m model) (cost, erro
 	wall := time.Since(start)
 	syscall.Sync() // the nodes' syncs count as CPU time, and must not slow the other methods
 	after := c.counters()
-	if c.countProbeEvents() != probeEvents {
-		return cost{}, errProbed
-	}
 	own := cost{bytes: (after.bytes - before.bytes) / replicas, cpu: after.cpu - before.cpu, wall: wall}
 	return own, c.checkReplicas(ctx, m)
 }

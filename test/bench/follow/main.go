@@ -27,8 +27,6 @@ const (
 	numFiles = 4
 	// coldUpdates is the number of versions that a node receives before it has retired files to reuse.
 	coldUpdates = 2
-	// maxRepeats bounds the repetitions of a measurement that overlapped with an agent's bandwidth probe.
-	maxRepeats = 4
 )
 
 // The methods that the benchmark compares.
@@ -155,12 +153,8 @@ type benchmark struct {
 
 // measureRow adds the costs of a method to r, and prints their median.
 func (b *benchmark) measureRow(ctx context.Context, method int, r *row) error {
-	for repeats := 0; len(r.costs[method]) < r.runs; {
+	for range r.runs {
 		c, err := b.update(ctx, method, r.share)
-		if errors.Is(err, errProbed) && repeats < maxRepeats {
-			repeats++
-			continue
-		}
 		if err != nil {
 			return err
 		}
