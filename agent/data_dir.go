@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -134,11 +133,13 @@ func (d *dataDir) joinCluster(ctx context.Context, cfg Config) error {
 
 // saveJoinResult persists the credentials, keys and server addresses received when joining.
 func (d *dataDir) saveJoinResult(id transport.Identity, joined *transport.JoinResult) error {
-	if err := cmp.Or(
-		d.SaveCredentials(joined.Credentials),
-		d.WriteSecret(datadir.GossipKeyFile, joined.GossipKey),
-		d.WriteJSON(serversFile, joined.ServerAddrs),
-	); err != nil {
+	if err := d.SaveCredentials(joined.Credentials); err != nil {
+		return err
+	}
+	if err := d.WriteSecret(datadir.GossipKeyFile, joined.GossipKey); err != nil {
+		return err
+	}
+	if err := d.WriteJSON(serversFile, joined.ServerAddrs); err != nil {
 		return err
 	}
 	if err := d.fence.Observe("", joined.Generation); err != nil && !errors.Is(err, serverconn.ErrNewGeneration) {

@@ -121,7 +121,10 @@ func (c *components) rejoinAfterRejection(ctx context.Context, rejection error) 
 	if err == nil && !c.tokenRejected {
 		var joined *transport.JoinResult
 		if joined, err = c.rejoinWithToken(ctx, token, nil); err == nil {
-			err = cmp.Or(c.dataDir.creds.ReplaceKeyAndCertificates(joined.Credentials), c.saveCredentials())
+			err = c.dataDir.creds.ReplaceKeyAndCertificates(joined.Credentials)
+			if err == nil {
+				err = c.saveCredentials()
+			}
 		}
 		c.tokenRejected = fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED
 	}

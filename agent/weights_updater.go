@@ -221,7 +221,10 @@ func (u *weightsUpdater) load(ctx context.Context, v *pb.WeightVersion) bool {
 	u.state.Version = v
 	resumeProbes := u.suspendProbes()
 	u.state.Loading, u.state.LoadingNumber = serial, number
-	err := cmp.Or(u.dir.SaveState(u.state), u.dir.Select(serial))
+	err := u.dir.SaveState(u.state)
+	if err == nil {
+		err = u.dir.Select(serial)
+	}
 	if err == nil {
 		err = u.engine.Reload(ctx, u.dir.Current(), number)
 	}

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -60,13 +59,19 @@ func (d *serverDir) loadSecrets() (err error) {
 // initialize writes the files of a new data directory. first is the content of firstStartFile, or
 // "" if the Raft state already exists.
 func (d *serverDir) initialize(first string) error {
-	if err := cmp.Or(
-		d.SaveCredentials(d.creds),
-		d.keys.Save(d.Dir),
-		d.WriteSecret(taskSecretFile, d.taskSecret),
-		d.WriteJSON(compat.GenerationFile, d.generation),
-		d.writeFirstStartMode(first),
-	); err != nil {
+	if err := d.SaveCredentials(d.creds); err != nil {
+		return err
+	}
+	if err := d.keys.Save(d.Dir); err != nil {
+		return err
+	}
+	if err := d.WriteSecret(taskSecretFile, d.taskSecret); err != nil {
+		return err
+	}
+	if err := d.WriteJSON(compat.GenerationFile, d.generation); err != nil {
+		return err
+	}
+	if err := d.writeFirstStartMode(first); err != nil {
 		return err
 	}
 	return d.CommitIdentity(d.id)

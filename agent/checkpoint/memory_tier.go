@@ -210,7 +210,13 @@ func (m *MemoryTier) CreateTaskDir(id, link string) (string, error) {
 		return "", err
 	}
 	_ = os.Remove(link) // may be left over from a failed start
-	err = cmp.Or(os.Chmod(dir, 0o711), os.Mkdir(filepath.Join(dir, SavesDirName), 0o700), os.Symlink(link, filepath.Join(dir, ownerLink)))
+	err = os.Chmod(dir, 0o711)
+	if err == nil {
+		err = os.Mkdir(filepath.Join(dir, SavesDirName), 0o700)
+	}
+	if err == nil {
+		err = os.Symlink(link, filepath.Join(dir, ownerLink))
+	}
 	if err == nil {
 		err = os.Symlink(dir, link)
 	}

@@ -77,8 +77,7 @@ func createTmpfsRoot(tmpfsDir, link string) (*tmpfsRoot, error) {
 		return nil, errors.Join(fmt.Errorf("cannot lock the directory %s", dir), os.Remove(dir))
 	}
 	_ = os.Remove(link) // may be left over from before a reboot
-	if err := cmp.Or(os.Chmod(dir, 0o711), os.Symlink(dir, link), os.Symlink(mountNamespaceID(), filepath.Join(dir, mountNamespaceLink)),
-		os.Symlink(link, filepath.Join(dir, ownerLink))); err != nil {
+	if err := linkTmpfsRoot(dir, link); err != nil {
 		r.remove(link)
 		return nil, err
 	}
@@ -172,4 +171,18 @@ func removeOrphanedRoots(tmpfsDir string) {
 			r.unlock()
 		}
 	}
+}
+
+// linkTmpfsRoot makes link lead to dir, and records the owner of dir.
+func linkTmpfsRoot(dir, link string) error {
+	if err := os.Chmod(dir, 0o711); err != nil {
+		return err
+	}
+	if err := os.Symlink(dir, link); err != nil {
+		return err
+	}
+	if err := os.Symlink(mountNamespaceID(), filepath.Join(dir, mountNamespaceLink)); err != nil {
+		return err
+	}
+	return os.Symlink(link, filepath.Join(dir, ownerLink))
 }

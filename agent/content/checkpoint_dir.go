@@ -107,7 +107,10 @@ func (mgr *Manager) openCheckpointDir(a *pb.Assignment) (*checkpointDir, error) 
 		private, dir, rel = filepath.Join(memoryDir, checkpoint.SavesDirName), memoryDir, checkpoint.SavesDirName
 	}
 	if create { // only the agent can write to the parent of private
-		if err := cmp.Or(os.MkdirAll(private, 0o700), mgr.site.ChownToTaskUser(a, []string{private})); err != nil {
+		if err := os.MkdirAll(private, 0o700); err != nil {
+			return nil, err
+		}
+		if err := mgr.site.ChownToTaskUser(a, []string{private}); err != nil {
 			return nil, err
 		}
 	}
@@ -262,7 +265,9 @@ func (d *checkpointDir) copyTree(ctx context.Context, from *taskfs.Dir, name, to
 	}
 	if info.IsDir() {
 		children, err := chunk.ReadDirNames(from, name, -1)
-		err = cmp.Or(err, d.root.MkdirAll(to, 0o755))
+		if err == nil {
+			err = d.root.MkdirAll(to, 0o755)
+		}
 		for i := 0; i < len(children) && err == nil; i++ {
 			err = d.copyTree(ctx, from, path.Join(name, children[i]), path.Join(to, children[i]))
 		}

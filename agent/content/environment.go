@@ -100,7 +100,13 @@ func (mgr *Manager) prepareBuild(a *pb.Assignment, spec *exec.Spec) error {
 	home := exec.HomeDir(mgr.site.TaskDir(a.GetTask().GetId()))
 	spec.Environment.Dir = filepath.Join(home, taskconventions.EnvironmentDir)
 	// Uploaded code could have a link with this name.
-	if err := errors.Join(os.MkdirAll(home, 0o700), os.RemoveAll(spec.Environment.Dir), os.Mkdir(spec.Environment.Dir, 0o755)); err != nil {
+	if err := os.MkdirAll(home, 0o700); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(spec.Environment.Dir); err != nil {
+		return err
+	}
+	if err := os.Mkdir(spec.Environment.Dir, 0o755); err != nil {
 		return err
 	}
 	return os.Lchown(spec.Environment.Dir, uid, gid)

@@ -66,7 +66,15 @@ func (c *environmentCopies) probeOverlay() bool {
 	dir := filepath.Join(c.dir, "probe")
 	m := exec.EnvironmentMount{Base: filepath.Join(dir, "base"), Dir: filepath.Join(dir, "upper"), Work: filepath.Join(dir, "work")}
 	defer os.RemoveAll(dir)
-	return errors.Join(os.RemoveAll(dir), os.MkdirAll(m.Base, 0o700), os.Mkdir(m.Dir, 0o700), os.Mkdir(m.Work, 0o700)) == nil && m.CanMount()
+	if err := os.RemoveAll(dir); err != nil {
+		return false
+	}
+	for _, layer := range []string{m.Base, m.Dir, m.Work} {
+		if err := os.MkdirAll(layer, 0o700); err != nil {
+			return false
+		}
+	}
+	return m.CanMount()
 }
 
 // acquire returns the root of the copy with the given name. The copy stays until the directory user is
@@ -117,7 +125,10 @@ func addCopyUser(dir, user string) error {
 func createCopy(dir string, create func(root string) (copyRecord, error)) error {
 	partial := filepath.Join(dir, "partial")
 	defer os.RemoveAll(partial)
-	if err := errors.Join(os.RemoveAll(partial), os.Mkdir(partial, 0o700)); err != nil {
+	if err := os.RemoveAll(partial); err != nil {
+		return err
+	}
+	if err := os.Mkdir(partial, 0o700); err != nil {
 		return err
 	}
 	record, err := create(filepath.Join(partial, copyRootName))

@@ -41,7 +41,10 @@ func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 		return "", err
 	}
 	dir = filepath.Join(mgr.site.TaskDir(a.GetTask().GetId()), inputsDirName)
-	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
+	if err := os.RemoveAll(dir); err != nil {
+		return "", fmt.Errorf("cannot create the inputs directory: %w", err)
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
 		return "", fmt.Errorf("cannot create the inputs directory: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)

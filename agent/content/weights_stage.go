@@ -44,7 +44,10 @@ func (mgr *Manager) stageStartWeights(ctx context.Context, a *pb.Assignment, inp
 	var err error
 	if in := initialWeights(a); bytes.Equal(in.GetContent().GetCheckpoint().GetManifestSha256(), held.Version.Content.ManifestSha256) {
 		staged := filepath.Join(inputsDir, filepath.FromSlash(in.Path))
-		err = errors.Join(os.Symlink(staged, dir.Version(serial)), checkModel(staged, remember))
+		err = os.Symlink(staged, dir.Version(serial))
+		if err == nil {
+			err = checkModel(staged, remember)
+		}
 	} else {
 		err = mgr.stageWeights(ctx, a, held, false, remember)
 	}
@@ -56,7 +59,10 @@ func (mgr *Manager) stageStartWeights(ctx context.Context, a *pb.Assignment, inp
 		spec.Env = append(spec.Env, reload.Env...)
 	}
 	spec.WeightsDir = string(dir)
-	return errors.Join(dir.Select(serial), dir.SaveState(weights.State{Loaded: serial}))
+	if err := dir.Select(serial); err != nil {
+		return err
+	}
+	return dir.SaveState(weights.State{Loaded: serial})
 }
 
 // initialWeights returns the input that the field weights.initial names, or nil.
@@ -75,7 +81,10 @@ func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb
 	}
 	dir := weights.DirOf(mgr.site.TaskDir(a.GetTask().GetId()))
 	work := filepath.Join(dir.Private(), "staging")
-	if err := errors.Join(os.RemoveAll(work), os.Mkdir(work, 0o700)); err != nil {
+	if err := os.RemoveAll(work); err != nil {
+		return err
+	}
+	if err := os.Mkdir(work, 0o700); err != nil {
 		return err
 	}
 	defer os.RemoveAll(work)
@@ -91,7 +100,13 @@ func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb
 	if err := checkModel(staged, check); err != nil {
 		return err
 	}
-	return errors.Join(os.Chmod(staged, 0o700), os.RemoveAll(final), os.Rename(staged, final))
+	if err := os.Chmod(staged, 0o700); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(final); err != nil {
+		return err
+	}
+	return os.Rename(staged, final)
 }
 
 // checkModel calls check with the files in dir. A link in the user's files cannot lead out of dir.

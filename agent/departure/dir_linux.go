@@ -2,7 +2,6 @@ package departure
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -25,7 +24,13 @@ func OpenDir(dataDir, bootID string, log *slog.Logger) Dir {
 	d := Dir{filepath.Join(dataDir, dirName)}
 	err := os.MkdirAll(d.path, 0o700)
 	if err == nil && readJSON[string](d.path, bootFile) != bootID {
-		err = errors.Join(removeIfExists(d.path, noticeFile), removeIfExists(d.path, progressFile), writeJSON(d.path, bootFile, bootID))
+		err = removeIfExists(d.path, noticeFile)
+		if err == nil {
+			err = removeIfExists(d.path, progressFile)
+		}
+		if err == nil {
+			err = writeJSON(d.path, bootFile, bootID)
+		}
 	}
 	if err != nil {
 		log.Warn("failed to prepare the directory for llmos agent leave", "error", err)

@@ -89,8 +89,13 @@ func (b *builder) createRoot() error {
 	output, err := os.Stat(b.root)
 	if fixed, fixedErr := os.Stat(taskconventions.EnvironmentRoot); err == nil && fixedErr == nil && os.SameFile(output, fixed) {
 		b.root = taskconventions.EnvironmentRoot
-	} else if err := errors.Join(os.RemoveAll(b.root), os.Mkdir(b.root, 0o755)); err != nil {
-		return err
+	} else {
+		if err := os.RemoveAll(b.root); err != nil {
+			return err
+		}
+		if err := os.Mkdir(b.root, 0o755); err != nil {
+			return err
+		}
 	}
 	b.prefix = filepath.Join(b.root, prefixDir)
 	return nil
@@ -153,7 +158,13 @@ func (b *builder) finish(ctx context.Context, inputs envspec.Inputs, l layout) e
 		b.log.step("compiling the Python modules")
 		_ = b.command(ctx, b.python(), "-I", "-m", "compileall", "-qq", "-f", "-j", "0", "--invalidation-mode", "checked-hash", b.sitePackages()).Run()
 	}
-	if err := errors.Join(b.writeUVWrapper(), writeJSON(filepath.Join(b.root, InputsFile), inputs), writeJSON(filepath.Join(b.root, layoutFile), l)); err != nil {
+	if err := b.writeUVWrapper(); err != nil {
+		return err
+	}
+	if err := writeJSON(filepath.Join(b.root, InputsFile), inputs); err != nil {
+		return err
+	}
+	if err := writeJSON(filepath.Join(b.root, layoutFile), l); err != nil {
 		return err
 	}
 	files, size, err := prepareRelocation(b.root, l)

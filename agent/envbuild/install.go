@@ -65,7 +65,10 @@ func (o Owner) mkdirAll(root *os.Root, dir string) error {
 	if err := o.mkdirAll(root, path.Dir(dir)); err != nil {
 		return err
 	}
-	return errors.Join(root.Mkdir(dir, 0o755), o.chown(root, dir))
+	if err := root.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	return o.chown(root, dir)
 }
 
 // Task describes the directories of a task that has not started. All paths are host paths.
@@ -92,7 +95,10 @@ func Connect(t Task) error {
 	}
 	defer writable.Close()
 	l, err := readLayout(base)
-	if err = errors.Join(err, writable.Symlink(t.Workdir, workdirLink)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := writable.Symlink(t.Workdir, workdirLink); err != nil {
 		return err
 	}
 	if l.Subdir != "" {
@@ -103,7 +109,10 @@ func Connect(t Task) error {
 			return err
 		}
 		at := path.Join(l.SourceDir, l.Subdir)
-		if err := errors.Join(t.Owner.mkdirAll(writable, path.Dir(at)), writable.Symlink(t.Workdir, at)); err != nil {
+		if err := t.Owner.mkdirAll(writable, path.Dir(at)); err != nil {
+			return err
+		}
+		if err := writable.Symlink(t.Workdir, at); err != nil {
 			return err
 		}
 		if err := copyGenerated(base, generatedDir, l.Subdir, filepath.Join(t.Writable, l.SourceDir), t.Owner); err != nil {
@@ -141,14 +150,23 @@ func copyGenerated(base *os.Root, from, skip, dir string, owner Owner) error {
 			return nil
 		case d.Type() == fs.ModeSymlink:
 			target, err := base.Readlink(source)
-			return errors.Join(err, to.Symlink(target, name), owner.chown(to, name))
+			if err != nil {
+				return err
+			}
+			if err := to.Symlink(target, name); err != nil {
+				return err
+			}
+			return owner.chown(to, name)
 		}
 		in, err := base.Open(source)
 		if err != nil {
 			return err
 		}
 		defer in.Close()
-		return errors.Join(copyFile(in, name, to.OpenFile), owner.chown(to, name))
+		if err := copyFile(in, name, to.OpenFile); err != nil {
+			return err
+		}
+		return owner.chown(to, name)
 	})
 	if err != nil {
 		return fmt.Errorf("cannot copy the files that the build has generated: %w", err)

@@ -102,7 +102,10 @@ func (b *builder) installLikePip(ctx context.Context, args ...string) error {
 			return err
 		}
 		b.log.printf("pip accepts some requirements that uv rejects, so llmos tries pip")
-		if err := errors.Join(os.RemoveAll(b.prefix), b.createVenv(ctx)); err != nil {
+		if err := os.RemoveAll(b.prefix); err != nil {
+			return err
+		}
+		if err := b.createVenv(ctx); err != nil {
 			return err
 		}
 	}
@@ -198,7 +201,13 @@ func (b *builder) provideUV(ctx context.Context) error {
 		return fmt.Errorf("uv is needed for %s, and pip cannot install it: %w; put the uv binary into /usr/local/bin on the nodes", reason, err)
 	}
 	b.uv = filepath.Join(to, "uv")
-	return errors.Join(os.Mkdir(to, 0o755), os.Rename(filepath.Join(venv, "bin", "uv"), b.uv), os.Rename(filepath.Join(venv, "bin", "uvx"), b.uv+"x"))
+	if err := os.Mkdir(to, 0o755); err != nil {
+		return err
+	}
+	if err := os.Rename(filepath.Join(venv, "bin", "uv"), b.uv); err != nil {
+		return err
+	}
+	return os.Rename(filepath.Join(venv, "bin", "uvx"), b.uv+"x")
 }
 
 // unmetPythonPin returns the version in .python-version, unless the node's python3 has that version.

@@ -121,12 +121,21 @@ func Relocate(dir, at string, owner Owner) error {
 		if err := root.Remove(name); err != nil {
 			return err
 		}
-		if err := errors.Join(root.WriteFile(name, []byte(text), 0o600), root.Chmod(name, mode&0o755|0o444), owner.chown(root, name)); err != nil {
+		if err := root.WriteFile(name, []byte(text), 0o600); err != nil {
+			return err
+		}
+		if err := root.Chmod(name, mode&0o755|0o444); err != nil {
+			return err
+		}
+		if err := owner.chown(root, name); err != nil {
 			return err
 		}
 	}
 	for name, target := range r.Links {
-		if err := errors.Join(root.Symlink(replacer.Replace(target), name), owner.chown(root, name)); err != nil {
+		if err := root.Symlink(replacer.Replace(target), name); err != nil {
+			return err
+		}
+		if err := owner.chown(root, name); err != nil {
 			return err
 		}
 	}

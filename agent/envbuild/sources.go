@@ -83,7 +83,10 @@ func (s *sources) copyDir(from, at string) error {
 			return os.MkdirAll(to, 0o755)
 		case d.Type() == fs.ModeSymlink:
 			s.tree.Links[name], err = os.Readlink(original)
-			return errors.Join(err, os.Symlink(s.tree.Links[name], to))
+			if err != nil {
+				return err
+			}
+			return os.Symlink(s.tree.Links[name], to)
 		case d.Type().IsRegular():
 			s.tree.Files[name] = original
 			in, err := os.Open(original)
@@ -237,7 +240,12 @@ func (s *sources) keepGeneratedFiles(packages []string, log *buildLog) error {
 	}
 	for _, name := range names {
 		to := filepath.Join(filepath.Dir(s.dir), generatedDir, name)
-		err = errors.Join(err, os.MkdirAll(filepath.Dir(to), 0o755), os.Rename(filepath.Join(s.dir, name), to))
+		if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
+			return err
+		}
+		if err := os.Rename(filepath.Join(s.dir, name), to); err != nil {
+			return err
+		}
 	}
 	return err
 }

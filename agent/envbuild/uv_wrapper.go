@@ -1,7 +1,6 @@
 package envbuild
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -27,7 +26,10 @@ func (b *builder) writeUVWrapper() error {
 	}
 	dir := filepath.Join(b.root, wrappersDir)
 	script := "#!/bin/sh\nexec \"${LLMOS_PROGRAM:-llmos}\" " + UVCommand + " \"${0%/*}/..\" \"$@\"\n"
-	return errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, "uv"), []byte(script), 0o755))
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(dir, "uv"), []byte(script), 0o755)
 }
 
 // UVMain replaces this process with uv. args has the environment's root, and then uv's arguments. UVMain

@@ -1,7 +1,6 @@
 package exec
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -68,7 +67,10 @@ func pinMounts(dir string, spec Spec) *startError {
 	}
 	// The pins are in a tmpfs, so that a runtime that cannot see the shim's mounts reports a missing
 	// source instead of mounting an empty directory.
-	if err := cmp.Or(os.Mkdir(pinsDir(dir), 0o700), unix.Mount("llmos", pinsDir(dir), "tmpfs", 0, "mode=700")); err != nil {
+	if err := os.Mkdir(pinsDir(dir), 0o700); err != nil {
+		return newStartError(ExitCannotStart, "the agent on node %s cannot create mounts, which requires CAP_SYS_ADMIN: %v", spec.NodeName, err)
+	}
+	if err := unix.Mount("llmos", pinsDir(dir), "tmpfs", 0, "mode=700"); err != nil {
 		return newStartError(ExitCannotStart, "the agent on node %s cannot create mounts, which requires CAP_SYS_ADMIN: %v", spec.NodeName, err)
 	}
 	for i, m := range spec.Mounts {
@@ -151,7 +153,13 @@ func unpinMounts(dir string) error {
 	}
 	if err == nil {
 		// Removing the mount point also removes the copies in other mount namespaces.
-		err = cmp.Or(unix.Unmount(pins, unix.MNT_DETACH), os.Remove(pins), os.Mkdir(pins, 0o700))
+		err = unix.Unmount(pins, unix.MNT_DETACH)
+		if err == nil {
+			err = os.Remove(pins)
+		}
+		if err == nil {
+			err = os.Mkdir(pins, 0o700)
+		}
 	}
 	for i := 0; i < len(entries) && err == nil; i++ {
 		err = createMountPoint(filepath.Join(pins, entries[i].Name()), entries[i].IsDir())

@@ -67,7 +67,10 @@ func (t *containerTask) grantDirsToImageUser(ctx context.Context, c docker.Conta
 	}
 	if t.client.IsOwnedByCurrentUser() {
 		c.HostConfig.UsernsMode = user.KeepIDUserns()
-		if err := errors.Join(removeTaskContainer(ctx, t.client, t.shim.dir, spec), t.createWithRetry(ctx, c)); err != nil {
+		if err := removeTaskContainer(ctx, t.client, t.shim.dir, spec); err != nil {
+			return t.creationFailure(err)
+		}
+		if err := t.createWithRetry(ctx, c); err != nil {
 			return t.creationFailure(err)
 		}
 		return nil

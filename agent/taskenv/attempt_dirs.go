@@ -45,7 +45,16 @@ func (s Site) joinAttemptDir(a *pb.Assignment, spec *exec.Spec) error {
 	temp := filepath.Join(dir, fmt.Sprintf("tmp-%d", max(uid, 0)))
 	s.Attempts.mu.Lock()
 	defer s.Attempts.mu.Unlock()
-	if err := cmp.Or(os.MkdirAll(dir, 0o711), exec.AddAttemptMember(dir, taskDir, spec.DiskBytes), os.MkdirAll(temp, 0o700), os.Lchown(temp, uid, gid)); err != nil {
+	if err := os.MkdirAll(dir, 0o711); err != nil {
+		return err
+	}
+	if err := exec.AddAttemptMember(dir, taskDir, spec.DiskBytes); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(temp, 0o700); err != nil {
+		return err
+	}
+	if err := os.Lchown(temp, uid, gid); err != nil {
 		return err
 	}
 	if err := os.Symlink(temp, exec.TempDir(taskDir)); err != nil && !errors.Is(err, fs.ErrExist) {

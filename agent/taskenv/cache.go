@@ -55,7 +55,10 @@ type DownloadCaches struct {
 // NewDownloadCaches creates the parent directory of the caches. bytes limits their total size, and
 // 0 means 10% of the file system.
 func NewDownloadCaches(dir string, bytes int64, log *slog.Logger) (*DownloadCaches, error) {
-	if err := cmp.Or(os.MkdirAll(dir, 0o711), os.Chmod(dir, 0o711)); err != nil {
+	if err := os.MkdirAll(dir, 0o711); err != nil {
+		return nil, fmt.Errorf("cannot create the cache directory: %w", err)
+	}
+	if err := os.Chmod(dir, 0o711); err != nil {
 		return nil, fmt.Errorf("cannot create the cache directory: %w", err)
 	}
 	var disk unix.Statfs_t

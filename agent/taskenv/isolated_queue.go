@@ -1,7 +1,6 @@
 package taskenv
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -58,7 +57,10 @@ func (s Site) isolateQueue(a *pb.Assignment, spec *exec.Spec) error {
 		}
 	}
 	spec.Isolation.SharedMemDir = filepath.Join(parent, "shm")
-	return cmp.Or(os.MkdirAll(spec.Isolation.SharedMemDir, 0o700), os.Chmod(spec.Isolation.SharedMemDir, fs.ModeSticky|0o777))
+	if err := os.MkdirAll(spec.Isolation.SharedMemDir, 0o700); err != nil {
+		return err
+	}
+	return os.Chmod(spec.Isolation.SharedMemDir, fs.ModeSticky|0o777)
 }
 
 // sharedMemParent returns the target of an attempt directory's sharedMemLink, or "" if there is

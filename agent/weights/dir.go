@@ -28,7 +28,13 @@ func DirOf(taskDir string) Dir { return Dir(filepath.Join(taskDir, "weights")) }
 
 // Create creates the directory, without any earlier content.
 func (d Dir) Create() error {
-	return errors.Join(os.RemoveAll(string(d)), os.Mkdir(string(d), 0o711), os.Mkdir(d.Private(), 0o700))
+	if err := os.RemoveAll(string(d)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(string(d), 0o711); err != nil {
+		return err
+	}
+	return os.Mkdir(d.Private(), 0o700)
 }
 
 // Current returns the path from which the engine loads every version. SGLang names its model after that path.
@@ -45,7 +51,13 @@ func (d Dir) Private() string { return filepath.Join(string(d), privateName) }
 // Select makes Current lead to a staged version.
 func (d Dir) Select(serial uint64) error {
 	tmp := filepath.Join(d.Private(), linkName)
-	return errors.Join(os.RemoveAll(tmp), os.Symlink(strconv.FormatUint(serial, 10), tmp), os.Rename(tmp, d.Current()))
+	if err := os.RemoveAll(tmp); err != nil {
+		return err
+	}
+	if err := os.Symlink(strconv.FormatUint(serial, 10), tmp); err != nil {
+		return err
+	}
+	return os.Rename(tmp, d.Current())
 }
 
 // RemoveExcept removes all staged versions but the given ones.

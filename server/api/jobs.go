@@ -52,7 +52,10 @@ func (s *clusterService) commitJob(ctx context.Context, req *pb.SubmitJobRequest
 	st := s.b.LocalState()
 	cmd, err := buildSubmitCommand(ctx, st, s.nowMS(st), req, nil, s.b.NewRequestID)
 	if err == nil {
-		err = cmp.Or(s.resolveStoreResume(ctx, st, cmd.GetSubmitJob()), s.sealPayload(req, cmd.GetSubmitJob()))
+		err = s.resolveStoreResume(ctx, st, cmd.GetSubmitJob())
+		if err == nil {
+			err = s.sealPayload(req, cmd.GetSubmitJob())
+		}
 	}
 	if err != nil {
 		return nil, err
@@ -87,7 +90,10 @@ func (s *clusterService) SubmitJobs(ctx context.Context, req *pb.SubmitJobsReque
 		return nil, err
 	}
 	for i, cmd := range commands {
-		if err := cmp.Or(s.resolveStoreResume(ctx, st, cmd.GetSubmitJob()), s.sealPayload(req.Jobs[i], cmd.GetSubmitJob())); err != nil {
+		if err := s.resolveStoreResume(ctx, st, cmd.GetSubmitJob()); err != nil {
+			return nil, err
+		}
+		if err := s.sealPayload(req.Jobs[i], cmd.GetSubmitJob()); err != nil {
 			return nil, err
 		}
 	}

@@ -3,7 +3,6 @@ package api
 import (
 	"bufio"
 	"context"
-	"errors"
 	"io"
 	"time"
 
@@ -79,7 +78,10 @@ func (s *recoveryService) Backup(req *pb.BackupRequest, stream grpc.ServerStream
 		return err
 	}
 	out := bufio.NewWriterSize(backupChunkWriter{stream}, backupChunkBytes)
-	if err := errors.Join(source.Write(backup.NewThrottledWriter(stream.Context(), out)), out.Flush()); err != nil || req.GetStale() {
+	if err := source.Write(backup.NewThrottledWriter(stream.Context(), out)); err != nil {
+		return err
+	}
+	if err := out.Flush(); err != nil || req.GetStale() {
 		return err
 	}
 	s.recordBackupTaken(stream.Context())

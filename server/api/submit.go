@@ -86,7 +86,10 @@ func completeSpec(ctx context.Context, st *state.State, spec *pb.JobSpec, update
 		return err
 	}
 	return forEachInnerJob(spec, func(inner *pb.JobSpec) error {
-		return cmp.Or(auth.AuthorizeSubmit(ctx, st, inner, false), setAccounts(ctx, st, inner, false))
+		if err := auth.AuthorizeSubmit(ctx, st, inner, false); err != nil {
+			return err
+		}
+		return setAccounts(ctx, st, inner, false)
 	})
 }
 

@@ -85,7 +85,10 @@ func (r *rotatingFile) reopenAt(name string, end int64) error {
 	}
 	f, err := os.OpenFile(name, os.O_WRONLY, 0o600)
 	if err == nil {
-		err = errors.Join(f.Truncate(end), seekTo(f, end))
+		err = f.Truncate(end)
+		if err == nil {
+			err = seekTo(f, end)
+		}
 	}
 	if err != nil {
 		return err

@@ -25,7 +25,10 @@ func (s *Store) MoveOut(d Digest, dst string) error {
 		return err
 	}
 	tmp := dst + ".moving"
-	if err := errors.Join(os.RemoveAll(tmp), os.Mkdir(tmp, 0o755)); err != nil {
+	if err := os.RemoveAll(tmp); err != nil {
+		return fmt.Errorf("cannot move %s out of the content store: %w", d, err)
+	}
+	if err := os.Mkdir(tmp, 0o755); err != nil {
 		return fmt.Errorf("cannot move %s out of the content store: %w", d, err)
 	}
 	if _, packed := m.packedFileCount(); packed {

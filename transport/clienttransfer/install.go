@@ -119,10 +119,16 @@ func setDirPermissions(dir string, perm fs.FileMode) error {
 // so a read-only directory is made writable for the rename.
 func renameReadOnly(from, to string) error {
 	info, err := os.Lstat(from)
-	if err != nil || !info.IsDir() || info.Mode().Perm()&0o200 != 0 {
-		return errors.Join(err, os.Rename(from, to))
+	if err != nil {
+		return err
 	}
-	if err := errors.Join(os.Chmod(from, info.Mode().Perm()|0o200), os.Rename(from, to)); err != nil {
+	if !info.IsDir() || info.Mode().Perm()&0o200 != 0 {
+		return os.Rename(from, to)
+	}
+	if err := os.Chmod(from, info.Mode().Perm()|0o200); err != nil {
+		return err
+	}
+	if err := os.Rename(from, to); err != nil {
 		return err
 	}
 	return os.Chmod(to, info.Mode().Perm())
@@ -157,7 +163,10 @@ func copyAcrossFilesystems(from, tmpPath, to string, info fs.FileInfo) error {
 	defer os.Remove(tmpPath)
 	if info.Mode()&fs.ModeSymlink != 0 {
 		text, err := os.Readlink(from)
-		if err := errors.Join(err, os.Symlink(text, tmpPath)); err != nil {
+		if err != nil {
+			return err
+		}
+		if err := os.Symlink(text, tmpPath); err != nil {
 			return err
 		}
 		return os.Rename(tmpPath, to)

@@ -79,7 +79,10 @@ func (s *service) TakeProfile(req *pb.TakeProfileRequest, stream grpc.ServerStre
 		duration = 0
 	}
 	out := bufio.NewWriterSize(streamWriter{stream}, partBytes)
-	return errors.Join(writeProfile(stream.Context(), out, req.GetKind(), duration), out.Flush())
+	if err := writeProfile(stream.Context(), out, req.GetKind(), duration); err != nil {
+		return err
+	}
+	return out.Flush()
 }
 
 // writeProfile collects a profile for duration and writes the profile to w.

@@ -29,7 +29,10 @@ func (g *Group) IsolateQueue(tag QueueTag) (release func(), err error) {
 	}
 	defer table.close()
 	allTasks := filepath.Dir(filepath.Dir(g.Dir))
-	if err := errors.Join(table.setTag(allTasks, 0), table.setTag(g.Dir, tag)); err != nil {
+	if err := table.setTag(allTasks, 0); err != nil {
+		return nil, fmt.Errorf("cannot write the BPF map for queue isolation: %w", err)
+	}
+	if err := table.setTag(g.Dir, tag); err != nil {
 		return nil, fmt.Errorf("cannot write the BPF map for queue isolation: %w", err)
 	}
 	for _, direction := range trafficDirections {

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -168,7 +167,10 @@ func (a *app) readTrace(ctx context.Context, name string) (*simulate.Trace, erro
 		name = "standard input"
 	}
 	if f.CanRewind() {
-		if err := cmp.Or(simulate.CheckRowLimit(name, f), f.Rewind()); err != nil {
+		if err := simulate.CheckRowLimit(name, f); err != nil {
+			return nil, err
+		}
+		if err := f.Rewind(); err != nil {
 			return nil, err
 		}
 	}

@@ -148,14 +148,20 @@ func (f *unitFiles) write() error {
 			return err
 		}
 		f.previous[path] = old
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
+		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+			return err
+		}
+		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 			return err
 		}
 	}
 	if !f.linksSettings {
 		return nil
 	}
-	return errors.Join(os.MkdirAll(filepath.Dir(f.settingsLink), 0o755), os.Symlink(f.settingsFile, f.settingsLink))
+	if err := os.MkdirAll(filepath.Dir(f.settingsLink), 0o755); err != nil {
+		return err
+	}
+	return os.Symlink(f.settingsFile, f.settingsLink)
 }
 
 // restore undoes write.

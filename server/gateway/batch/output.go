@@ -215,7 +215,10 @@ func (o *outputFile) copyFinalResults(from io.ReadSeeker, to *os.File) error {
 	for {
 		line, err := l.next()
 		if errors.Is(err, io.EOF) {
-			return errors.Join(w.Flush(), to.Sync())
+			if err := w.Flush(); err != nil {
+				return err
+			}
+			return to.Sync()
 		}
 		if err != nil {
 			return err
