@@ -21,7 +21,7 @@ BUILD_FLAGS := -buildvcs=false -trimpath -gcflags=all=-dwarf=false -tags=grpcnot
 override GOFLAGS := $(strip $(BUILD_FLAGS) $(filter-out $(BUILD_FLAGS),$(GOFLAGS)))
 export GOFLAGS
 
-LATEST_RELEASE = $(shell awk '/^[0-9a-f]/ { commit = $$1 } END { print commit }' test/releases/releases.txt)
+LATEST_RELEASE = $(shell awk '/^[0-9a-f]/ { commit = $$1 } END { print commit }' test/harness/releases/releases.txt)
 
 help: ## print this help
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -439,7 +439,7 @@ e2e-serve: programs ## test SmolLM2-135M and services with real clients, a brows
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout $(if $(SEQUENCES),2h,15m) ./test/serve
 
 # The skipped tests read stored data and do not depend on BASE. `make test-all` runs them.
-e2e-upgrade: programs ## build the latest release and upgrade a running cluster of it (BASE=COMMIT for an earlier release in test/releases/releases.txt)
+e2e-upgrade: programs ## build the latest release and upgrade a running cluster of it (BASE=COMMIT for an earlier release in test/harness/releases/releases.txt)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_BASE=$(or $(BASE),$(LATEST_RELEASE)) LLMOS_TEST_UPGRADE=1 go test -count=1 -v -timeout 20m \
 		-skip '^TestDataDirsOfOldReleases|^TestJobResumesFrom.*OfOldRelease$$' ./test/upgrade
 

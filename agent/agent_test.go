@@ -18,7 +18,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/keyring"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 	"llmos/transport/datadir"
 )

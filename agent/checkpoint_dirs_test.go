@@ -7,7 +7,7 @@ import (
 
 	"llmos/agent/content"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestRanksInSharedWorkdirGetOwnCheckpointDirs covers ranks that share a working directory in a job

@@ -8,7 +8,7 @@ import (
 
 	"llmos/agent/reconcile"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestDepartureEndsTasksWithoutServers checks that a departing node stops a task without a request

@@ -14,7 +14,7 @@ import (
 	"llmos/agent/device"
 	"llmos/agent/resourcepolicy"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 const gib = 1 << 30

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // frameworkSaveScript defines the shell function save, which writes a checkpoint as a training

@@ -26,7 +26,7 @@ import (
 	"llmos/agent/serverconn"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestMain lets the test binary act as its own shim, as the llmos binary does, and as a task that

@@ -9,7 +9,7 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestEarlyEvictionOfOutputsDoesNotFailTask covers servers that acknowledge a task's outputs and

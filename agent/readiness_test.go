@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // waitForReadiness waits for a report in which the running task's readiness equals want. It

@@ -17,7 +17,7 @@ import (
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // fakeServer passes each agent session to the test, which then acts as the leader.

@@ -13,7 +13,7 @@ import (
 	"llmos/agent/journal"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport/datadir"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/releases"
+	"llmos/test/harness/releases"
 )
 
 // TestNewRaftLogFieldsDeclareMinimumStateVersion compares the schema of log entries with the schema

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 func TestRestartedServerWritesOverdueBackup(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestServerWithSkewedClockUsesMajorityTime uses a server whose clock is a day behind two other

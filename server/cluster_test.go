@@ -10,7 +10,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 func submitJob(t *testing.T, c *cluster.Cluster, name, request string) (jobID string) {

@@ -8,8 +8,8 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/raftlock"
-	"llmos/test/wait"
+	"llmos/test/harness/raftlock"
+	"llmos/test/harness/wait"
 )
 
 func TestServerRejectsNewJobsWhenDiskSpaceIsLow(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/raftstore"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestOldServerStopsAfterRecovery starts a server that missed a quorum recovery. The server has no

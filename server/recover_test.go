@@ -10,8 +10,8 @@ import (
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/raftrecovery"
-	"llmos/test/raftlock"
-	"llmos/test/wait"
+	"llmos/test/harness/raftlock"
+	"llmos/test/harness/wait"
 )
 
 // TestRecoveredClusterWorksAfterRaftIndexJump recovers a cluster from its last server and joins a

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/test/synctrace"
+	"llmos/test/harness/synctrace"
 )
 
 func TestWriteFileAtomicSyncsBeforeAndAfterRename(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"llmos/server/keyring"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

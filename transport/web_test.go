@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport/savetree"
 	"os"
 	"path/filepath"

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // parentEnvVar makes the test binary start a child and then exit.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"llmos/proto/fault"
-	"llmos/test/rig/mockhub"
+	"llmos/test/harness/rig/mockhub"
 	"llmos/transport/chunk"
 )
 

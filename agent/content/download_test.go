@@ -13,7 +13,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fakes3"
+	"llmos/test/harness/fakes3"
 	"llmos/transport/chunk"
 	"llmos/transport/objstore"
 )

@@ -12,7 +12,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 func mustProbe(t *testing.T, p Prober) []*pb.Device {

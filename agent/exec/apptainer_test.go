@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"llmos/agent/exec/procfs"
-	"llmos/test/rig/apptainer"
+	"llmos/test/harness/rig/apptainer"
 )
 
 // apptainerBinaryAndImage returns an Apptainer binary and an image file. By default both are fakes.

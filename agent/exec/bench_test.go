@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"llmos/agent/exec/tasklog"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // BenchmarkStart measures two latencies: from handing a task to a warm shim until the task's

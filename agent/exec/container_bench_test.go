@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"llmos/agent/exec/tasklog"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // BenchmarkContainer compares a container task with the runtime's own `run --rm` of the same image

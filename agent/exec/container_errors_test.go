@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // TestRealRuntimeErrorsAreExplained checks that errors from the installed container runtimes reach

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // TestDockerShutdownIsNotBlamedOnJob stops a Docker daemon without live-restore, which also stops

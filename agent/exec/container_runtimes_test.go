@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/docker"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // testRuntime is a real container runtime and a client that is connected to it.

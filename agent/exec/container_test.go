@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/docker"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // startContainerTask starts a task that runs a shell script in a container of the test image.

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 func TestContainerDefaultsToImageUserAndWorkdir(t *testing.T) {

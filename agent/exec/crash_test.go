@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/procfs"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // After a power loss shortly after a task starts, the task's unsynced files may be empty or contain

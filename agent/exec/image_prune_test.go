@@ -8,7 +8,7 @@ import (
 
 	"llmos/agent/exec/container"
 	"llmos/agent/exec/docker"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // TestUnusedImagesArePrunedInLRUOrder checks that pruning removes only unused images that llmos

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"llmos/agent/exec/cgroup"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 func testDeadline() time.Time { return time.Now().Add(testTimeout) }

@@ -12,9 +12,9 @@ import (
 
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/tasklog"
-	"llmos/test/rig/apptainer"
-	"llmos/test/rig/oldkernel"
-	"llmos/test/wait"
+	"llmos/test/harness/rig/apptainer"
+	"llmos/test/harness/rig/oldkernel"
+	"llmos/test/harness/wait"
 )
 
 // TestMain lets the test binary also act as the shim, as the llmos binary does.

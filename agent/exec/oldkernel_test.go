@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/cgroup"
-	"llmos/test/rig/oldkernel"
+	"llmos/test/harness/rig/oldkernel"
 )
 
 // oldKernelTestNames lists the tests that must pass on every supported kernel. They check that a

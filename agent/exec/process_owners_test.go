@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // readPIDFile reads a PID that a task has written to a file.

@@ -10,7 +10,7 @@ import (
 
 	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/sandbox"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // requireStableWorkdir skips the test unless tasks without a container can get StableWorkdir.

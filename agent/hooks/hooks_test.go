@@ -15,7 +15,7 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport/datadir"
 )
 

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/synctrace"
+	"llmos/test/harness/synctrace"
 )
 
 // The agent starts a task as soon as RecordAssignments returns without an error.

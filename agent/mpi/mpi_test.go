@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // TestMain lets the test binary run the hidden MPI subcommands of the llmos binary.

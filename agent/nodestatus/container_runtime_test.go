@@ -16,7 +16,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // startFakeRuntime starts a fake container runtime on socket that responds to version requests.

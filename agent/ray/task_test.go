@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"llmos/proto/taskconventions"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // testGang is an attempt whose tasks run as child processes of the test, with a fake ray.

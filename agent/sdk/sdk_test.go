@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/releases"
-	"llmos/test/rig/wires"
+	"llmos/test/harness/releases"
+	"llmos/test/harness/rig/wires"
 	"llmos/transport/collective/hosthub"
 )
 

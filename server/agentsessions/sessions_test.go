@@ -7,7 +7,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // noNodes is a node iterator for a cluster that has no nodes.

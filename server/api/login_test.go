@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig/sso"
+	"llmos/test/harness/rig/sso"
 	"llmos/transport"
 )
 

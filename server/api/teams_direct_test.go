@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 	"llmos/transport/clienttransfer"
 )

@@ -16,7 +16,7 @@ import (
 	"llmos/fsm"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // fakeProposerRaft is a fake Raft whose responses the test controls.

@@ -11,7 +11,7 @@ import (
 	"llmos/fsm"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // fakeReaderRaft is a fake Raft for LinearizableReader. The test sets its term, commit index and

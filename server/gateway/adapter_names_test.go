@@ -13,7 +13,7 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/openai"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // newTeamServiceRoute returns the route of an SGLang service with the model QUEUE-base. The replica

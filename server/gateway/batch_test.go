@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestBatchBacklogIsIncludedInTrafficReport checks that the gateway reports the requests that a

@@ -15,7 +15,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/routes"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // addAPIKey publishes a new API key and returns the value of its Authorization header.

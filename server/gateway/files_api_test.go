@@ -19,7 +19,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/openai"
 	"llmos/server/gateway/routes"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // startBatchGateway starts a gateway that stores batch files in dir and has the given gateways as

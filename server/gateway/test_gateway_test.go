@@ -15,7 +15,7 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // longTimeout replaces timeouts that must not expire during a test, even on an overloaded machine.

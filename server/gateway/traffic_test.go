@@ -15,7 +15,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/routes"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // sendRequest sends a request whose headers are given as name and value pairs. It returns the

@@ -13,7 +13,7 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // testCluster is a state machine without Raft, whose clock the test advances.

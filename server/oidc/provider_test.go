@@ -7,7 +7,7 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig/sso"
+	"llmos/test/harness/rig/sso"
 )
 
 func startTestProvider(t *testing.T) (*sso.Provider, *pb.IdentityProvider) {

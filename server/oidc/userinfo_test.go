@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/rig/sso"
+	"llmos/test/harness/rig/sso"
 )
 
 func TestGroupsAreReadFromUserInfoEndpoint(t *testing.T) {

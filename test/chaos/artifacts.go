@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"llmos/proto/ctxtime"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/raftlock"
-	"llmos/test/rig"
+	"llmos/test/harness/raftlock"
+	"llmos/test/harness/rig"
 )
 
 // TestShortChaosRunFindsNoViolations runs a 30-second version of `make chaos`.

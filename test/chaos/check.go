@@ -9,8 +9,8 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // waitForJobsToFinish waits until the cluster is ready, undrains all nodes, and waits until all

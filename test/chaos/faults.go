@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"llmos/proto/ctxtime"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // faultKind is a type of fault. Its inject function injects the fault and returns a function that

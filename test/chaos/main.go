@@ -23,8 +23,8 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/rig"
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/rig/wires"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"path/filepath"
 
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig/wires"
 )
 
 // network connects the cluster's processes. In an isolated run, each process has its own network

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // rotateKeys starts a rotation of the gossip key or the CA. The rotation continues during the

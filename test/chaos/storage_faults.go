@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"llmos/server/archive"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

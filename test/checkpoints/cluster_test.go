@@ -4,8 +4,8 @@ import (
 	"os"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 // pythonEnv names the Python interpreter that has the frameworks.

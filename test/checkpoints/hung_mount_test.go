@@ -10,8 +10,8 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 // hang mounts a FUSE file system without a server at dir. Every call on it blocks, as on a hard NFS

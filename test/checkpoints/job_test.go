@@ -10,8 +10,8 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 const jobFileTemplate = `name: %s

@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"llmos/agent/exec/procfs"
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 // This file starts clusters whose agents mount restored files, and finds the mounts and their

@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestJobArchiveIsTransferredWithRaftSnapshot archives jobs while one server is down for so long

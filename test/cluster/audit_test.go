@@ -12,7 +12,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/audit"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

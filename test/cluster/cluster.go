@@ -18,9 +18,9 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
-	"llmos/test/raftlock"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/raftlock"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestNewLeaderIsElectedAfterStopOrCrash first stops a leader gracefully and then kills the next

@@ -6,7 +6,7 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestReportsFromSupersededAttemptOnlyReleaseAllocations loses a node that runs a two-task gang,

@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // These constants are short names for the enum values that the tests in this package use.

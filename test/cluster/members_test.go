@@ -12,7 +12,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 func removeServer(c *cluster.Cluster, req *pb.RemoveServerRequest) (*pb.RemoveServerResponse, error) {

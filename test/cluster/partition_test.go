@@ -9,7 +9,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestPartitionedLeaderRejectsReadsAndWrites cuts the leader's Raft, gossip and RPC traffic to the

@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestWipedServerRejoinsWithNewID erases a server's data directory. The server rejoins as a

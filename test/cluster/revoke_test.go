@@ -5,7 +5,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

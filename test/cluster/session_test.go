@@ -7,7 +7,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestNewAgentSessionReplacesOldSession opens a second session for a node. The first session must

@@ -12,7 +12,7 @@ import (
 
 	"llmos/server"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // listSnapshots returns the highest snapshot index in a server's data directory, and the snapshot

@@ -9,7 +9,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/client"
 	"llmos/test/cluster"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // These constants size the submit load. The submits arrive in equal waves, and the leader is killed

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 const browserTimeout = 8 * time.Minute // timeout for all browser actions in one test

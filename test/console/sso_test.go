@@ -22,9 +22,9 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/rig/sso"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/rig/sso"
 )
 
 const keycloakStartTimeout = 10 * time.Minute

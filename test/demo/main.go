@@ -18,7 +18,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

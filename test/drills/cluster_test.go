@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 // programsEnv names the directory with the third-party programs.

@@ -13,8 +13,8 @@ import (
 
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // preemptionPeriodEnv overrides the time between preemptions, such as 9s. The notice is a third of

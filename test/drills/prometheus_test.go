@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 	"llmos/test/manual"
-	"llmos/test/rig"
-	"llmos/test/wait"
 )
 
 // prometheusURL is the URL of a Prometheus server.

@@ -27,9 +27,9 @@ import (
 
 	"llmos/proto/client"
 	"llmos/proto/fault"
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // TestHTTPAPIReferenceExamplesRun runs the examples in docs/reference/http-api.md.

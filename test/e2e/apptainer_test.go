@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig/apptainer"
+	"llmos/test/harness/rig/apptainer"
 )
 
 // TestMain makes the test binary act as a fake Apptainer when it is invoked as one.

@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"llmos/server/audit"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

@@ -10,8 +10,8 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 const trainerOutputScript = `import sys, llmos

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"llmos/server/archive"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // checkErrorWithHint checks that a command failed with a helpful error: a nonzero exit code, a

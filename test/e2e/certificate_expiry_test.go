@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"llmos/server/keyring"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 func TestSweepRunsSaveInExpandedCheckpointPaths(t *testing.T) {

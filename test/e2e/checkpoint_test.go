@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // trainingScript is a shell script that simulates a training job. It resumes from its checkpoint,

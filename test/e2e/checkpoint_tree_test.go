@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // saveTreeScript is a task that prints the files that it finds, and adds its shard to a new save.

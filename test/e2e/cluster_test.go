@@ -9,8 +9,8 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 // testCluster is the cluster of an end-to-end test. Its methods submit jobs that run until the test

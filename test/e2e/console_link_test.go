@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestConsoleLoginLinkWorksOnlyOnce checks that a single-use link gives a browser without a client

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig/sso"
-	"llmos/test/wait"
+	"llmos/test/harness/rig/sso"
+	"llmos/test/harness/wait"
 )
 
 // publicConsoleURL is the address at which the test's users open the console. No request goes to it.

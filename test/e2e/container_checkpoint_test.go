@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // TestCheckpointAtContainerPathIsRestored runs a script that saves checkpoints to a hard-coded path

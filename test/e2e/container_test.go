@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // TestContainerJobRunsOnEveryRuntime checks, for each container runtime, that a job with an image

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // soleStoredFilePath returns the path of the only data file in an agent's store, or "" if the store has no

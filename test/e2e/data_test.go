@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // writeDataSet creates a directory of random files with the given sizes. It returns the directory

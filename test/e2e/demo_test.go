@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/raftlock"
-	"llmos/test/rig"
+	"llmos/test/harness/raftlock"
+	"llmos/test/harness/rig"
 )
 
 // TestDemoRunsToCompletion runs the program behind `make demo` and checks its output.

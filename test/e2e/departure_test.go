@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/test/harness/wait"
 	"llmos/test/manual"
-	"llmos/test/wait"
 )
 
 func documentedLeaveCommand(t *testing.T) string {

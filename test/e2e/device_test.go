@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // deviceCluster is a testCluster with one node whose simulated devices are described by a YAML

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // bytesReadBy returns the number of bytes that a process has read from files and sockets.

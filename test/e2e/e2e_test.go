@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 const testTimeout = 5 * time.Minute

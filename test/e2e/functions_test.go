@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"llmos/cmd/llmos/credentials"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // pythonWithCloudpickle returns the path of a Python interpreter that can import cloudpickle. It

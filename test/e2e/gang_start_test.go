@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // signalWarmShims sends sig to each of an agent's shims that is idle or whose task has not started

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // hookDir holds a test's hook scripts and the files through which the test controls them.

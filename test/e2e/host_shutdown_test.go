@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // TestHostShutdownUsesNoRetry stops an agent, sends SIGTERM to the remaining processes of its host

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"llmos/server/web"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 func TestNoHTTPRouteReturnsSecretValue(t *testing.T) {

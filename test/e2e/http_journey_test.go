@@ -16,10 +16,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/rig/mockhub"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/rig/mockhub"
+	"llmos/test/harness/wait"
 )
 
 // call sends a request for a path under /api/v1, checks the status and returns the response. A body

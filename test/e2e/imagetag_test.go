@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // TestRanksUseSameImageAfterTagMoves moves an image tag after one node has pulled it. All ranks

@@ -12,7 +12,7 @@ import (
 	"github.com/creack/pty"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestExecForwardsStdioAndExitCode runs a command inside a task with llmos exec. It also checks the

@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // writeTokenFile writes text to a new private file and returns the file's path.

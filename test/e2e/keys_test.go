@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // dryRunSuffix ends the output of a dry run if all servers and agents are reachable.

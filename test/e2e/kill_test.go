@@ -15,8 +15,8 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 const trainSteps = 160

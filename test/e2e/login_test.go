@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/credentials"
-	"llmos/test/rig/sso"
-	"llmos/test/wait"
+	"llmos/test/harness/rig/sso"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

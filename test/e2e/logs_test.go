@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fakes3"
-	"llmos/test/wait"
+	"llmos/test/harness/fakes3"
+	"llmos/test/harness/wait"
 )
 
 // logFollower is a running `llmos logs -f` process that follows the job created by

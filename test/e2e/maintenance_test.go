@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 func TestRollingMaintenanceStopsAtFailureAndContinues(t *testing.T) {

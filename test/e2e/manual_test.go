@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fixture"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 	"llmos/test/manual"
-	"llmos/test/rig"
 )
 
 // TestUserManualExamplesRunSuccessfully runs the blocks of the manual that are marked with "run".

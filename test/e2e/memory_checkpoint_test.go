@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // withMemoryCheckpoints configures a training job for in-memory checkpoints. Each checkpoint is

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/rig/wires"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/rig/wires"
+	"llmos/test/harness/wait"
 )
 
 // dualNICHost is a simulated host with two network interfaces. The first has the same address on

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestQuarantinedCheckpointCanBeAdopted restores a backup that lacks a job, and recovers the job's

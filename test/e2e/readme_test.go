@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 	"llmos/test/manual"
-	"llmos/test/rig"
-	"llmos/test/wait"
 )
 
 // shell runs commands from the documentation with a temporary home directory and the built llmos

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // maxRecoveryTime is the maximum time from the first recovery command until the cluster runs a new

@@ -8,7 +8,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // taskEnvironments submits a job file whose roles run $SHOW, and returns the environment of each

@@ -16,9 +16,9 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // runtimeFaultsEnv is the environment variable that sets how many times the container runtime is

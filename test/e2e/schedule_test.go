@@ -7,7 +7,7 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestUrgentJobPreemptsLowerPriorityJob also checks that the preempted job restarts after the

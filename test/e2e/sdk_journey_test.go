@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 // sdkJourneyProgram trains, serves, updates, scales and rolls back a model. Its engine returns the weights.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // submitterProgram is a Python client program. It submits a two-rank job, reads the job's logs and

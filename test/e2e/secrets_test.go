@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 const secretValue = "hf_QmVzdFNlY3JldE9mQWxs"

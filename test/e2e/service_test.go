@@ -16,9 +16,9 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // echoServerProgram is a fake model server that responds to every chat request with $WORD after a

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // helloService is the spec file of a service whose replicas run helloProgram.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // waitForStandby waits until the nth standby job of a gang is ready to replace a failed rank, and

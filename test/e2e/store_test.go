@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fakes3"
-	"llmos/test/rig"
+	"llmos/test/harness/fakes3"
+	"llmos/test/harness/rig"
 )
 
 // saveShardScript is a task that prints the shard from which it resumes, and saves the next step.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/creack/pty"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // tcpProxy is a TCP proxy that a test can cut to simulate a network failure.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/raftlock"
-	"llmos/test/rig"
+	"llmos/test/harness/raftlock"
+	"llmos/test/harness/rig"
 )
 
 // TestSetupGuideBuildsThreeHostCluster runs the foreground commands of the cluster setup page on

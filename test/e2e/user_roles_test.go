@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"llmos/cmd/llmos/credentials"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // TestUserRolesLimitPermissionsAsDocumented runs the commands of docs/admin/users.md, and then

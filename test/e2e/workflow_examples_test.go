@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/test/harness/rig"
 	"llmos/test/manual"
-	"llmos/test/rig"
 )
 
 // fakeJupyterScript is a fake JupyterLab that serves HTTP on the port given by --port.

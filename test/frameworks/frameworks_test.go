@@ -11,8 +11,8 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 const replaceRankJob = `name: %s

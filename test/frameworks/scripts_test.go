@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 // withLightning is the environment variable that make sets when Lightning is installed. CI skips

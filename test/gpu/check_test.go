@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

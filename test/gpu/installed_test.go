@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // unpackTree creates the tree of the packages, and an empty directory. Any user can read the tree

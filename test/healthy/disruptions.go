@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/proto/ctxtime"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // disruption is an event that must not stop a gang. Its inject function returns when the event is

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // failure is a real failure of a rank or its host, which must restart the gang.

@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 func TestComposeTrainsAndKeepsState(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 func TestUploadedCodeRunsInContainer(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport/chunk"
 )
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig/oldkernel"
+	"llmos/test/harness/rig/oldkernel"
 )
 
 // agentOnOverlayScript is a script that runs an agent whose data directory is on an overlay, as in

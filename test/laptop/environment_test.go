@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // agentCount returns the size of the cluster that shares one build. `make e2e-laptop` uses 16

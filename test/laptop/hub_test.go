@@ -13,9 +13,9 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fakes3"
-	"llmos/test/rig"
-	"llmos/test/rig/mockhub"
+	"llmos/test/harness/fakes3"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/rig/mockhub"
 )
 
 const hubToken = "hf_correcthorsebattery"

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig/oldkernel"
+	"llmos/test/harness/rig/oldkernel"
 )
 
 // This file has a package index and a build backend for the tests that use real uv and pip without

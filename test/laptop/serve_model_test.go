@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"llmos/test/rig/mockhub"
+	"llmos/test/harness/rig/mockhub"
 )
 
 // fakeEngineScript prints its arguments and its model, and then answers every request with status

@@ -18,11 +18,11 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/rig/mockhub"
+	"llmos/test/harness/rig/wires"
 	"llmos/test/manual"
-	"llmos/test/rig"
-	"llmos/test/rig/mockhub"
-	"llmos/test/rig/wires"
 )
 
 const bridgeIP = "10.77.0.1"

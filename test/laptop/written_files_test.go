@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // waitForAttempt waits until an attempt of a job runs, and returns the ID of its node.

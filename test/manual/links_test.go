@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 func repositoryRoot(t *testing.T) string {

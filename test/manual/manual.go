@@ -26,7 +26,7 @@ import (
 	"github.com/yuin/goldmark/extension"
 	"github.com/yuin/goldmark/text"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // Page is a parsed Markdown file.

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 const (

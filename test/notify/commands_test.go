@@ -12,9 +12,9 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 func writeFile(c *fixture.Cluster, name, text string) string {

@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // TestNotificationsSurviveFailingReceiverAndLeaderKill ends 1,000 jobs. One receiver fails every

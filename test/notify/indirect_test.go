@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 func TestFailedDependencyAndCrashLoopAreFailures(t *testing.T) {

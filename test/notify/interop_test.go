@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // python returns a Python command with the packages that `make e2e-notify` installs.

@@ -15,9 +15,9 @@ import (
 	"sync"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // secretPath is the part of the webhook URLs that must stay confidential.

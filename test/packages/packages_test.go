@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/rig/oldkernel"
+	"llmos/test/harness/rig/oldkernel"
 )
 
 // TestMain lets the test binary act as a wrapper that blocks newer system calls, to simulate an old

@@ -14,9 +14,9 @@ import (
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"llmos/server/notifier"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // subscribe subscribes to the failures of pools, and returns a function that lists the messages so far.

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // shell runs scripts that use Slurm's commands, in a directory that the nodes share.

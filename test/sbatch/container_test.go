@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 const mpiSumProgram = `#include <mpi.h>

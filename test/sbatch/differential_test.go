@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // To record new answers, run the test with -record as root on the login node of a Slurm 22.05 cluster

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 // TestGRPOExampleLearnsThroughFailures runs deploy/jobs/grpo on three servers and three agents. It

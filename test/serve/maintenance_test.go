@@ -12,9 +12,9 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // checkpointingGang saves a checkpoint when it is stopped, and succeeds once the file done exists.

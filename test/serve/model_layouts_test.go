@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // waitForModel waits until a service answers with the weights that model saved under the given key,

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // browserTestPage is a web page that calls the gateway with the unmodified OpenAI client from npm,

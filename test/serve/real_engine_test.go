@@ -15,7 +15,7 @@ import (
 
 	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
+	"llmos/test/harness/fixture"
 )
 
 const (

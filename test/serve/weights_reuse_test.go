@@ -10,9 +10,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 
 	pb "llmos/proto/llmos/v1"
 )

@@ -19,9 +19,9 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // hashingEngine answers with the hash of the weights that it has loaded. It rejects weights that end with

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // wantNoLostStep checks that the job finished after the given number of attempts, and that each

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 const nobody = 65534

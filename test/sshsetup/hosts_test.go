@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // lab is a laptop and four hosts. The laptop is the test's own network namespace. It reaches host N

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 var threeHosts = []string{"h1", "ann@192.0.2.2", "h3:2222"}

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // adapterScript is a model server that logs each prompt and answers with its first argument. The

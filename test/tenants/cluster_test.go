@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 	"llmos/transport"
 )
 

@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig/oldkernel"
-	"llmos/test/wait"
+	"llmos/test/harness/rig/oldkernel"
+	"llmos/test/harness/wait"
 )
 
 // This file runs agents as on Ubuntu 22.04, whose kernel has no Landlock that llmos can use.

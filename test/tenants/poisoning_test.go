@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig/mockhub"
-	"llmos/test/wait"
+	"llmos/test/harness/rig/mockhub"
+	"llmos/test/harness/wait"
 )
 
 // This file tests the other direction: an attacker plants a marker under every name and in every

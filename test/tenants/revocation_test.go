@@ -14,7 +14,7 @@ import (
 
 	"llmos/fsm/access"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // ownerTestbed is a cluster in which the operator olga creates things that act for her.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fixture"
+	"llmos/test/harness/fixture"
 )
 
 // containerProbeScript tries each path as a mount, directly and through a link, and as an image.

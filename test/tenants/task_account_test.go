@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 func TestTaskOfAdministratorKeepsItsAccountAndQueue(t *testing.T) {

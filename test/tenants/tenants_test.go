@@ -10,7 +10,7 @@ import (
 	"os"
 	"testing"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const blueMarker = "bluemarker"

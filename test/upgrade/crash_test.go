@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/releases"
-	"llmos/test/rig"
+	"llmos/test/harness/releases"
+	"llmos/test/harness/rig"
 )
 
 // releasedCrash is the stack frame of a known nil pointer panic in the first release. Its leader

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // checkReplayedStateHashesMatch replays every server's Raft log with the current and the released state machine,

@@ -12,7 +12,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // load is the workload that runs during the upgrade: a training gang, a service with two replicas,

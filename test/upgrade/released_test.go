@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"llmos/fsm"
-	"llmos/test/releases"
-	"llmos/test/rig"
+	"llmos/test/harness/releases"
+	"llmos/test/harness/rig"
 )
 
 // release is a row of the release table.

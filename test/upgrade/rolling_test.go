@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"llmos/fsm"
-	"llmos/test/fixture"
-	"llmos/test/releases"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/releases"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 const (

@@ -14,10 +14,10 @@ import (
 
 	"llmos/fsm"
 	"llmos/server/keyring"
-	"llmos/test/fixture"
-	"llmos/test/releases"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/releases"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 
@@ -44,7 +44,7 @@ func writeJobFile(t *testing.T, script, fields string) (filePath string) {
 
 // TestGenerateDataDirFixtureForRelease runs a cluster of a release, creates one object of each
 // kind, and archives the data directories. To write an archive in testdata, run this in
-// test/upgrade, with a commit from test/releases/releases.txt:
+// test/upgrade, with a commit from test/harness/releases/releases.txt:
 //
 //	LLMOS_TEST_BASE=COMMIT LLMOS_TEST_STORE=testdata/COMMIT.tar.gz go test -run 'TestGenerateDataDirFixtureForRelease$'
 func TestGenerateDataDirFixtureForRelease(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 
 	"llmos/fsm"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/wait"
 )
 
 const (

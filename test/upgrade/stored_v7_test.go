@@ -7,10 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fixture"
-	"llmos/test/releases"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/releases"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // storeDir is the name of the directory store in a release's archive.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/test/fixture"
+	"llmos/test/harness/fixture"
 )
 
 const poolCommand = "host"

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"llmos/fsm"
-	"llmos/test/fixture"
-	"llmos/test/rig"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
 )
 
 // TestReleasedAndCurrentAgentsExchangeData transfers artifacts in both directions between a

@@ -17,9 +17,9 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fixture"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 func writeFile(t *testing.T, name, text string) string {

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 func hashSnapshot(t *testing.T, dir, cacheDir string) (files *LocalFiles, bytesRead int64) {

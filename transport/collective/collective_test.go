@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // testKey returns an attempt key that repeats the byte b.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // newTwoRankConfigs returns the configurations of two ranks, with change applied to the second.

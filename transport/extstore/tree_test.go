@@ -23,7 +23,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/fakes3"
+	"llmos/test/harness/fakes3"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 	"llmos/transport/objstore"

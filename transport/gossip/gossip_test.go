@@ -15,7 +15,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/keyring"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 	"llmos/transport/gossip"
 )

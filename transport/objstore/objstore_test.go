@@ -14,7 +14,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"llmos/test/fakes3"
+	"llmos/test/harness/fakes3"
 )
 
 // openStoresByKind returns one Store of each kind, keyed by kind.

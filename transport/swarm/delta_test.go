@@ -6,7 +6,7 @@ import (
 	"encoding/binary"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport/chunk"
 	"llmos/transport/swarm"
 )

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport/swarm"
 )
 

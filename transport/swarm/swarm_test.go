@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 	"llmos/transport/swarm"
 )
 

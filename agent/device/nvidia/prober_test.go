@@ -11,7 +11,7 @@ import (
 
 	"llmos/agent/device"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // proberHarness is a test harness for nvmlProber, with a fake NVML child process and a clock that

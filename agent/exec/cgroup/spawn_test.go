@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/test/rig/oldkernel"
+	"llmos/test/harness/rig/oldkernel"
 )
 
 // createCgroup creates a cgroup in the unified (v2) hierarchy.

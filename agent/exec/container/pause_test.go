@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // TestPauseBinaryKeepsRunningAndReapsChildren checks that the pause binary runs without any

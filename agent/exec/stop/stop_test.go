@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/taskfs"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 func TestGracePeriodEndsWhileFileOperationsBlock(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // fullDiskScript runs every command with /dev/full as its standard output, in this order, on one

@@ -11,7 +11,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 var rewrite = flag.Bool("rewrite", false, "update the expected output in testdata")

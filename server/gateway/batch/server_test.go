@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"llmos/server/gateway/openai"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 func newTestServer(t *testing.T) *Server {

@@ -18,8 +18,8 @@ import (
 
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // clockTick is the unit of CPU time in /proc.

@@ -13,7 +13,7 @@ import (
 	"llmos/agent/serverconn"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/keyring"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 	"llmos/transport"
 )
 

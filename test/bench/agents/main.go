@@ -19,7 +19,7 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"llmos/proto/ctxtime"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // results holds the measurements for one agent count. The JSON names include the units.

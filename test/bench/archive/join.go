@@ -11,7 +11,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/archive"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // measureJoin starts a second server and waits until it is a voter. It then stops both servers and

@@ -23,8 +23,8 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/releases"
-	"llmos/test/rig"
+	"llmos/test/harness/releases"
+	"llmos/test/harness/rig"
 )
 
 const (

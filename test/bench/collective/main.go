@@ -24,7 +24,7 @@ import (
 	"time"
 
 	"llmos/test/bench/stats"
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig/wires"
 )
 
 //go:embed rank.py

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig/wires"
 )
 
 //go:embed mpi.py

@@ -10,7 +10,7 @@ import (
 	"runtime"
 	"slices"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // countingFile is the path of package allocations. The file is overlaid on every tree, including

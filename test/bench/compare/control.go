@@ -5,7 +5,7 @@ import (
 
 	"llmos/proto/client"
 	"llmos/test/bench/trivial"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 
 	"llmos/test/bench/compare/allocations"
 	"llmos/test/bench/trivial"
-	"llmos/test/releases"
+	"llmos/test/harness/releases"
 )
 
 type options struct {

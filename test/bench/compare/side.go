@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 
 	"llmos/test/bench/compare/allocations"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // side is one of the two builds while it runs one benchmark.

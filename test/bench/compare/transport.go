@@ -11,7 +11,7 @@ import (
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/weights"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

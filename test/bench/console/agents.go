@@ -14,7 +14,7 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 	"llmos/transport"
 )
 

@@ -12,7 +12,7 @@ import (
 	"regexp"
 	"syscall"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 var linkPattern = regexp.MustCompile(`http://llmos\.localhost:\d+/#[A-Z0-9]+`)

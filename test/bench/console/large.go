@@ -12,7 +12,7 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

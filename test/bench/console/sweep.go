@@ -10,7 +10,7 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

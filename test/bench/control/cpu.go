@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"llmos/agent/exec/procfs"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // cpuUsage is CPU time in clock ticks, split into servers, agents, and shims with their tasks.

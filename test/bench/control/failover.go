@@ -8,7 +8,7 @@ import (
 
 	"llmos/test/bench/stats"
 	"llmos/test/bench/trivial"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // measureFailover measures the write outage after the leader is killed, in two situations.

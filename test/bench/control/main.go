@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"llmos/test/bench/stats"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 type options struct {

@@ -14,7 +14,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/stats"
 	"llmos/test/bench/trivial"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -25,7 +25,7 @@ import (
 	"syscall"
 
 	"llmos/server/plot"
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig/wires"
 )
 
 const (

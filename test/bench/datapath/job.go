@@ -11,7 +11,7 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 //go:embed train.sh

@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"text/tabwriter"
 
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig/wires"
 )
 
 // maxDiskGrowth allows for logs, and for the indexes and manifests of more ranks.

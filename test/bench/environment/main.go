@@ -23,7 +23,7 @@ import (
 	"llmos/agent/exec/diskusage"
 	"llmos/proto/humanize"
 	"llmos/test/bench/stats"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // filesPerDir is the number of files per directory, unless -flat is set.

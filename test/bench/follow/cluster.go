@@ -15,9 +15,9 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/rig/wires"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/rig/wires"
+	"llmos/test/harness/wait"
 )
 
 const (

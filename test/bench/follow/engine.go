@@ -19,7 +19,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"golang.org/x/sync/errgroup"
 
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig/wires"
 )
 
 // This file has the replica's program, and the two methods with which llmos is compared. Neither method

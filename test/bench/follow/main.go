@@ -19,7 +19,7 @@ import (
 
 	"llmos/test/bench/stats"
 	"llmos/test/bench/weights"
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig/wires"
 )
 
 const (

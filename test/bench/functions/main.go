@@ -11,7 +11,7 @@ import (
 	"os/signal"
 	"path/filepath"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 func main() {

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // startTimeout limits how long a process may take to start listening.

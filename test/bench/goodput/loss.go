@@ -15,8 +15,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/goodput/model"
 	"llmos/test/bench/training"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 const (

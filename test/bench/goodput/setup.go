@@ -13,7 +13,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/goodput/model"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"llmos/server/simulate"
 	"llmos/test/bench/goodput/model"
 	"llmos/test/bench/stats"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // leaderRounds is the number of failures over which measureLeaderCPU takes the median.

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // maxGrowthFactor is the allowed margin over linear growth: ten times the input may take

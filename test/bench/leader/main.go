@@ -21,7 +21,7 @@ import (
 	"llmos/proto/client"
 	"llmos/test/bench/stats"
 	"llmos/test/bench/trivial"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

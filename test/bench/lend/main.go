@@ -22,7 +22,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 type options struct {

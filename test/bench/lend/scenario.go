@@ -11,8 +11,8 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/plot"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 const (

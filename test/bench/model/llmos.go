@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const clockTick = 10 * time.Millisecond // the unit of rig.Process.CPUTicks

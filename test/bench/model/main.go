@@ -20,8 +20,8 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/releases"
-	"llmos/test/rig"
+	"llmos/test/harness/releases"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"os/exec"
 	"path/filepath"
 
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // runRsync implements method.run with rsync over SSH. Each duration includes a sync of the new files.

@@ -25,7 +25,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

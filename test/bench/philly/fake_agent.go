@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 	"llmos/transport"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // These parameters match Kueue's workload generator (kubernetes-sigs/kueue,

@@ -21,8 +21,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/stats"
 	"llmos/test/bench/training"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 const (

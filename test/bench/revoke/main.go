@@ -22,7 +22,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/stats"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 	"llmos/transport"
 )
 

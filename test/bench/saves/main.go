@@ -19,8 +19,8 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
-	"llmos/test/wait"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // clientPool is a set of clients, each with a separate connection.

@@ -23,7 +23,7 @@ import (
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/stats"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"llmos/test/bench/nomad"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const comparisonConns = 8

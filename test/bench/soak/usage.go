@@ -10,7 +10,7 @@ import (
 
 	"github.com/google/pprof/profile"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const heading = `                             | the most of a server, with its gateway                 | the most of an agent

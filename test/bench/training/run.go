@@ -10,7 +10,7 @@ import (
 
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // Ranks is the number of ranks in the training job.

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"llmos/test/bench/stats"
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 const (

@@ -20,7 +20,7 @@ import (
 	"strings"
 	"syscall"
 
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig/wires"
 )
 
 type options struct {

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // externalMethods returns the methods that use rsync and scp, omitting programs that are not

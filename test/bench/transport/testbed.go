@@ -11,7 +11,7 @@ import (
 	"syscall"
 
 	"llmos/test/bench/weights"
-	"llmos/test/rig/wires"
+	"llmos/test/harness/rig/wires"
 )
 
 const maxHosts = 17 // one source and 16 receivers

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"llmos/test/bench/week/cluster"
-	"llmos/test/releases"
-	"llmos/test/rig"
+	"llmos/test/harness/releases"
+	"llmos/test/harness/rig"
 )
 
 // baseMainTemplate is the main program that is built in the base commit's tree. The program

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/test/harness/rig"
 	"llmos/test/manual"
-	"llmos/test/rig"
 )
 
 const (

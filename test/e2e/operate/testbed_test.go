@@ -19,10 +19,10 @@ import (
 	"testing"
 
 	"llmos/cmd/llmos/daemonutil"
+	"llmos/test/harness/raftlock"
+	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 	"llmos/test/manual"
-	"llmos/test/raftlock"
-	"llmos/test/rig"
-	"llmos/test/wait"
 )
 
 // testbed simulates the hosts that the manual pages use, keyed by their addresses in the manual. It

@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/rig"
+	"llmos/test/harness/rig"
 )
 
 // lastLines is the number of final output lines that are searched for the cause of a failure.

@@ -18,7 +18,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 const (

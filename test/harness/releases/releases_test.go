@@ -20,7 +20,7 @@ func TestManualListsEveryRelease(t *testing.T) {
 		}
 		want += fmt.Sprintf("| `%s`%s | %d |\n", r.Commit, note, r.StateVersion)
 	}
-	const page = "../../docs/admin/recovery.md"
+	const page = "../../../docs/admin/recovery.md"
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)
@@ -38,8 +38,8 @@ func TestReleasesAreOrderedByStateVersion(t *testing.T) {
 
 func TestEveryReleaseHasCompatibilityData(t *testing.T) {
 	for _, r := range All() {
-		logs := fmt.Sprintf("../../fsm/testdata/v%d/released.binpb", r.StateVersion)
-		archive := "../upgrade/testdata/" + r.Commit + ".tar.gz"
+		logs := fmt.Sprintf("../../../fsm/testdata/v%d/released.binpb", r.StateVersion)
+		archive := "../../upgrade/testdata/" + r.Commit + ".tar.gz"
 		for _, file := range []string{logs, archive} {
 			if _, err := os.Stat(file); err != nil {
 				t.Errorf("release %s lacks test data: %v; the package comment explains how to record the data", r.Commit, err)

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"runtime"
 
-	"llmos/test/releases"
+	"llmos/test/harness/releases"
 )
 
 // ReleaseBinDir returns the directory that contains a release's binaries. The binaries are cached

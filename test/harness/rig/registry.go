@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // registryConf is a minimal registry configuration that allows deleting images.

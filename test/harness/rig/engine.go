@@ -20,7 +20,7 @@ import (
 	"syscall"
 
 	"llmos/agent/exec/procfs"
-	"llmos/test/wait"
+	"llmos/test/harness/wait"
 )
 
 // EngineImage is the base test image of an Engine. It is built from scratch with a static busybox,
