@@ -71,7 +71,7 @@ packages: image ## build the .tar.gz, .deb, .rpm, wheel, container image, Helm c
 # The binaries that tests and benchmarks run.
 programs: build
 	@echo "Building the demo and the test programs"
-	@$(FAST_BUILD) go build -ldflags "-s -w" -o $(BIN)/ ./test/demo ./test/chaos ./test/bench/control
+	@$(FAST_BUILD) go build -ldflags "-s -w" -o $(BIN)/ ./test/demo ./test/faults/chaos ./test/bench/control
 
 demo: programs ## train a model on three servers and three agents, and kill the leader during the run
 	@$(BIN)/demo -bin $(BIN)
@@ -111,7 +111,7 @@ test-unprivileged: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## like make t
 # The tests in test/e2e run one at a time and mostly wait, so two halves run next to the other packages.
 E2E_HALF := '^Test[A-K]'
 # These packages also mostly wait. They take the place of the half that finishes first.
-MOSTLY_IDLE := $(addprefix llmos/test/,cluster copies notify serve upgrade usage)
+MOSTLY_IDLE := $(addprefix llmos/test/,cluster faults/copies notify serve upgrade usage)
 TEST_GROUPS := --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-mostly-idle
 
 test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv ## run vet and all tests, including the slow tests and a short chaos run
@@ -165,8 +165,8 @@ check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, st
 	go test -count=1 -vet=off ./test
 
 # These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
-BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos %/test/tenants %/test/crossbuild %/test/gpu %/test/laptop %/test/sbatch %/test/pools %/test/checkpoints
-BLACK_BOX += %/test/copies %/test/notify %/test/serve %/test/upgrade %/test/usage
+BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/faults/chaos %/test/tenants %/test/crossbuild %/test/gpu %/test/laptop %/test/sbatch %/test/pools %/test/checkpoints
+BLACK_BOX += %/test/faults/copies %/test/notify %/test/serve %/test/upgrade %/test/usage
 
 # A pure package starts no goroutines (test/purity_test.go). If its tests start none either, it cannot have a data race.
 PURE       = $(shell sed -n '/^var purePackages/,/^}/s/.*"\(.*\)",/\1/p' test/purity_test.go)
@@ -205,7 +205,7 @@ e2e-sso: build $(KEYCLOAK) ## sign in to the web console through Keycloak in Chr
 chaos: programs ## inject faults into a real cluster for MINUTES and check its invariants
 	$(BIN)/chaos -bin $(BIN) -minutes $(MINUTES)
 
-SIMULATION_system := ./test/simulation
+SIMULATION_system := ./test/faults/simulation
 SIMULATION_content := ./agent/content
 simulate: ## run the deterministic simulations with random seeds for MINUTES, or print the trace of one seed (SIM=system|content ONLY=seed)
 	go test -count=1 -timeout 0 -v $(foreach name,$(or $(SIM),system content),$(or $(SIMULATION_$(name)),$(error SIM must be system or content))) \
@@ -213,14 +213,14 @@ simulate: ## run the deterministic simulations with random seeds for MINUTES, or
 		awk '/^FAIL/ { failed = 1 } !/=== RUN|--- PASS/; END { exit failed }'
 
 healthy: build ## check that partitions, paused agents, lost servers, slow disks, debuggers and evaluations never stop a healthy gang; needs root (RUNS=200 ILLS=n ONLY=NAME)
-	@go build -o $(BIN)/healthy ./test/healthy && $(BIN)/healthy -bin $(BIN) -seed $(SEED) $(if $(RUNS),-runs $(RUNS)) $(if $(ILLS),-ills $(ILLS)) -only "$(ONLY)"
+	@go build -o $(BIN)/healthy ./test/faults/healthy && $(BIN)/healthy -bin $(BIN) -seed $(SEED) $(if $(RUNS),-runs $(RUNS)) $(if $(ILLS),-ills $(ILLS)) -only "$(ONLY)"
 
 copies: programs ## test servers with copied or rolled-back data directories: RUNS times with real processes, 10,000 times in memory
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) RUNS=$(or $(RUNS),20) go test -count=1 -timeout 60m -v ./test/copies
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) RUNS=$(or $(RUNS),20) go test -count=1 -timeout 60m -v ./test/faults/copies
 	go test -count=1 -timeout 20m ./server/raftrecovery -rejoin.runs=10000 -rejoin.seed=0
 
 mutants: ## apply known faults with go test -overlay and fail unless the unit tests detect each fault; needs root (ONLY=NAME)
-	@RAPID_SEED=$(SEED) go run ./test/mutants -only "$(ONLY)"
+	@RAPID_SEED=$(SEED) go run ./test/faults/mutants -only "$(ONLY)"
 
 bench: ## run the Go benchmarks of every package
 	go test -run '^$$' -bench . -benchmem ./...

@@ -13,7 +13,7 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
-	sim "llmos/test/simulation"
+	sim "llmos/test/faults/simulation"
 	"llmos/transport/chunk"
 )
 

@@ -16,7 +16,7 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
-	sim "llmos/test/simulation"
+	sim "llmos/test/faults/simulation"
 )
 
 // simNode simulates a host. The tasks and the directory survive a restart of the agent.

@@ -2,7 +2,7 @@
 
 package content_test
 
-// This simulation adds the real content stores to package test/simulation. It replaces the network and
+// This simulation adds the real content stores to package test/faults/simulation. It replaces the network and
 // the tasks' processes. Only one goroutine runs at a time, so the race detector skips these files.
 
 import (
@@ -14,7 +14,7 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
-	sim "llmos/test/simulation"
+	sim "llmos/test/faults/simulation"
 )
 
 const (

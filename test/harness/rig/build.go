@@ -25,7 +25,7 @@ var buildOnce = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	cmd := exec.Command("go", "build", "-trimpath", "-o", dir+"/", "./cmd/llmos", "./deploy/jobs/charlm", "./test/chaos", "./test/demo")
+	cmd := exec.Command("go", "build", "-trimpath", "-o", dir+"/", "./cmd/llmos", "./deploy/jobs/charlm", "./test/faults/chaos", "./test/demo")
 	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the programs: %w: %s", err, out)

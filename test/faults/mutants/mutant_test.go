@@ -11,7 +11,7 @@ import (
 // TestEveryMutantMatchesSourceAndNamesExistingTest checks that each mutant still matches the source
 // code and names a test that exists.
 func TestEveryMutantMatchesSourceAndNamesExistingTest(t *testing.T) {
-	const root = "../.."
+	const root = "../../.."
 	all, err := loadMutants(root)
 	if err != nil || len(all) == 0 {
 		t.Fatalf("loadMutants() = %d mutants, %v; want at least one", len(all), err)

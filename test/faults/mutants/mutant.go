@@ -10,7 +10,7 @@ import (
 )
 
 // mutantDir is the directory of the mutant files, relative to the repository root.
-const mutantDir = "test/mutants/testdata"
+const mutantDir = "test/faults/mutants/testdata"
 
 // mutant is one change to a source file, and the test that must detect the change.
 type mutant struct {
