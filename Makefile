@@ -189,7 +189,7 @@ fuzz: ## run every fuzz target for FUZZTIME each
 
 test-console: build ## test the web console in Chromium against real clusters and save screenshots (PICTURES=DIR)
 	$(CONSOLE)/build node_modules/.cache/llmos-test
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_CONSOLE=$(or $(PICTURES),$(CURDIR)/$(BIN)/pictures) go test -count=1 -v -timeout 12m ./test/console
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_CONSOLE=$(or $(PICTURES),$(CURDIR)/$(BIN)/pictures) go test -count=1 -v -timeout 12m ./test/external/console
 
 KEYCLOAK_VERSION := 26.4.7
 KEYCLOAK ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/keycloak/keycloak-quarkus-dist-$(KEYCLOAK_VERSION).tar.gz
@@ -200,7 +200,7 @@ $(KEYCLOAK):
 e2e-sso: build $(KEYCLOAK) ## sign in to the web console through Keycloak in Chromium; needs Java and Maven (PICTURES=DIR)
 	$(CONSOLE)/build node_modules/.cache/llmos-test
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_CONSOLE=$(or $(PICTURES),$(CURDIR)/$(BIN)/pictures) LLMOS_TEST_KEYCLOAK=$(KEYCLOAK) \
-		go test -count=1 -v -vet=off -timeout 20m -exec $(CURDIR)/test/isolate -run Keycloak ./test/console
+		go test -count=1 -v -vet=off -timeout 20m -exec $(CURDIR)/test/isolate -run Keycloak ./test/external/console
 
 chaos: programs ## inject faults into a real cluster for MINUTES and check its invariants
 	$(BIN)/chaos -bin $(BIN) -minutes $(MINUTES)
@@ -345,7 +345,7 @@ $(NOTEBOOK)/ready:
 	touch $@
 
 test-notebook: programs $(NOTEBOOK)/ready ## submit functions from a notebook job through a two-minute network outage; takes about three minutes (CUT=TIME)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_NOTEBOOK=$(NOTEBOOK) LLMOS_TEST_CUT=$(CUT) go test -count=1 -v -timeout 10m ./test/notebook
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_NOTEBOOK=$(NOTEBOOK) LLMOS_TEST_CUT=$(CUT) go test -count=1 -v -timeout 10m ./test/external/notebook
 
 NOTIFY_PACKAGES ?= $(HOME)/.cache/llmos/notify-aiosmtpd-1.4.6
 e2e-usage: programs ## compare the reported GPU hours with a scripted workload, across a leader change
@@ -359,7 +359,7 @@ frameworks: ## install PyTorch, TensorFlow, JAX and MPI for the example jobs (2.
 	@deploy/jobs/frameworks.sh $(FRAMEWORKS)
 
 e2e-frameworks: programs frameworks ## run the frameworks' unmodified examples, and train the four example jobs while injecting faults
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_FRAMEWORKS=1 go test -count=1 -v -timeout 25m ./test/frameworks ./agent/sdk
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_FRAMEWORKS=1 go test -count=1 -v -timeout 25m ./test/external/frameworks ./agent/sdk
 
 e2e-rl: programs frameworks ## train the GRPO example while a rollout replica and the leader are killed, and check that its reward rises
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_RL=1 go test -count=1 -v -vet=off -timeout 15m -exec $(CURDIR)/test/isolate -run TestGRPOExample ./test/serve
@@ -369,7 +369,7 @@ DRILL_PROGRAMS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/drills
 e2e-drills: programs frameworks ## run recovery drills with SeaweedFS, PyTorch and Prometheus; needs micromamba
 	[ -x $(DRILL_PROGRAMS)/bin/weed ] || micromamba create -y -q -p $(DRILL_PROGRAMS) -c conda-forge seaweedfs prometheus
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_DRILL_PROGRAMS=$(DRILL_PROGRAMS)/bin LLMOS_TEST_TORCH_PYTHON=$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/frameworks/torch/bin/python \
-		go test -count=1 -v -timeout 30m -exec $(CURDIR)/test/isolate -run '$(DRILL)' ./test/drills
+		go test -count=1 -v -timeout 30m -exec $(CURDIR)/test/isolate -run '$(DRILL)' ./test/external/drills
 
 SAVERS := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/savers
 
@@ -388,7 +388,7 @@ $(RAY)/bin/ray:
 
 # Ray's head contacts cloud metadata addresses, so the tests skip themselves outside test/isolate's namespaces.
 e2e-ray: build $(RAY)/bin/ray ## run Ray Train on three agents and lose nodes, and run two Ray jobs on one host; needs root and micromamba (TESTS=PATTERN RAY=ENVIRONMENT)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_RAY=$(RAY) go test -count=1 -v -vet=off -timeout 30m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/ray
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_RAY=$(RAY) go test -count=1 -v -vet=off -timeout 30m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/external/ray
 
 LAPTOP_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/laptop
 
@@ -398,7 +398,7 @@ e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## install projects with the real b
 
 e2e-lightning: programs ## run Lightning on several devices and nodes; installs Lightning and PyTorch from PyPI (6 GB in ~/.cache)
 	LIGHTNING=1 deploy/jobs/frameworks.sh $(FRAMEWORKS)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_LIGHTNING=1 go test -count=1 -v -timeout 25m -run Lightning ./test/frameworks
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_LIGHTNING=1 go test -count=1 -v -timeout 25m -run Lightning ./test/external/frameworks
 
 e2e-engines: programs ## stop, kill and upgrade Docker and Podman while a training job, a service and a shell run, BREAKS times each
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINE_BREAKS=$(or $(BREAKS),10) go test -count=1 -v -timeout 2h -run TestJobsSurviveContainerRuntimeRestart ./test/e2e
@@ -410,7 +410,7 @@ e2e-requests: programs ## send generated valid and invalid requests to the HTTP 
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_REQUESTS=$(or $(FOR),10m) go test -count=1 -v -timeout 2h -run TestFuzzedAPIRequestsCauseNoServerError ./test/e2e
 
 examples: build ## run the frameworks' unmodified example scripts in three cluster shapes each (FROM=DIR with clones, ONLY=a,b SHAPES=4x1 LOGS=DIR)
-	@go build -o $(BIN)/examples ./test/frameworks/examples && $(BIN)/examples -bin $(BIN) -from "$(FROM)" -only "$(ONLY)" -shapes "$(SHAPES)" -logs "$(LOGS)"
+	@go build -o $(BIN)/examples ./test/external/frameworks/examples && $(BIN)/examples -bin $(BIN) -from "$(FROM)" -only "$(ONLY)" -shapes "$(SHAPES)" -logs "$(LOGS)"
 
 engines: ## install llama.cpp and SmolLM2-135M for the example services (640 MB in ~/.cache)
 	@deploy/jobs/engines.sh
@@ -443,8 +443,8 @@ e2e-upgrade: programs ## build the latest release and upgrade a running cluster 
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_BASE=$(or $(BASE),$(LATEST_RELEASE)) LLMOS_TEST_UPGRADE=1 go test -count=1 -v -timeout 20m \
 		-skip '^TestDataDirsOfOldReleases|^TestJobResumesFrom.*OfOldRelease$$' ./test/upgrade
 
-e2e-slurm: build ## run llmos slurm cluster as an ordinary user under real Slurm; needs root and the packages that test/slurm/cluster names (TESTS=PATTERN)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/slurm/cluster -run '$(TESTS)' ./test/slurm
+e2e-slurm: build ## run llmos slurm cluster as an ordinary user under real Slurm; needs root and the packages that test/external/slurm/cluster names (TESTS=PATTERN)
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/external/slurm/cluster -run '$(TESTS)' ./test/external/slurm
 
 e2e-sbatch: build ## test Slurm's commands, including Lightning's requeue; installs what e2e-lightning installs
 	LIGHTNING=1 deploy/jobs/frameworks.sh $(FRAMEWORKS)
@@ -457,19 +457,19 @@ e2e-pyxis: programs frameworks ## run Slurm steps with PyTorch and MPI in real A
 	[ -x $(APPTAINER)/bin/apptainer ] || micromamba create -y -q -p $(APPTAINER) -c conda-forge apptainer squashfs-tools squashfuse
 	LLMOS_TEST_APPTAINER_DIR=$(APPTAINER)/bin $(GO_TEST) -v -p 1 -run 'TestContainerSteps|TestTeamsCannotAccessEachOthersData/container_steps' ./test/sbatch ./test/tenants
 
-EMULATED_TEST = ACCEL=$(ACCEL) go test -count=1 -v -p 1 -timeout 30m -exec $(CURDIR)/test/unified/run
+EMULATED_TEST = ACCEL=$(ACCEL) go test -count=1 -v -p 1 -timeout 30m -exec $(CURDIR)/test/external/unified/run
 # Container runtimes take minutes under emulation, so their tests run only if TESTS selects them.
 CGROUP2_TESTS = Memory|Limit|OOM|ForkBomb|Device|Weight|RanksShareShm|DaemonizedChildren|ReusedShim|IdleShim|BaseCgroup
 e2e-cgroup2: ## test task limits on an emulated kernel that has only cgroup v2 (TESTS=PATTERN ACCEL=kvm)
 	$(EMULATED_TEST) -run '$(or $(TESTS),$(CGROUP2_TESTS))' $(if $(TESTS),,-skip '/(docker|podman)') ./agent/exec ./agent/exec/cgroup
 
 e2e-nfs: build ## test jobs, checkpoints and an outage on an emulated host with real NFS (TESTS=PATTERN ACCEL=kvm)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) $(EMULATED_TEST) -run '$(TESTS)' ./test/unified
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) $(EMULATED_TEST) -run '$(TESTS)' ./test/external/unified
 
 e2e-packages: ## install the .deb and the wheel into empty root file systems, run jobs there, and upgrade during a job
 	rm -rf $(BIN)/packages
 	$(MAKE) packages ARCHES=amd64 CLIENTS= IMAGES=
-	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages go test -count=1 -v -timeout 15m ./test/packages
+	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages go test -count=1 -v -timeout 15m ./test/external/packages
 
 SSH_HOST_IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/ssh-host-bookworm
 
@@ -477,12 +477,12 @@ e2e-churn: build ## let 1,000 simulated agents join and leave, and check that th
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) go test -count=1 -v -vet=off -exec $(CURDIR)/test/isolate ./test/pools -run TestEphemeralNodesLeaveNoTrace -agents 1000
 
 e2e-ssh: ## create, extend and upgrade a cluster with llmos setup on hosts with sshd and systemd; needs root and debootstrap (TESTS=PATTERN)
-	test/sshsetup/host image $(SSH_HOST_IMAGE)
+	test/external/sshsetup/host image $(SSH_HOST_IMAGE)
 	agent/shimbinary/build
 	go build -ldflags "-s -w -X main.version=0.2.0" -o $(BIN)/ssh/old/ ./cmd/llmos
 	go build -ldflags "-s -w -X main.version=0.3.0" -o $(BIN)/ssh/new/ ./cmd/llmos
 	LLMOS_TEST_SSH_BIN=$(CURDIR)/$(BIN)/ssh LLMOS_TEST_SSH_IMAGE=$(SSH_HOST_IMAGE) \
-		go test -count=1 -v -vet=off -timeout 20m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/sshsetup
+		go test -count=1 -v -vet=off -timeout 20m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/external/sshsetup
 
 KUBE_TOOLS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/kubernetes
 
@@ -490,7 +490,7 @@ e2e-kubernetes: ## install the Helm chart on a one-node Kubernetes cluster, and 
 	[ -x $(KUBE_TOOLS)/bin/coredns ] || micromamba create -y -q -p $(KUBE_TOOLS) -c conda-forge \
 		kubernetes-server kubernetes-node kubernetes-client kubernetes-helm etcd coredns docker-compose
 	$(MAKE) image ARCHES=amd64
-	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages KUBE_TOOLS=$(KUBE_TOOLS) go test -count=1 -v -timeout 40m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/kubernetes
+	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages KUBE_TOOLS=$(KUBE_TOOLS) go test -count=1 -v -timeout 40m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/external/kubernetes
 
 e2e-wine: build $(ZIG)/ziglang/zig ## run the Windows client under Wine against llmos dev; needs Debian's wine and wine64
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build -o $(BIN)/ ./cmd/llmos

@@ -10,7 +10,7 @@ const patience = 20_000; // for anything that a page is to show
 
 export const env = (name: string): string => {
   const value = process.env[name];
-  if (!value) throw new Error(`${name} is not set; go test ./test/console sets it`);
+  if (!value) throw new Error(`${name} is not set; go test ./test/external/console sets it`);
   return value;
 };
 

@@ -119,7 +119,7 @@ func TestJobSurvivesScancelAndSIGKILLOnChangingNodes(t *testing.T) {
 
 func TestNodesOfferOnlyTheGrant(t *testing.T) {
 	u := newUser(t)
-	if out, err := exec.Command("gcc", "-DPROFILES", "-shared", "-fPIC", "-o", u.home+"/bin/libnvidia-ml.so.1", "../../agent/device/nvidia/testdata/nvml.c", "testdata/eight_gpus.c").CombinedOutput(); err != nil {
+	if out, err := exec.Command("gcc", "-DPROFILES", "-shared", "-fPIC", "-o", u.home+"/bin/libnvidia-ml.so.1", "../../../agent/device/nvidia/testdata/nvml.c", "testdata/eight_gpus.c").CombinedOutput(); err != nil {
 		t.Fatalf("cannot build the mock of NVML: %v\n%s", err, out)
 	}
 	u.env = append(u.env, "LD_LIBRARY_PATH="+u.home+"/bin")

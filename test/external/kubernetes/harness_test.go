@@ -28,7 +28,7 @@ func packageFile(t *testing.T, suffix string) string {
 	if dir == "" || os.Getenv("KUBE_TOOLS") == "" {
 		t.Skip("run this test with make e2e-kubernetes")
 	}
-	return filepath.Join(dir, "llmos-"+command{"../../deploy/packages/version"}.must(t)+"-"+suffix)
+	return filepath.Join(dir, "llmos-"+command{"../../../deploy/packages/version"}.must(t)+"-"+suffix)
 }
 
 // command is a program and its leading arguments.

@@ -82,7 +82,7 @@ func TestTwoJobsShareHost(t *testing.T) {
 	checkDashboard(c, saver, log)
 
 	submitter := c.submit("submitter", size+
-		"command: ray job submit --address=http://127.0.0.1:8265 -- python TESTDATA/../../../deploy/jobs/python/squares.py && exit 7")
+		"command: ray job submit --address=http://127.0.0.1:8265 -- python TESTDATA/../../../../deploy/jobs/python/squares.py && exit 7")
 	view := c.waitForEnd(submitter, pb.JobState_JOB_STATE_FAILED)
 	if log := c.MustRun("logs", submitter); len(regexp.MustCompile(`submitter-1\S+ returned`).FindAllString(log, -1)) != 2 {
 		t.Error("the submitted Ray job did not run on both tasks of its own cluster")
@@ -133,7 +133,7 @@ func checkDashboard(c *testCluster, job, log string) {
 
 func TestExampleJobRuns(t *testing.T) {
 	c := startCluster(t, rig.Config{Agents: 1})
-	job := c.submitFile("example", "../../deploy/jobs/ray.yaml")
+	job := c.submitFile("example", "../../../deploy/jobs/ray.yaml")
 	c.waitForEnd(job, pb.JobState_JOB_STATE_SUCCEEDED)
 	c.waitForLog(job, "returned 9")
 }

@@ -38,7 +38,7 @@ func TestReplacingDDPRankKeepsOtherRanksRunning(t *testing.T) {
 	c := fixture.StartWithTimeout(t, rig.Config{Servers: 1, Agents: 2, Devices: "2xH100-80GB"}, clusterTimeout)
 	train := func(name, faults string) (processes, losses []string) {
 		file := filepath.Join(t.TempDir(), "job.yaml")
-		job := fmt.Sprintf(replaceRankJob, name, filepath.Join(root, "bin/frameworks/torch/bin/python"), filepath.Join(root, "test/frameworks/testdata/kept.py"), faults,
+		job := fmt.Sprintf(replaceRankJob, name, filepath.Join(root, "bin/frameworks/torch/bin/python"), filepath.Join(root, "test/external/frameworks/testdata/kept.py"), faults,
 			filepath.Join(root, "agent/sdk/python/src"))
 		if err := os.WriteFile(file, []byte(job), 0o600); err != nil {
 			t.Fatal(err)
