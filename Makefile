@@ -111,7 +111,7 @@ test-unprivileged: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## like make t
 # The tests in test/e2e run one at a time and mostly wait, so two halves run next to the other packages.
 E2E_HALF := '^Test[A-K]'
 # These packages also mostly wait. They take the place of the half that finishes first.
-MOSTLY_IDLE := $(addprefix llmos/test/,cluster faults/copies notify serve upgrade usage)
+MOSTLY_IDLE := $(addprefix llmos/test/,cluster faults/copies e2e/notify e2e/serve upgrade e2e/usage)
 TEST_GROUPS := --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-mostly-idle
 
 test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv ## run vet and all tests, including the slow tests and a short chaos run
@@ -165,8 +165,8 @@ check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, st
 	go test -count=1 -vet=off ./test
 
 # These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
-BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/faults/chaos %/test/tenants %/test/crossbuild %/test/gpu %/test/laptop %/test/sbatch %/test/pools %/test/checkpoints
-BLACK_BOX += %/test/faults/copies %/test/notify %/test/serve %/test/upgrade %/test/usage
+BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/faults/chaos %/test/e2e/tenants %/test/crossbuild %/test/gpu %/test/e2e/laptop %/test/e2e/sbatch %/test/e2e/pools %/test/e2e/checkpoints
+BLACK_BOX += %/test/faults/copies %/test/e2e/notify %/test/e2e/serve %/test/upgrade %/test/e2e/usage
 
 # A pure package starts no goroutines (test/purity_test.go). If its tests start none either, it cannot have a data race.
 PURE       = $(shell sed -n '/^var purePackages/,/^}/s/.*"\(.*\)",/\1/p' test/purity_test.go)
@@ -262,7 +262,7 @@ bench-code: build ## measure the start of a job after a one-line edit of a proje
 	@go build -o $(BIN)/bench-code ./test/bench/code && $(BIN)/bench-code -bin $(BIN)
 
 bench-environment: build $(LLMOS_TEST_UV)/bin/uv ## measure the start and the disk space of tasks whose environment is PyTorch (5.5 GiB); needs root
-	test/laptop/prefill.sh $(LAPTOP_CACHE)
+	test/e2e/laptop/prefill.sh $(LAPTOP_CACHE)
 	@go build -o $(BIN)/bench-environment ./test/bench/environment && $(BIN)/bench-environment -bin $(BIN) -wheels $(LAPTOP_CACHE)/wheels -uv $(LLMOS_TEST_UV)/bin/uv
 
 bench-inputs: build ## measure CLI time and memory at 1, 10 and 100 times the typical input size, and above each limit (ONLY=WORD)
@@ -349,11 +349,11 @@ test-notebook: programs $(NOTEBOOK)/ready ## submit functions from a notebook jo
 
 NOTIFY_PACKAGES ?= $(HOME)/.cache/llmos/notify-aiosmtpd-1.4.6
 e2e-usage: programs ## compare the reported GPU hours with a scripted workload, across a leader change
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_USAGE=1 go test -count=1 -v -timeout 15m -exec $(CURDIR)/test/isolate -run Accurate ./test/usage
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_USAGE=1 go test -count=1 -v -timeout 15m -exec $(CURDIR)/test/isolate -run Accurate ./test/e2e/usage
 
 e2e-notify: programs ## send a mail to aiosmtpd, and verify a webhook with the standardwebhooks package
 	test -d $(NOTIFY_PACKAGES)/standardwebhooks || python3 -m pip install --quiet --target $(NOTIFY_PACKAGES) aiosmtpd==1.4.6 standardwebhooks==1.0.0
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_NOTIFY=$(NOTIFY_PACKAGES) go test -count=1 -v -exec $(CURDIR)/test/isolate -run 'Aiosmtpd|StandardWebhooks' ./test/notify
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_NOTIFY=$(NOTIFY_PACKAGES) go test -count=1 -v -exec $(CURDIR)/test/isolate -run 'Aiosmtpd|StandardWebhooks' ./test/e2e/notify
 
 frameworks: ## install PyTorch, TensorFlow, JAX and MPI for the example jobs (2.2 GB in ~/.cache)
 	@deploy/jobs/frameworks.sh $(FRAMEWORKS)
@@ -362,7 +362,7 @@ e2e-frameworks: programs frameworks ## run the frameworks' unmodified examples, 
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_FRAMEWORKS=1 go test -count=1 -v -timeout 25m ./test/external/frameworks ./agent/sdk
 
 e2e-rl: programs frameworks ## train the GRPO example while a rollout replica and the leader are killed, and check that its reward rises
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_RL=1 go test -count=1 -v -vet=off -timeout 15m -exec $(CURDIR)/test/isolate -run TestGRPOExample ./test/serve
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_RL=1 go test -count=1 -v -vet=off -timeout 15m -exec $(CURDIR)/test/isolate -run TestGRPOExample ./test/e2e/serve
 
 DRILL_PROGRAMS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/drills
 
@@ -378,7 +378,7 @@ e2e-checkpoints: programs ## resume the Trainer, Lightning, Accelerate and torch
 	[ -x $(SAVERS)/bin/torchrun ] || micromamba create -y -q -p $(SAVERS) -c conda-forge python=3.11 pytorch-cpu=2.13.0 pip
 	$(SAVERS)/bin/python -m pip install -q --disable-pip-version-check --root-user-action ignore torch==2.13.0 transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_SAVERS_PYTHON=$(SAVERS)/bin/python \
-		go test -count=1 -v -timeout 45m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/checkpoints
+		go test -count=1 -v -timeout 45m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/e2e/checkpoints
 
 RAY ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/ray-2.61.0
 
@@ -393,8 +393,8 @@ e2e-ray: build $(RAY)/bin/ray ## run Ray Train on three agents and lose nodes, a
 LAPTOP_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/laptop
 
 e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## install projects with the real build backends, and share one build among 16 agents; needs root
-	test/laptop/prefill.sh $(LAPTOP_CACHE)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_PREFILLED=$(LAPTOP_CACHE) LLMOS_TEST_AGENTS=16 LLMOS_TEST_EDITS=60 go test -count=1 -v -timeout 1h ./test/laptop
+	test/e2e/laptop/prefill.sh $(LAPTOP_CACHE)
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_PREFILLED=$(LAPTOP_CACHE) LLMOS_TEST_AGENTS=16 LLMOS_TEST_EDITS=60 go test -count=1 -v -timeout 1h ./test/e2e/laptop
 
 e2e-lightning: programs ## run Lightning on several devices and nodes; installs Lightning and PyTorch from PyPI (6 GB in ~/.cache)
 	LIGHTNING=1 deploy/jobs/frameworks.sh $(FRAMEWORKS)
@@ -417,26 +417,26 @@ engines: ## install llama.cpp and SmolLM2-135M for the example services (640 MB 
 
 LLAMA_CACHE ?= $(HOME)/.cache/llmos/llama
 e2e-llama: programs engines ## test conda-forge's llama.cpp with the OpenAI and Anthropic clients and lm-eval; needs micromamba
-	test/serve/install_llama.sh $(LLAMA_CACHE)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 LLMOS_TEST_LLAMA=$(LLAMA_CACHE) go test -count=1 -v -timeout 15m -run TestLlamaServer ./test/serve
+	test/e2e/serve/install_llama.sh $(LLAMA_CACHE)
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 LLMOS_TEST_LLAMA=$(LLAMA_CACHE) go test -count=1 -v -timeout 15m -run TestLlamaServer ./test/e2e/serve
 
 ENGINE_CACHE ?= $(HOME)/.cache/llmos
-REAL_ENGINE_TEST = LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/isolate ./test/serve
+REAL_ENGINE_TEST = LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/isolate ./test/e2e/serve
 e2e-vllm: programs ## test every route of vLLM on CPUs through a gateway, and weights that follow training (7 GB in ~/.cache)
-	test/serve/engines/install.sh vllm $(ENGINE_CACHE)/vllm
+	test/e2e/serve/engines/install.sh vllm $(ENGINE_CACHE)/vllm
 	LLMOS_TEST_VLLM=$(ENGINE_CACHE)/vllm $(REAL_ENGINE_TEST) -run TestRealVLLM
 
 e2e-tutorial: programs $(LLMOS_TEST_UV)/bin/uv ## run the tutorial with TRL and vLLM on hosts that share no files; needs root (7 GB in ~/.cache)
-	test/laptop/install_tutorial.sh $(ENGINE_CACHE)/vllm
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_VLLM=$(ENGINE_CACHE)/vllm go test -count=1 -v -vet=off -timeout 40m -run TestTutorial ./test/laptop
+	test/e2e/laptop/install_tutorial.sh $(ENGINE_CACHE)/vllm
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_VLLM=$(ENGINE_CACHE)/vllm go test -count=1 -v -vet=off -timeout 40m -run TestTutorial ./test/e2e/laptop
 
 e2e-sglang: programs ## test every route of SGLang on CPUs through a gateway, and weights that follow training (7 GB in ~/.cache)
-	test/serve/engines/install.sh sglang $(ENGINE_CACHE)/sglang
+	test/e2e/serve/engines/install.sh sglang $(ENGINE_CACHE)/sglang
 	LLMOS_TEST_SGLANG=$(ENGINE_CACHE)/sglang $(REAL_ENGINE_TEST) -run TestRealSGLang
 
 e2e-serve: programs ## test SmolLM2-135M and services with real clients, a browser and nginx, and run the fault tests of test-all at full length (SEQUENCES=n)
 	@deploy/jobs/engines.sh --clients
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout $(if $(SEQUENCES),2h,15m) ./test/serve
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout $(if $(SEQUENCES),2h,15m) ./test/e2e/serve
 
 # The skipped tests read stored data and do not depend on BASE. `make test-all` runs them.
 e2e-upgrade: programs ## build the latest release and upgrade a running cluster of it (BASE=COMMIT for an earlier release in test/harness/releases/releases.txt)
@@ -448,14 +448,14 @@ e2e-slurm: build ## run llmos slurm cluster as an ordinary user under real Slurm
 
 e2e-sbatch: build ## test Slurm's commands, including Lightning's requeue; installs what e2e-lightning installs
 	LIGHTNING=1 deploy/jobs/frameworks.sh $(FRAMEWORKS)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_LIGHTNING_PYTHON=$(CURDIR)/$(BIN)/frameworks/lightning/bin/python go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/isolate ./test/sbatch
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_LIGHTNING_PYTHON=$(CURDIR)/$(BIN)/frameworks/lightning/bin/python go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/isolate ./test/e2e/sbatch
 
 # The tasks run as the user nobody, so Apptainer cannot be in root's home directory.
 APPTAINER ?= /opt/llmos-test/apptainer
 
 e2e-pyxis: programs frameworks ## run Slurm steps with PyTorch and MPI in real Apptainer containers; needs root, micromamba and mpicc
 	[ -x $(APPTAINER)/bin/apptainer ] || micromamba create -y -q -p $(APPTAINER) -c conda-forge apptainer squashfs-tools squashfuse
-	LLMOS_TEST_APPTAINER_DIR=$(APPTAINER)/bin $(GO_TEST) -v -p 1 -run 'TestContainerSteps|TestTeamsCannotAccessEachOthersData/container_steps' ./test/sbatch ./test/tenants
+	LLMOS_TEST_APPTAINER_DIR=$(APPTAINER)/bin $(GO_TEST) -v -p 1 -run 'TestContainerSteps|TestTeamsCannotAccessEachOthersData/container_steps' ./test/e2e/sbatch ./test/e2e/tenants
 
 EMULATED_TEST = ACCEL=$(ACCEL) go test -count=1 -v -p 1 -timeout 30m -exec $(CURDIR)/test/external/unified/run
 # Container runtimes take minutes under emulation, so their tests run only if TESTS selects them.
@@ -474,7 +474,7 @@ e2e-packages: ## install the .deb and the wheel into empty root file systems, ru
 SSH_HOST_IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/ssh-host-bookworm
 
 e2e-churn: build ## let 1,000 simulated agents join and leave, and check that the node list and the metrics shrink again
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) go test -count=1 -v -vet=off -exec $(CURDIR)/test/isolate ./test/pools -run TestEphemeralNodesLeaveNoTrace -agents 1000
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) go test -count=1 -v -vet=off -exec $(CURDIR)/test/isolate ./test/e2e/pools -run TestEphemeralNodesLeaveNoTrace -agents 1000
 
 e2e-ssh: ## create, extend and upgrade a cluster with llmos setup on hosts with sshd and systemd; needs root and debootstrap (TESTS=PATTERN)
 	test/external/sshsetup/host image $(SSH_HOST_IMAGE)

@@ -74,7 +74,7 @@ var flagPrerequisites = map[string]string{
 // unobservedFlags lists the flags whose effect a stubServer cannot show.
 var unobservedFlags = map[string]string{
 	"notebook --port":        "needs a running Jupyter server",
-	"plan --files":           "needs a project with more than 40 files; test/laptop covers it",
+	"plan --files":           "needs a project with more than 40 files; test/e2e/laptop covers it",
 	"stop --runs":            "needs a cron job with a run; test/e2e covers it",
 	"stop --stray":           "without the flag, the command needs a job",
 	"notebook --no-browser":  "needs a running Jupyter server",
@@ -92,7 +92,7 @@ var commandsWithoutFlagModes = []string{
 	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
 	// This command needs nodes that change their state; test/e2e covers its flags.
 	"maintain",
-	// These commands need programs on the server; test/pools covers their flags.
+	// These commands need programs on the server; test/e2e/pools covers their flags.
 	"pool rm", "pool set",
 	// The flags of these commands are daemon settings.
 	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server", "slurm cluster", "slurm node",

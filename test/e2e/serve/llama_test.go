@@ -40,7 +40,7 @@ func TestLlamaServerWorksWithOfficialClients(t *testing.T) {
 	deploy("--ignore-eos") // a stream then lasts until the test kills the engine
 	for _, client := range []string{"openai", "anthropic"} {
 		replica := s.readyReplica("smollm2").GetJob()
-		cmd := exec.CommandContext(s.Ctx, filepath.Join(dir, "clients/bin/python"), "test/serve/clients/streams.py", client)
+		cmd := exec.CommandContext(s.Ctx, filepath.Join(dir, "clients/bin/python"), "test/e2e/serve/clients/streams.py", client)
 		cmd.Dir, cmd.Stderr, cmd.Env = s.root, os.Stderr, append(os.Environ(), "GATEWAY="+s.gateways[0], "API_KEY="+s.key)
 		out, err := cmd.StdoutPipe()
 		if err == nil {

@@ -111,9 +111,9 @@ func TestOpenAICompatibleClientsWorkThroughGateway(t *testing.T) {
 		command     []string
 		want        map[string]any
 	}{
-		{"Python", "python-client", []string{python, "test/serve/clients/every.py", "Python"}, wantCallResults},
-		{"Node", "node-client", []string{"node", "test/serve/clients/every.mjs", "Node"}, wantCallResults},
-		{"LangChain", "langchain", []string{python, "test/serve/clients/chain.py"}, wantLangChainResults},
+		{"Python", "python-client", []string{python, "test/e2e/serve/clients/every.py", "Python"}, wantCallResults},
+		{"Node", "node-client", []string{"node", "test/e2e/serve/clients/every.mjs", "Node"}, wantCallResults},
+		{"LangChain", "langchain", []string{python, "test/e2e/serve/clients/chain.py"}, wantLangChainResults},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if _, err := os.Stat(filepath.Join(engines, "."+c.needs)); err != nil {

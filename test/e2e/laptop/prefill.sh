@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: test/laptop/prefill.sh DIR
+# Usage: test/e2e/laptop/prefill.sh DIR
 #
 # Downloads the wheels of PyTorch and Transformers into DIR (3 GB), and the
 # common build backends. The tests serve them from DIR, because their network namespaces reach no registry.

@@ -36,7 +36,7 @@ func TestRealModelAnswersOpenAIClients(t *testing.T) {
 	t.Logf("%s serves %s", v.GetJob().GetId(), v.GetJob().GetSpec().GetService())
 
 	engines := filepath.Join(s.root, "bin", "engines")
-	python, node := []string{filepath.Join(engines, "python/bin/python"), "test/serve/clients/ask.py"}, []string{"node", "test/serve/clients/ask.mjs"}
+	python, node := []string{filepath.Join(engines, "python/bin/python"), "test/e2e/serve/clients/ask.py"}, []string{"node", "test/e2e/serve/clients/ask.mjs"}
 	byPython := s.runClient(s.gateways[0], python)
 	byNode := s.runClient(s.gateways[1], node)
 	direct := s.runClient(s.engineURL("smollm2"), python)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: test/laptop/install_tutorial.sh VLLM_DIR
+# Usage: test/e2e/laptop/install_tutorial.sh VLLM_DIR
 #
 # Installs vLLM for CPUs and a model with two layers, and downloads the wheels of TRL to
 # VLLM_DIR/trl-wheels. The wheels omit PyTorch, because the tutorial's nodes share vLLM's copy.

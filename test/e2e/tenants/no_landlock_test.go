@@ -121,7 +121,7 @@ func TestGPUMemoryIsChargedToNamespacedTask(t *testing.T) {
 		t.Skip("an agent attributes GPU usage only in the host's PID namespace")
 	}
 	lib := t.TempDir()
-	if out, err := exec.Command("gcc", "-shared", "-fPIC", "-o", filepath.Join(lib, "libnvidia-ml.so.1"), "../../agent/device/nvidia/testdata/nvml.c").CombinedOutput(); err != nil {
+	if out, err := exec.Command("gcc", "-shared", "-fPIC", "-o", filepath.Join(lib, "libnvidia-ml.so.1"), "../../../agent/device/nvidia/testdata/nvml.c").CombinedOutput(); err != nil {
 		t.Skipf("cannot build the NVML library: %v: %s", err, out)
 	}
 	c := startCluster(t, clusterOptions{agentPrefix: append(noLandlockPrefix(), "env", "LD_LIBRARY_PATH="+lib), probesDevices: true})

@@ -27,7 +27,7 @@ func (e *realEngine) checkFollowsTraining(env, engineArgs []string) {
 	t, dir := e.T, e.T.TempDir()
 	e.mustRunCLI("data", "push", e.dir+"/model", "base")
 	e.mustRunCLI("run", e.writeFile("train.yaml", `{name: train, workdir: %q, command: [%q, %q, %q, %[1]q], checkpoint: {path: out}, env: {OMP_NUM_THREADS: "1"}}`,
-		dir, e.dir+"/bin/python", filepath.Join(e.root, "test/serve/engines/make_versions.py"), e.dir+"/model"))
+		dir, e.dir+"/bin/python", filepath.Join(e.root, "test/e2e/serve/engines/make_versions.py"), e.dir+"/model"))
 	envFields := strings.ReplaceAll(strings.Join(slices.Concat(env, commonEngineEnv), `", `), "=", `: "`) + `"`
 	e.mustRunCLI("serve", e.writeFile("m.yaml", `{name: m, workdir: %q, command: ["%s"], env: {%s}, inputs: [base], resources: {gpus: 1, cpu: 500m},
   service: {weights: {follow: train, initial: base, update: together}}}`, t.TempDir(),

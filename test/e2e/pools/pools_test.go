@@ -44,7 +44,7 @@ func start(t *testing.T, servers int) *poolCluster {
 		ServerArgs: func(i int) []string {
 			return []string{"--gateway", "none", "--metrics", map[bool]string{true: c.metrics}[i == 0]}
 		}})
-	example, err := filepath.Abs("../../deploy/pools/local")
+	example, err := filepath.Abs("../../../deploy/pools/local")
 	c.Must(err)
 	c.write("local", strings.NewReplacer("$BIN", c.Bin, "$EXAMPLE", example).Replace(recorder))
 	return c
@@ -216,7 +216,7 @@ func TestManualExampleRunsSlurmJobOnDevCluster(t *testing.T) {
 		cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "LLMOS_CLIENT_DIR="+filepath.Join(dir, "client"))
 		return cmd
 	}
-	dev := llmos("dev", "--devices", "none", "--pool-commands", "../../deploy/pools", "--data-dir", filepath.Join(dir, "dev"),
+	dev := llmos("dev", "--devices", "none", "--pool-commands", "../../../deploy/pools", "--data-dir", filepath.Join(dir, "dev"),
 		"--listen", fixture.FreeAddr(t), "--agent-listen", fixture.FreeAddr(t), "--gateway", "none", "--console", "none")
 	dev.Cancel = func() error { return dev.Process.Signal(syscall.SIGTERM) }
 	if err := dev.Start(); err != nil {
