@@ -26,9 +26,9 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/oomscore"
 	"llmos/transport"
 	"llmos/transport/advertise"
-	"llmos/transport/oomscore"
 )
 
 // Agent is a node agent. Create it with New, call Run at most once, and always call Close.

@@ -13,8 +13,8 @@ import (
 	"llmos/agent/mountwatch"
 	"llmos/agent/reconcile"
 	"llmos/agent/taskenv"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file keeps a file system that does not respond from holding a task's resources. See "Hung

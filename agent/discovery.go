@@ -10,11 +10,11 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 	"llmos/transport/datadir"
 	"llmos/transport/gossip"

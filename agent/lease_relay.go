@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"llmos/agent/exec"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/rankaddr"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

@@ -11,9 +11,9 @@ import (
 	"llmos/agent/content"
 	"llmos/agent/logstore"
 	"llmos/agent/nodestatus"
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

@@ -18,11 +18,11 @@ import (
 	"llmos/agent/logstore"
 	"llmos/agent/nodestatus"
 	"llmos/agent/serverconn"
-	"llmos/proto/backoff"
 	"llmos/proto/compat"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/sessionmsg"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"llmos/agent/mountwatch"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 )
 

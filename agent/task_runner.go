@@ -17,8 +17,8 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/agent/taskapi"
 	"llmos/agent/taskenv"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 // adoptRetryDelay is the delay between attempts to adopt a task.

@@ -11,8 +11,8 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/agent/taskenv"
 	"llmos/agent/weights"
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 // This file changes the weights of a running replica. The leader first names the next version, which the

@@ -8,8 +8,8 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 // This file records the failures of node pools, with their retry delays and notifications.

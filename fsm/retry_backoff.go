@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"llmos/fsm/stateversion"
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 // Retry backoff between attempts. The first failure is retried immediately. Repeated failures, such

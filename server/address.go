@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/datadir"
 )
 

@@ -10,9 +10,9 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/server/archive"
 	"llmos/server/clock"
 	"llmos/server/consensus"

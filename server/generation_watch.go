@@ -7,8 +7,8 @@ import (
 	"sync"
 
 	"llmos/proto/compat"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/server/agentsessions"
 	"llmos/transport"
 )

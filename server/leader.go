@@ -10,9 +10,9 @@ import (
 
 	"llmos/fsm"
 	"llmos/fsm/state"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/server/agentsessions"
 	"llmos/server/api"
 	"llmos/server/auth"

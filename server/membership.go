@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"llmos/fsm/stateversion"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/server/autopilot"
 	"llmos/transport/gossip"
 )

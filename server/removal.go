@@ -8,9 +8,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/server/autopilot"
 )
 

@@ -15,9 +15,10 @@ import (
 
 	"llmos/fsm"
 	"llmos/fsm/access"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
+	"llmos/proto/util/oomscore"
 	"llmos/server/agentsessions"
 	"llmos/server/api"
 	"llmos/server/audit"
@@ -32,7 +33,6 @@ import (
 	"llmos/transport"
 	"llmos/transport/advertise"
 	"llmos/transport/gossip"
-	"llmos/transport/oomscore"
 	"llmos/transport/pprofservice"
 )
 

@@ -10,7 +10,7 @@ import (
 var filesAllowedToOpen = map[string]string{
 	"cmd/llmos/submit/python_env.go":              "scripts of conda's environments",
 	"cmd/llmos/credentials/clientdir.go":          "client.json, which llmos login writes",
-	"cmd/llmos/project/ignore.go":                 "files that git and pip define; proto/textfile decodes them, and other encodings are used byte by byte, as git does",
+	"cmd/llmos/project/ignore.go":                 "files that git and pip define; proto/util/textfile decodes them, and other encodings are used byte by byte, as git does",
 	"cmd/llmos/credentials/contexts.go":           "context.json and current-context, which llmos login and llmos context write",
 	"cmd/llmos/daemonutil/program_pages_linux.go": "/proc/self/smaps, which the kernel writes",
 	"cmd/llmos/daemonutil/hide_tokens_linux.go":   "/proc/self/stat, which the kernel writes",
@@ -25,23 +25,23 @@ var filesAllowedToOpen = map[string]string{
 }
 
 // TestUserFilesAreReadThroughTextfilePackage checks that files written by users are read through
-// proto/textfile, which handles the encodings of editors and spreadsheets and enforces size limits.
+// proto/util/textfile, which handles the encodings of editors and spreadsheets and enforces size limits.
 // The rule covers every file that cmd opens, and all CSV.
 func TestUserFilesAreReadThroughTextfilePackage(t *testing.T) {
 	used := map[string]bool{}
 	for _, s := range repositorySources(t) {
-		if s.test || isWithinDir(s.dir, "test") || isWithinDir(s.dir, "deploy") || isWithinDir(s.dir, "proto/textfile") {
+		if s.test || isWithinDir(s.dir, "test") || isWithinDir(s.dir, "deploy") || isWithinDir(s.dir, "proto/util/textfile") {
 			continue
 		}
 		reads := firstCallTo(s, "os.Open", "os.ReadFile")
 		if _, own := filesAllowedToOpen[s.path]; own {
 			used[s.path] = reads != ""
 		} else if isWithinDir(s.dir, "cmd") && reads != "" {
-			t.Errorf("%s calls %s: open users' files with proto/textfile/open, or add a machine-written file to filesAllowedToOpen", s.path, reads)
+			t.Errorf("%s calls %s: open users' files with proto/util/textfile/open, or add a machine-written file to filesAllowedToOpen", s.path, reads)
 		}
 		parses := firstCallTo(s, "csv.NewReader")
-		if parses != "" && !slices.ContainsFunc(s.imports(), func(path string) bool { return isWithinDir(path, "proto/textfile") }) {
-			t.Errorf("%s calls %s: decode the text with proto/textfile first", s.path, parses)
+		if parses != "" && !slices.ContainsFunc(s.imports(), func(path string) bool { return isWithinDir(path, "proto/util/textfile") }) {
+			t.Errorf("%s calls %s: decode the text with proto/util/textfile first", s.path, parses)
 		}
 	}
 	for path, still := range used {
@@ -58,7 +58,7 @@ func TestUserFilesAreReadThroughTextfilePackage(t *testing.T) {
 // a YAML file and on the expansion of its aliases.
 func TestYAMLIsParsedThroughBoundedYAMLPackage(t *testing.T) {
 	for _, s := range repositorySources(t) {
-		if s.test || isWithinDir(s.dir, "test") || s.dir == "proto/textfile/boundedyaml" {
+		if s.test || isWithinDir(s.dir, "test") || s.dir == "proto/util/textfile/boundedyaml" {
 			continue
 		}
 		if !slices.ContainsFunc(s.imports(), func(path string) bool { return isWithinDir(path, "github.com/goccy/go-yaml") }) {
@@ -67,7 +67,7 @@ func TestYAMLIsParsedThroughBoundedYAMLPackage(t *testing.T) {
 		parses := firstCallTo(s, "yaml.Unmarshal", "yaml.UnmarshalWithOptions", "yaml.UnmarshalContext", "yaml.NewDecoder", "yaml.YAMLToJSON",
 			"parser.Parse", "parser.ParseBytes", "lexer.Tokenize")
 		if parses != "" {
-			t.Errorf("%s calls %s: parse YAML with proto/textfile/boundedyaml", s.path, parses)
+			t.Errorf("%s calls %s: parse YAML with proto/util/textfile/boundedyaml", s.path, parses)
 		}
 	}
 }

@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"time"
 
-	"llmos/proto/backoff"
 	"llmos/proto/compat"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

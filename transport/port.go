@@ -15,9 +15,9 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/proto/backoff"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 // Port is a process's single TCP port and the UDP socket with the same port number. TCP connections

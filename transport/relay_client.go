@@ -10,10 +10,10 @@ import (
 	"net"
 	"time"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

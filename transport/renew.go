@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 // Certificate lifetimes.

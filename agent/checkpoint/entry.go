@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 	"llmos/transport/savetree"
 )
 

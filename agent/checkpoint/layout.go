@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 	"llmos/transport/chunk"
 	"llmos/transport/savetree"
 )

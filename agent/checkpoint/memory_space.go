@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

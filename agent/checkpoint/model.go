@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 	"llmos/transport/chunk"
 	"llmos/transport/savetree"
 )

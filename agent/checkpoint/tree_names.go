@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 	"llmos/transport/savetree"
 )
 

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"llmos/agent/checkpoint"
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 	"llmos/transport/swarm"
 )

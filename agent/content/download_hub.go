@@ -17,8 +17,8 @@ import (
 
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 	"llmos/transport/chunk"
 	"llmos/transport/objstore"
 )

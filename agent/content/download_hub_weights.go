@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file finds the files of a model repository that repeat the same weights in another format. A

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 	"llmos/transport/chunk"
 )
 

@@ -13,10 +13,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/objstore"
 )
 

@@ -10,10 +10,10 @@ import (
 
 	"google.golang.org/grpc"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 	"llmos/transport/objstore"

@@ -14,10 +14,10 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 	"llmos/transport/swarm"
 )

@@ -17,8 +17,8 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/taskenv"
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 	"llmos/transport"
 	"llmos/transport/chunk"
 	"llmos/transport/datadir"

@@ -15,10 +15,10 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
 	"llmos/agent/taskfs"
-	"llmos/proto/ctxtime"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/ctxtime"
+	"llmos/proto/util/humanize"
 	"llmos/transport/chunk"
 )
 

@@ -12,10 +12,10 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec/starterror"
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 	"llmos/transport/swarm"
 )

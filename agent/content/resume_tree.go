@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"llmos/agent/checkpoint"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/transport/chunk"
 	"llmos/transport/savetree"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"llmos/agent/checkpoint"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 )
 

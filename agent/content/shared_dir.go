@@ -17,9 +17,9 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/taskfs"
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 )
 

@@ -15,9 +15,9 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/ondemand"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 	"llmos/transport/chunk"
 )
 

@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/datadir"
 )
 

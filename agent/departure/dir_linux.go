@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // fallbackPollInterval is how often the agent looks for a notice if inotify is unavailable.

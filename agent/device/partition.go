@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 // migPartitioner is a Prober that can partition its GPUs into MIG slices.

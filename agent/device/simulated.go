@@ -9,10 +9,10 @@ import (
 	"sync"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/lazyregexp"
+	"llmos/proto/util/textfile"
+	"llmos/proto/util/textfile/open"
 )
 
 const (

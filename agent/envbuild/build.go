@@ -17,8 +17,8 @@ import (
 	"strings"
 
 	"llmos/agent/envspec"
-	"llmos/proto/humanize"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 )
 
 // Entries of an environment's root directory.

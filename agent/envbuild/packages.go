@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"llmos/agent/envspec"
-	"llmos/proto/textfile"
+	"llmos/proto/util/textfile"
 )
 
 // This file selects the installer, and installs a project's Python packages.

@@ -17,8 +17,8 @@ import (
 	"syscall"
 
 	"llmos/agent/envspec"
-	"llmos/proto/humanize"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 )
 
 // This file manages the copy of the project from which a build installs.

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/procfs"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file ends a task whose start is blocked. See "Hung mounts" in DESIGN.md.

@@ -11,7 +11,7 @@ import (
 
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/sandbox"
-	"llmos/transport/oomscore"
+	"llmos/proto/util/oomscore"
 )
 
 // This file gives attempts their own PID namespaces, on kernels whose Landlock cannot confine

@@ -15,8 +15,8 @@ import (
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/stop"
-	"llmos/proto/backoff"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/backoff"
 )
 
 // Timeouts and retry limits for calls to the container runtime.

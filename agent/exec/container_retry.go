@@ -12,7 +12,7 @@ import (
 	"llmos/agent/exec/container"
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/starterror"
-	"llmos/proto/backoff"
+	"llmos/proto/util/backoff"
 )
 
 // This file handles outages of the container runtime and the registry. Before the container starts,

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"llmos/agent/exec/diskusage"
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // Timing of the scans that measure a task's disk usage.

@@ -26,7 +26,7 @@ import (
 	"llmos/agent/exec/processsetup"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/sandbox"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // orphanKillTimeout limits each attempt to kill the processes left by a dead shim.

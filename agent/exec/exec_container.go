@@ -12,7 +12,7 @@ import (
 
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/procfs"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // For a container task, the runtime starts exec commands. The shim copies input and output between

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/cgroup"
-	"llmos/transport/oomscore"
+	"llmos/proto/util/oomscore"
 )
 
 // forkThread is a dedicated OS thread from which the shim forks a task. Only this thread joins the

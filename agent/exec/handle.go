@@ -15,7 +15,7 @@ import (
 	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/container"
 	"llmos/agent/exec/procfs"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // Handle is the agent's reference to a task. Discarding a Handle does not affect the task.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"llmos/agent/exec/cgroup"
-	"llmos/proto/humanize"
-	"llmos/transport/oomscore"
+	"llmos/proto/util/humanize"
+	"llmos/proto/util/oomscore"
 )
 
 // cgroupLimits returns the limits for the task's cgroup.

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file forwards ports of a task to other addresses, which gives the services of a job stable

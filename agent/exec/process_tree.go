@@ -13,7 +13,7 @@ import (
 	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/stop"
-	"llmos/proto/backoff"
+	"llmos/proto/util/backoff"
 )
 
 // processTree tracks the processes of a task that the shim forked. The shim is the subreaper, so

@@ -25,7 +25,7 @@ import (
 	"llmos/agent/exec/tasklog"
 	"llmos/agent/taskfs"
 	"llmos/proto/taskconventions"
-	"llmos/transport/oomscore"
+	"llmos/proto/util/oomscore"
 )
 
 // ShimMain is the entry point of the shim binary and of the hidden `llmos shim` command. The args

@@ -11,8 +11,8 @@ import (
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/stop"
 	"llmos/agent/taskfs"
-	"llmos/proto/backoff"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/backoff"
 )
 
 // handleRequest dispatches a control request without blocking. A request that arrives before the

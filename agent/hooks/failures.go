@@ -8,9 +8,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"llmos/proto/backoff"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 	"llmos/transport/datadir"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 // runHealthChecks runs the health check immediately and then at each interval. A failed check is

@@ -14,7 +14,7 @@ import (
 
 	"llmos/agent/exec/procfs"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/scriptoutput"
+	"llmos/proto/util/scriptoutput"
 )
 
 const (

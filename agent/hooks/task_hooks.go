@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"llmos/agent/exec"
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 	"llmos/transport/datadir"
 )
 

@@ -3,7 +3,7 @@ package hostcheck
 import (
 	"slices"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // checkAMD checks that the amdgpu driver is loaded and that the task user can open the device

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // checkNVIDIA checks the NVIDIA driver, the device files and the state of the GPUs.

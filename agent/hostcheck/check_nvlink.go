@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // checkFabricManager checks that GPUs connected by NVSwitch have joined the fabric. Until then,

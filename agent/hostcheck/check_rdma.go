@@ -3,7 +3,7 @@ package hostcheck
 import (
 	"strings"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // checkInfiniBand checks InfiniBand and RoCE adapters, the locked-memory limit that RDMA needs, and

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // Thresholds for the system checks.

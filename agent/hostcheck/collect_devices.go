@@ -9,7 +9,7 @@ import (
 
 	"llmos/agent/device"
 	"llmos/agent/device/nvidia"
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // Prefixes of PCI_ID and PCI_CLASS in a sysfs uevent file. The kernel omits a class's leading zero.

@@ -3,7 +3,7 @@ package hostcheck
 import (
 	"strings"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // gpuListPhrase returns a subject and verb for a list of GPU numbers, such as "GPU 3 is" or "GPUs

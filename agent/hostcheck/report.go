@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // minMessageWidth is the minimum width of the message column, however narrow the terminal.

@@ -12,8 +12,8 @@ import (
 
 	"llmos/agent/exec"
 	"llmos/agent/exec/tasklog"
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 const (

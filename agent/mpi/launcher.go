@@ -9,7 +9,7 @@ import (
 	"net"
 	"os"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/collective"
 )
 

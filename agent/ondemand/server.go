@@ -15,8 +15,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file is the FUSE server.

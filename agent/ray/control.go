@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/collective"
 )
 

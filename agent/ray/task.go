@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/collective"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"llmos/agent/childproc"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport/oomscore"
+	"llmos/proto/util/oomscore"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"runtime"
 	"testing"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 func TestMatmulCheckDetectsEveryBitFlip(t *testing.T) {

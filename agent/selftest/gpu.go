@@ -6,7 +6,7 @@ import (
 	"runtime"
 	"time"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 const (

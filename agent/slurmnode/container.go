@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"llmos/agent/exec/procfs"
-	"llmos/proto/ctxtime"
 	"llmos/proto/slurm"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file starts and shares the containers of steps. See "Containers" in DESIGN.md.

@@ -14,10 +14,10 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/collective"
 )
 

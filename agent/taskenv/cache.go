@@ -23,8 +23,8 @@ import (
 
 	"llmos/agent/exec/diskusage"
 	"llmos/agent/taskfs"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

@@ -8,9 +8,9 @@ import (
 
 	"llmos/agent/exec"
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file handles the environment variables and mounts that a node gives to all of its tasks.

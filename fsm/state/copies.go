@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/stateversion"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 )
 
 // This file counts the copies of artifact versions and checkpoints.

@@ -8,9 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // maxConcurrentFollows limits how many jobs of an array are followed at once.

@@ -7,8 +7,8 @@ import (
 	mathrand "math/rand/v2"
 	"time"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

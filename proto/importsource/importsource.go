@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 const (

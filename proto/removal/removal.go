@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 const maxListedServices = 10

@@ -5,7 +5,7 @@ import (
 	"runtime"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 var plainShellWordPattern = lazyregexp.New(`^[\w./:][\w./:@%+=,-]*$`)

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"llmos/proto/humanize"
 	"llmos/proto/limits"
+	"llmos/proto/util/humanize"
 )
 
 // Share is an amount of one node's resources.

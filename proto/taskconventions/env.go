@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // EnvPrefix is the prefix of the environment variables that llmos defines.

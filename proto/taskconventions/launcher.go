@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file detects which program a role's command starts. Servers use the result to detect a job's

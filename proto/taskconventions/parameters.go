@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 const parameterEnvPrefix = EnvPrefix + "PARAM_"

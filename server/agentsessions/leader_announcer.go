@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc"
 
 	"llmos/proto/compat"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 )
 

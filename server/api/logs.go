@@ -12,10 +12,10 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/compat"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobreport"
 )
 

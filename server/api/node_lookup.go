@@ -6,8 +6,8 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // Several nodes can have the same name, for example after a host was reinstalled. At most one of them is

@@ -7,8 +7,8 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 const nodeA, nodeB, nodeC = "n-00000000000a", "n-00000000000b", "n-00000000000c"

@@ -8,8 +8,8 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/auth"
 	"llmos/server/securitycheck"
 )

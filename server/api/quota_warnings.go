@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 )
 
 // maxQueuesInWarning limits the child queues that one warning names.

@@ -7,9 +7,9 @@ import (
 	"google.golang.org/grpc"
 
 	"llmos/fsm/state"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/server/gateway/routes"
 )
 

@@ -10,10 +10,10 @@ import (
 
 	"google.golang.org/grpc"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 // taskLogReader reads one task's log from the task's agent and reconnects as needed. While the

@@ -10,8 +10,8 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/server/auth"
 )
 

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // Limits on the search for changes that would let a job start now. Each plan costs one scheduler

@@ -12,9 +12,9 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 	"llmos/server/auth"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file removes the IDs of other teams' jobs from responses. The scheduler and the state

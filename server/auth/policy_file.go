@@ -9,7 +9,7 @@ import (
 	"llmos/fsm/access"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile"
+	"llmos/proto/util/textfile"
 )
 
 // This file parses and formats the access policy file:

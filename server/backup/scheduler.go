@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // Settings for automatic backups.

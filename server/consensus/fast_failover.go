@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 )
 

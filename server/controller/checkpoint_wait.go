@@ -7,8 +7,8 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // maxCheckpointWait is the longest time that a job waits for an unreachable node that holds the

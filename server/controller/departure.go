@@ -8,9 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
+	"llmos/proto/util/humanize"
 )
 
 // This file handles nodes whose hosts are about to shut down. Such a node is drained, so the timers

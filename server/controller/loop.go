@@ -3,8 +3,8 @@ package controller
 import (
 	"time"
 
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 // A loop is one activity of the controller. To add a loop, implement this interface and list the

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 	"llmos/server/usageforecast"
 )
 

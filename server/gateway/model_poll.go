@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/backoff"
+	"llmos/proto/util/backoff"
 )
 
 // This file polls the replicas' model lists in the background, so that a service holds the name of an

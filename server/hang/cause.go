@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 )
 
 // TaskObservation is a running task together with its latest progress report.

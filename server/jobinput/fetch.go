@@ -10,10 +10,10 @@ import (
 	"strings"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/shellword"
+	"llmos/proto/util/humanize"
 )
 
 // This file makes a node download remote content.

@@ -11,9 +11,9 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
 

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/proto/compat"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // This file explains the state of a job that is not pending: where the job runs, any warnings from

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"llmos/proto/indices"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file groups failed jobs by the error at the end of their logs.

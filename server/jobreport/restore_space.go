@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // This file predicts whether a job's nodes have the disk space to restore its checkpoint.

@@ -9,9 +9,9 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/proto/lazyregexp"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 const (

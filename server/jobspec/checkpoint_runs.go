@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"llmos/proto/indices"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file checks the directories to which checkpoint.path expands for the runs of a job.

@@ -8,9 +8,9 @@ import (
 	"unicode/utf8"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file decodes and validates the container settings of a role: the image, the arguments and

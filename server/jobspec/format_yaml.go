@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // yamlMapping holds the lines of a YAML mapping in the style of a handwritten job file. Each method

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"llmos/proto/importsource"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file handles inputs that name a URL. The URL is not part of the job spec. Package jobinput

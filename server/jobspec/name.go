@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/lazyregexp"
 	"llmos/proto/limits"
+	"llmos/proto/util/lazyregexp"
 )
 
 const nameHint = "use at most 48 lowercase letters, digits and hyphens; start with a letter and do not end with a hyphen"

@@ -4,9 +4,9 @@ import (
 	"strings"
 	"time"
 
-	"llmos/proto/lazyregexp"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 const (

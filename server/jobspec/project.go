@@ -7,10 +7,10 @@ import (
 	"strings"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file handles the fields that describe a role's local project: code, requirements, extras,

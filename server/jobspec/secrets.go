@@ -4,10 +4,10 @@ import (
 	"strings"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file parses and validates the secrets that a role's tasks receive. Checking that a secret

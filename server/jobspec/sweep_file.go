@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile"
+	"llmos/proto/util/lazyregexp"
+	"llmos/proto/util/textfile"
 )
 
 // This file reads a parameter file: a CSV file with a header of parameter names and one row per

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strconv"
 
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // This file draws the random samples of a sweep. A value is a hash of the seed, the parameter's

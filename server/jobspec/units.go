@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // unitSuffix is a unit suffix and its multiplier.

@@ -10,10 +10,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 )
 
 // validator collects the validation errors of a spec.

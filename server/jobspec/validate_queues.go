@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 )
 
 // queueError is a validation error for the queue at an index in a list.

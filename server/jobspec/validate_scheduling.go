@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 // checkScheduling validates the fields that control when and for how long a job runs.

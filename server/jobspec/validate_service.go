@@ -5,10 +5,10 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/lazyregexp"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 )
 
 // Limits for a service.

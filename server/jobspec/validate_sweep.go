@@ -10,10 +10,10 @@ import (
 
 	"llmos/proto/fault"
 	"llmos/proto/indices"
-	"llmos/proto/lazyregexp"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 )
 
 const (

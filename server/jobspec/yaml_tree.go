@@ -9,8 +9,8 @@ import (
 	"github.com/goccy/go-yaml/parser"
 
 	"llmos/proto/fault"
-	"llmos/proto/textfile"
-	"llmos/proto/textfile/boundedyaml"
+	"llmos/proto/util/textfile"
+	"llmos/proto/util/textfile/boundedyaml"
 )
 
 // nodeKind is the type of a YAML value.

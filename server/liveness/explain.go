@@ -7,8 +7,8 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/proto/ganglease"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // Explain describes a lease problem of a running job: an unreachable node, or ranks that could not

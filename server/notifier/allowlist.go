@@ -9,9 +9,9 @@ import (
 	"unicode"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 // An allowlist entry is a URL without a path, such as https://hooks.slack.com, or a mail domain, such

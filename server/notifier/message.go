@@ -9,8 +9,8 @@ import (
 	"unicode"
 
 	"llmos/fsm/state"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 // Message is a notification as its receiver sees it. Its JSON form is the body of a webhook, so the

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"llmos/fsm/access"
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

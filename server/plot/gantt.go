@@ -8,7 +8,7 @@ import (
 	"gonum.org/v1/plot/vg"
 	"gonum.org/v1/plot/vg/draw"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // Dimensions of a Gantt chart's rows, in points.

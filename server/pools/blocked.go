@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
+	"llmos/proto/util/humanize"
 )
 
 // This file determines what keeps a host from being released.

@@ -13,7 +13,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/scriptoutput"
+	"llmos/proto/util/scriptoutput"
 )
 
 // This file runs an operator's commands.

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/scheduler"
 	"llmos/server/schedulerinput"
 )

@@ -19,9 +19,9 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/server/scheduler"
 )
 

@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
+	"llmos/proto/util/humanize"
 )
 
 // This file describes pools and their hosts to users.

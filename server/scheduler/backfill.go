@@ -3,7 +3,7 @@ package scheduler
 import (
 	"slices"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // backfillReservation holds capacity for a blocked job or a reserved window. Jobs that would still

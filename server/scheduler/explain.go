@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"sync"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 	"llmos/server/scheduler/fairshare"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // This file explains jobs that are pending because of placement constraints.

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // shortageKey identifies a shape, the resource that the shape lacks, and the nodes that count.

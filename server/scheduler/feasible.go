@@ -5,7 +5,7 @@ import (
 	"math"
 	"strings"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // PendingCause classifies a PendingReason.

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 	"llmos/server/scheduler/fairshare"
 )
 

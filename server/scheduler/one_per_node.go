@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 const fieldOnePerNode = "placement.one_per_node"

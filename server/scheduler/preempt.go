@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 	"llmos/server/scheduler/fairshare"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // Parameters of reserved windows.

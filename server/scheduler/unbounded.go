@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // subtractUnboundedJobs subtracts the resources of unbounded attempts from fc, which must be empty,

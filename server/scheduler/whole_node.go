@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 )
 
 // A task with WholeNode fits only on an idle node. The task takes all of the node's CPU and memory,

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 const maxNamesInWarning = 5

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 const (

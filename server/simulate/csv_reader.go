@@ -14,7 +14,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile"
+	"llmos/proto/util/textfile"
 )
 
 // csvReader reads a CSV file row by row and gives access to fields by column name.

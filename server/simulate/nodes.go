@@ -8,8 +8,8 @@ import (
 	"strconv"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 // Node describes one node of a simulated cluster.

@@ -18,9 +18,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
-	"llmos/proto/backoff"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 const (

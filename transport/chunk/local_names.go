@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // Content uses POSIX paths on every platform. This file detects the paths that macOS or Windows

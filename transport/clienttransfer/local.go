@@ -11,9 +11,9 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 	"llmos/transport/chunk"
 )

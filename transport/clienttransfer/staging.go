@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 	"llmos/transport/chunk"
 )
 

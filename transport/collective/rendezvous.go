@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 const (

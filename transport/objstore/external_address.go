@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // optionsPattern matches the options at the end of an address. It also matches unknown names, so

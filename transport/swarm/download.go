@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 )
 

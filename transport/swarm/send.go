@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 	"llmos/transport/chunk"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // marketedSizesGB lists the advertised GPU memory sizes. NVML reports slightly less, because ECC

@@ -17,8 +17,8 @@ import (
 
 	"llmos/agent/device"
 	"llmos/agent/exec/procfs"
-	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/textfile"
+	"llmos/proto/util/textfile/open"
 )
 
 // Action is the response to an XID error. Higher values are more severe.

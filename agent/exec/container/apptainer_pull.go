@@ -21,7 +21,7 @@ import (
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/taskfs"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

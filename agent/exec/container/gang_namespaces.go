@@ -15,8 +15,8 @@ import (
 
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/starterror"
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file lets the containers of one attempt on one node access each other's memory, by sharing

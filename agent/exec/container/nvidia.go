@@ -14,7 +14,7 @@ import (
 
 	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/docker"
-	"llmos/proto/textfile/boundedyaml"
+	"llmos/proto/util/textfile/boundedyaml"
 )
 
 // NVIDIA GPUs are attached through the Container Device Interface (CDI) or through the NVIDIA

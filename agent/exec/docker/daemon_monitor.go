@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"llmos/agent/exec/starterror"
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 // markUnreachable classifies err as a transient failure to reach the runtime. A nil error or

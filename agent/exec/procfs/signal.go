@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/proto/backoff"
+	"llmos/proto/util/backoff"
 )
 
 // KillIf sends SIGKILL to process pid if check returns true. See SignalIf.

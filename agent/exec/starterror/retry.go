@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 // Bounds of the exponential backoff between attempts.

@@ -14,7 +14,7 @@ import (
 
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/sandbox"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // stackDumpSignal makes a Python process print the stacks of all threads. Package agent/taskenv and

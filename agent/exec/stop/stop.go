@@ -10,7 +10,7 @@ import (
 
 	"llmos/agent/exec/procfs"
 	"llmos/agent/taskfs"
-	"llmos/proto/backoff"
+	"llmos/proto/util/backoff"
 )
 
 // Polling intervals, timeouts and limits for stopping a task.

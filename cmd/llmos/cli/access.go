@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/textfile/open"
 	"llmos/server/auth"
 )
 

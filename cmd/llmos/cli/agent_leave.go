@@ -10,8 +10,8 @@ import (
 
 	"llmos/agent/departure"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/gateway/batch"
 	"llmos/server/jobspec"
 )

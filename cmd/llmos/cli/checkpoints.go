@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/proto/compat"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 func (a *app) checkpointsCommand() *cobra.Command {

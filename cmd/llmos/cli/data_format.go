@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/transport/objstore"
 )
 

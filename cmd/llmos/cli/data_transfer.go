@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 	"llmos/transport"
 	"llmos/transport/chunk"

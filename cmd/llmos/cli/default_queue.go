@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/credentials"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobinput"
 )
 

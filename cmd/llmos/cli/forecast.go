@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/display"
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 	"llmos/server/plot"
 	"llmos/server/usageforecast"
 )

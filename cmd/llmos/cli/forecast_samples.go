@@ -10,9 +10,9 @@ import (
 	"strconv"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile"
+	"llmos/proto/util/humanize"
+	"llmos/proto/util/textfile"
 	"llmos/server/usageforecast"
 )
 

@@ -3,8 +3,8 @@ package cli
 import (
 	"fmt"
 
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // formatHookStatus returns the lines of `llmos status` about failing hooks. h may be nil.

@@ -9,7 +9,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/textfile/open"
 )
 
 // inputFile describes a text file named on the command line.

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"llmos/proto/client"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobreport"
 )
 

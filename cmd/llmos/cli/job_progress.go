@@ -12,8 +12,8 @@ import (
 
 	"llmos/proto/client"
 	"llmos/proto/compat"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 const (

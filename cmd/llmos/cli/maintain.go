@@ -15,8 +15,8 @@ import (
 	"llmos/cmd/llmos/daemonconfig"
 	"llmos/cmd/llmos/maintenance"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
 

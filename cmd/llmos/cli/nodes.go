@@ -12,9 +12,9 @@ import (
 
 	"llmos/agent/health"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
+	"llmos/proto/util/humanize"
 )
 
 func (a *app) nodesCommand() *cobra.Command {

@@ -10,7 +10,7 @@ import (
 	"runtime"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // browserOpenTimeout limits how long the browser opener, such as xdg-open, may run.

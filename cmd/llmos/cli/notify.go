@@ -15,7 +15,7 @@ import (
 
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/textfile/open"
 	"llmos/server/jobspec"
 )
 

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file makes every command fail if its output cannot be written, so that commands do not need

@@ -11,9 +11,9 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/project"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 	"llmos/transport/clienttransfer"
 )
 

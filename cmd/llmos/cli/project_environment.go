@@ -16,9 +16,9 @@ import (
 	"llmos/agent/envspec"
 	"llmos/cmd/llmos/project"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
 

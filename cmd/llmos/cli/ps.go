@@ -11,10 +11,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/proto/client"
-	"llmos/proto/humanize"
 	"llmos/proto/indices"
 	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 const (

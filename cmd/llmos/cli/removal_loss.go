@@ -3,9 +3,9 @@ package cli
 import (
 	"strings"
 
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
+	"llmos/proto/util/humanize"
 )
 
 // This file shows what the removal of a node would lose.

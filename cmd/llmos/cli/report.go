@@ -11,8 +11,8 @@ import (
 
 	"llmos/cmd/llmos/display"
 	"llmos/proto/compat"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // This file implements `llmos report`, which shows how a training job spent its time. The servers

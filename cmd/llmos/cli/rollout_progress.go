@@ -8,9 +8,9 @@ import (
 
 	"llmos/proto/client"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // maxReplicaCrashes is the number of crashed replicas after which the CLI stops waiting for a

@@ -19,7 +19,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/textfile/open"
 	"llmos/server/api"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // maxObjectsShown is the number of affected objects that the text output lists for one finding.

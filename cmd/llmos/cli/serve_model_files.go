@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"llmos/proto/inference"
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file finds the model in a list of file paths.

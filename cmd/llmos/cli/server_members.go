@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file implements `llmos server rm` and `llmos server replace`. The leader performs the

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/client"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
 

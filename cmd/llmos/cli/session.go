@@ -12,9 +12,9 @@ import (
 
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/client"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 )
 

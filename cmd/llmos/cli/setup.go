@@ -19,9 +19,9 @@ import (
 	"llmos/cmd/llmos/credentials"
 	"llmos/cmd/llmos/setup"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
-	"llmos/proto/lazyregexp"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/humanize"
+	"llmos/proto/util/lazyregexp"
+	"llmos/proto/util/textfile/open"
 )
 
 const (

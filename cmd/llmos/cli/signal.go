@@ -8,9 +8,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 )
 
 // This file implements `llmos signal`, which sends a signal to a running job, for example to

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/daemonutil"
-	"llmos/proto/humanize"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/humanize"
+	"llmos/proto/util/textfile/open"
 	"llmos/server/simulate"
 )
 

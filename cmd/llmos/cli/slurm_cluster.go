@@ -17,10 +17,10 @@ import (
 	"llmos/cmd/llmos/credentials"
 	"llmos/cmd/llmos/daemonutil"
 	"llmos/cmd/llmos/slurm"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
+	"llmos/proto/util/humanize"
 	"llmos/server"
 )
 

@@ -12,9 +12,9 @@ import (
 	"strconv"
 	"time"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file maps the nodes of earlier allocations to the hosts of this allocation.

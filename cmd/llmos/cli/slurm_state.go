@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/slurm"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file defines the state directory of `llmos slurm cluster`.

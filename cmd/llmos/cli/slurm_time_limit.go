@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/slurm"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file decides when `llmos slurm cluster` stops, and how long the stop can take.

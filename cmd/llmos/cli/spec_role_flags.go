@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 	"llmos/server/jobspec"
 )
 

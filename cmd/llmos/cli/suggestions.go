@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file adds the flags that selected the cluster to the commands that messages suggest. Without

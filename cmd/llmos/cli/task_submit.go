@@ -17,10 +17,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/client"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file submits jobs from inside a task. A task has no credentials, so the CLI uses the task

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lazyregexp"
 )
 
 const (

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/auth"
 )
 

@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"llmos/proto/fault"
-	"llmos/proto/textfile"
-	"llmos/proto/textfile/boundedyaml"
+	"llmos/proto/util/textfile"
+	"llmos/proto/util/textfile/boundedyaml"
 	"llmos/server/jobspec"
 )
 

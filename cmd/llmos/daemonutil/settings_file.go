@@ -15,7 +15,7 @@ import (
 	"llmos/cmd/llmos/daemonconfig"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/textfile/open"
 	"llmos/transport"
 )
 

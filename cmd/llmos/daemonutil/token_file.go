@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"llmos/proto/fault"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/textfile/open"
 	"llmos/transport"
 )
 

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // maxListedNodes limits the node names in an error.

@@ -7,12 +7,12 @@ import (
 	"slices"
 	"time"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
+	"llmos/proto/util/humanize"
 )
 
 // Delays between two looks at a node.

@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/text/unicode/norm"
 
-	"llmos/proto/humanize"
-	"llmos/proto/textfile"
+	"llmos/proto/util/humanize"
+	"llmos/proto/util/textfile"
 )
 
 // This file reads ignore files, and evaluates llmos's own patterns.

@@ -11,8 +11,8 @@ import (
 
 	"llmos/agent/envspec"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/transport/chunk"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file finds the local paths to which a dependency file refers, so that llmos can upload them. A

@@ -13,8 +13,8 @@ import (
 	"strings"
 
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/transport/chunk"
 )
 

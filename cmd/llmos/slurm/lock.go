@@ -11,9 +11,9 @@ import (
 	"strconv"
 	"time"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file locks a directory for one allocation without file locks, which some shared filesystems

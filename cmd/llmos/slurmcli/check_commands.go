@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/shellscan"
-	"llmos/proto/lazyregexp"
 	"llmos/proto/slurm"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file classifies the commands in a script for "llmos slurm check".

@@ -14,8 +14,8 @@ import (
 	"syscall"
 
 	"llmos/agent/slurmnode"
-	"llmos/proto/lazyregexp"
 	"llmos/proto/slurm"
+	"llmos/proto/util/lazyregexp"
 )
 
 func notifyStepSignals() chan os.Signal {

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 )
 
 // shellReferencePattern matches $NAME, ${NAME} and forms such as ${NAME:-default}.

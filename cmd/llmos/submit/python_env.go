@@ -11,9 +11,9 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file detects the Python environment that is active in the user's shell and applies it to a

@@ -10,10 +10,10 @@ import (
 	"golang.org/x/term"
 	"google.golang.org/protobuf/proto"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 // Input and reconnection settings of a Terminal.

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/windows"
 	"golang.org/x/term"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 const windowSizePollInterval = 200 * time.Millisecond

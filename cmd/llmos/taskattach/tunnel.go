@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file forwards local connections to a port of a running task.

@@ -3,7 +3,7 @@ package balance
 import (
 	"time"
 
-	"llmos/proto/backoff"
+	"llmos/proto/util/backoff"
 )
 
 // A circuit opens for minOpenDuration after maxConsecutiveFailures failures. Each failed trial

@@ -19,7 +19,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/textfile/open"
 )
 
 // DefaultMaxConcurrency is the default for Config.MaxConcurrency.

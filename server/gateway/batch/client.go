@@ -16,9 +16,9 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/backoff"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
 )
 
 const (

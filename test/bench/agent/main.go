@@ -16,8 +16,8 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
 )

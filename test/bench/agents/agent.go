@@ -16,8 +16,8 @@ import (
 
 	"llmos/agent/serverconn"
 	"llmos/proto/compat"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 )
 

@@ -23,8 +23,8 @@ import (
 	"time"
 
 	"llmos/proto/client"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/test/bench/stats"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"llmos/proto/client"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/rig/wires"
 	"llmos/test/harness/wait"

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"llmos/agent/exec/diskusage"
-	"llmos/proto/humanize"
+	"llmos/proto/util/humanize"
 	"llmos/test/bench/stats"
 	"llmos/test/harness/rig"
 )

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 const replicationPollInterval = 50 * time.Millisecond

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // loadPattern is a request rate that alternates between quiet periods and surges. The pattern

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"llmos/deploy/jobs/charlm/trainer"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/collective"
 )
 

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 )
 
 // Parameters of a replica, which simulates an inference engine with a small model.

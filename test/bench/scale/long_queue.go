@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/test/bench/stats"
 	"llmos/test/harness/rig"
 )

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"llmos/deploy/jobs/charlm/trainer"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/collective"
 )
 

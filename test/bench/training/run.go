@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/test/harness/rig"
 )
 

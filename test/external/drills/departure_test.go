@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
 )

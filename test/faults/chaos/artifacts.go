@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/test/harness/rig"
 )
 

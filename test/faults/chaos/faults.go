@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/test/harness/rig"
 )
 

@@ -10,9 +10,9 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 // This file checks that the submit, stop and get operations on each job are linearizable.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"llmos/proto/client"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 const observeInterval = 200 * time.Millisecond

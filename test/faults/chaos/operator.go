@@ -6,8 +6,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 const trainingName = "training"

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"llmos/proto/client"
-	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 )
 
 const (

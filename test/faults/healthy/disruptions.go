@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/ctxtime"
 	"llmos/test/harness/rig"
 )
 

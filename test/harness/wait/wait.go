@@ -10,8 +10,8 @@ import (
 	"fmt"
 	"time"
 
-	"llmos/proto/backoff"
-	"llmos/proto/ctxtime"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 )
 
 // Timeout limits every wait that takes a TB.

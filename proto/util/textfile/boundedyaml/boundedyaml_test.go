@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/proto/textfile/boundedyaml"
+	"llmos/proto/util/textfile/boundedyaml"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile/open"
+	"llmos/proto/util/textfile/open"
 )
 
 func writeTempFile(t *testing.T, text string) (filePath string) {

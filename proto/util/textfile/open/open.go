@@ -11,7 +11,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile"
+	"llmos/proto/util/textfile"
 )
 
 // Unlimited is the size limit for files that are streamed and may have any length.

@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/proto/lazyregexp"
+	"llmos/proto/util/lazyregexp"
 )
 
 var (

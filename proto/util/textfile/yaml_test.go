@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"llmos/proto/fault"
-	"llmos/proto/textfile"
+	"llmos/proto/util/textfile"
 )
 
 const lookalikeSpaceError = " appears where YAML allows only regular spaces (hint: replace the character with a regular space; if the character is intended, put the text in quotes)"

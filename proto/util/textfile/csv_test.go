@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"llmos/proto/fault"
-	"llmos/proto/textfile"
+	"llmos/proto/util/textfile"
 )
 
 func isNodeListHeader(header []string) bool { return slices.Contains(header, "sn") }

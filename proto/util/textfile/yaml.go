@@ -10,7 +10,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/textfile/boundedyaml"
+	"llmos/proto/util/textfile/boundedyaml"
 )
 
 // This file prepares hand-written YAML for the parser. It normalizes the encoding and rejects

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/text/encoding/unicode"
 
 	"llmos/proto/fault"
-	"llmos/proto/textfile"
+	"llmos/proto/util/textfile"
 )
 
 const normalizedText = "name: café\ncommand: echo 🙂\n"
