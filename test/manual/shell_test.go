@@ -89,7 +89,10 @@ func checkMakeTargetsExist(root string, args []string) error {
 		return err
 	}
 	for _, arg := range args {
-		if !strings.Contains(arg, "=") && !strings.Contains(string(makefile), "\n"+arg+":") {
+		outer, _ := filepath.Glob(filepath.Join(root, "test/*", arg+".mk"))
+		inner, _ := filepath.Glob(filepath.Join(root, "test/*/*", arg+".mk"))
+		isSuite := len(outer)+len(inner) > 0
+		if !isSuite && !strings.Contains(arg, "=") && !strings.Contains(string(makefile), "\n"+arg+":") {
 			return fmt.Errorf("the Makefile has no target %q", arg)
 		}
 	}

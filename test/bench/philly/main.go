@@ -36,7 +36,7 @@ type options struct {
 func main() {
 	var o options
 	flag.StringVar(&o.bin, "bin", "bin", "folder of the built programs")
-	flag.StringVar(&o.philly, "philly", "../shared/traces/philly", "folder of philly_sia.csv; empty: the trace is left out")
+	flag.StringVar(&o.philly, "philly", "traces/philly", "folder of philly_sia.csv; empty: the trace is left out")
 	flag.StringVar(&o.only, "only", "", "only these policies, separated by commas")
 	flag.IntVar(&o.jobs, "jobs", 0, "only the first so many jobs; 0: all")
 	flag.IntVar(&o.product, "product", -1, "so many first jobs also run through the real state machine and control loop; -1: all")

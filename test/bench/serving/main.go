@@ -19,7 +19,7 @@ import (
 )
 
 func main() {
-	file := flag.String("trace", "../shared/traces/azure-llm/AzureLLMInferenceTrace_conv.csv", "the trace: TIMESTAMP, ContextTokens, GeneratedTokens")
+	file := flag.String("trace", "traces/azure-llm/AzureLLMInferenceTrace_conv.csv", "the trace: TIMESTAMP, ContextTokens, GeneratedTokens")
 	parts := flag.String("parts", "rules,gateways,unequal,cost,day", "what to compare")
 	out := flag.String("out", "", "folder for drawings; empty: none")
 	seed := flag.Uint64("seed", 1, "of conversations")
