@@ -113,11 +113,15 @@ func TestBrokenLinksAreReported(t *testing.T) {
 	}
 }
 
-func TestReadmeLinksToEveryPage(t *testing.T) {
-	pages := readAllPages(t)
-	for _, page := range pages[1:] {
-		if !slices.Contains(pages[0].Links, page.Path) {
-			t.Errorf("README.md does not link to %s, want a link to every page", page.Path)
+func TestIndexLinksToEveryPage(t *testing.T) {
+	index, err := Read("docs/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, page := range readAllPages(t) {
+		name, isInManual := strings.CutPrefix(page.Path, "docs/")
+		if isInManual && page.Path != index.Path && !slices.Contains(index.Links, name) {
+			t.Errorf("%s does not link to %s, want a link to every page", index.Path, name)
 		}
 	}
 }
