@@ -68,6 +68,7 @@ image: image-tools release ## build only the container image, the Helm chart and
 packages: image ## build the .tar.gz, .deb, .rpm, wheel, container image, Helm chart and the macOS and Windows clients into bin/packages (IMAGES= and CLIENTS= skip those)
 	@set -e; for arch in $(ARCHES); do deploy/packages/pack $$arch $(BIN)/release/linux-$$arch $(BIN)/packages; done
 	@set -e; for platform in $(CLIENTS); do deploy/packages/client $$platform $(BIN)/packages; done
+	@cd $(BIN)/packages && rm -f SHA256SUMS && sha256sum -- * >SHA256SUMS
 
 # The binaries that tests and benchmarks run.
 programs: build
