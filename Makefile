@@ -156,12 +156,13 @@ $(RUFF)/bin/ruff:
 $(MYPY)/bin/mypy:
 	$(call pip-install,mypy,$(MYPY))
 
-check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, staticcheck, gofmt and the architecture tests; needs pip and npm
+check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, staticcheck, golangci-lint, gofmt and the architecture tests; needs pip and npm
 	$(RUFF)/bin/ruff check --no-cache
 	$(CONSOLE)/build --check
 	test/lint/run $(MYPY)
 	$(FAST_BUILD) go vet ./...
 	GOGC=400 GOMEMLIMIT=3GiB go tool staticcheck ./...
+	test/lint/golangci $(CACHE)
 	@test -z "$$(gofmt -l $$(git ls-files '*.go' | grep -v '\.pb\.go$$'))" || { echo "not formatted:"; gofmt -l .; exit 1; }
 	go test -count=1 -vet=off ./test/crossbuild
 	go test -count=1 -vet=off ./test
