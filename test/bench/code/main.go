@@ -11,18 +11,15 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
-	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
+	"llmos/test/bench/stats"
 	"llmos/test/harness/releases"
 	"llmos/test/harness/rig"
 )
@@ -66,7 +63,6 @@ func (s sample) String() string {
 type contender struct {
 	name, bin string
 	cluster   *rig.Cluster
-	relay     *relay
 	edits     []sample
 }
 
@@ -76,8 +72,7 @@ func (c *contender) medians() sample {
 		for _, s := range c.edits {
 			values = append(values, value(s))
 		}
-		slices.Sort(values)
-		return values[len(values)/2]
+		return stats.Median(values)
 	}
 	return sample{
 		start:  time.Duration(median(func(s sample) int64 { return int64(s.start) })),
@@ -104,11 +99,6 @@ func run(bin string) error {
 		}
 		defer end()
 		c.cluster = cluster
-		c.relay, err = startRelay(cluster.ServerAddrs())
-		if err != nil {
-			return err
-		}
-		defer c.relay.Close()
 	}
 	if err := measure(ctx, filepath.Join(current.cluster.Dir, "project"), contenders); err != nil {
 		return err
@@ -142,7 +132,7 @@ func measure(ctx context.Context, dir string, contenders []*contender) error {
 		for _, c := range contenders {
 			time.Sleep(editTime)
 			syscall.Sync() // the writes of the previous job must not delay this job
-			s, err := submit(ctx, c.cluster, dir, c.relay)
+			s, err := submit(ctx, c.cluster, dir)
 			if err != nil {
 				return fmt.Errorf("%s: %w", c.name, err)
 			}
@@ -170,54 +160,38 @@ func writeProject(dir string) error {
 }
 
 // submit runs a job that prints the time.
-func submit(ctx context.Context, cluster *rig.Cluster, dir string, r *relay) (sample, error) {
-	cmd := cluster.Command(ctx, "run", "--server", r.Addr().String(), "--follow", "--", "sh", "main.sh")
+func submit(ctx context.Context, cluster *rig.Cluster, dir string) (sample, error) {
+	cmd := cluster.Command(ctx, "run", "--follow", "--", "sh", "main.sh")
 	var stderr strings.Builder
 	// The CLI takes the path of its working directory from PWD. For an agent, this path has other content.
 	cmd.Env = append(cmd.Env, "PWD=/proc/self/cwd", "XDG_CACHE_HOME="+filepath.Join(cluster.Dir, "cache"))
 	cmd.Dir = dir
 	cmd.Stderr = &stderr
-	before, begin := r.sent.Load(), time.Now()
+	before, err := writtenBytes()
+	if err != nil {
+		return sample{}, err
+	}
+	begin := time.Now()
 	out, err := cmd.Output()
 	if err != nil {
 		return sample{}, fmt.Errorf("llmos run: %w: %s", err, &stderr)
 	}
+	after, err := writtenBytes()
+	if err != nil {
+		return sample{}, err
+	}
 	ns, err := strconv.ParseInt(strings.TrimSpace(string(out)), 10, 64)
-	return sample{time.Unix(0, ns).Sub(begin), r.sent.Load() - before, cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss << 10}, err
+	return sample{time.Unix(0, ns).Sub(begin), after - before, cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss << 10}, err
 }
 
-// relay forwards TCP connections to a server, and counts the bytes that the clients send.
-type relay struct {
-	net.Listener
-	sent atomic.Int64
-}
-
-func (r *relay) Write(p []byte) (int, error) {
-	r.sent.Add(int64(len(p)))
-	return len(p), nil
-}
-
-func startRelay(server string) (*relay, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+// writtenBytes returns the bytes that this process and its finished children have written. The count
+// covers the CLI's connections to servers and to nodes, and also its hash cache.
+func writtenBytes() (int64, error) {
+	text, err := os.ReadFile("/proc/self/io")
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
-	r := &relay{Listener: l}
-	go func() {
-		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
-			go r.forward(client, server)
-		}
-	}()
-	return r, nil
-}
-
-func (r *relay) forward(client net.Conn, server string) {
-	defer client.Close()
-	upstream, err := net.Dial("tcp", server)
-	if err != nil {
-		return
-	}
-	defer upstream.Close()
-	go func() { _, _ = io.Copy(client, upstream) }()
-	_, _ = io.Copy(upstream, io.TeeReader(client, r))
+	var read, written int64
+	_, err = fmt.Sscanf(string(text), "rchar: %d\nwchar: %d", &read, &written)
+	return written, err
 }
