@@ -16,7 +16,6 @@ import (
 
 	"llmos/cmd/llmos/cli"
 	"llmos/proto/taskconventions"
-	"llmos/test/manual"
 )
 
 // An envRow describes environment variables. names is separated by spaces. when is the condition
@@ -26,9 +25,8 @@ type envRow struct{ names, when, description string }
 const (
 	inEveryTask    = "Always."
 	inArray        = "The job belongs to a job array."
-	whenResuming   = "The task resumes from a checkpoint that llmos stores."
-	inPyTorch      = "The framework is `pytorch`."
-	inPyTorchGang  = "The framework is `pytorch`, and the job has several tasks."
+	whenResuming   = "`LLMOS_RESUME` is set."
+	inPyTorchGang  = "The job has several tasks."
 	inJAX          = "The framework is `jax`."
 	inRay          = "The framework is `ray`."
 	withRoles      = "The job has several roles."
@@ -36,8 +34,7 @@ const (
 	inBuiltEnv     = "llmos has installed the job's dependencies."
 	withServices   = "The job has `services`."
 	withWeights    = "The service has `weights`."
-	withCache      = "The task has a cache."
-	withCacheXDG   = "The task has a cache, and the job does not set `XDG_CACHE_HOME`."
+	withCacheXDG   = "The job does not set `XDG_CACHE_HOME`."
 )
 
 // taskVariables describes the environment variables of a task, by the page's region.
@@ -60,7 +57,7 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_ARRAY_MIN LLMOS_ARRAY_MAX", inArray, "The lowest and the highest index of the job array."},
 	},
 	"ranks": {
-		{"RANK", inEveryTask, "The rank of the task among all tasks of the job, starting at 0. If [only some roles train](../jobs/multi-node.md#run-a-trainer-beside-other-roles), the variables in this table count only the training tasks, and an auxiliary task gets the values of a job with one task."},
+		{"RANK", inEveryTask, "The rank of the task among all tasks of the job, starting at 0. The variables in this table do not count [auxiliary tasks](frameworks.md#training-and-auxiliary-roles), which get the values of a job with one task."},
 		{"WORLD_SIZE", inEveryTask, "The number of tasks in the current attempt. In an elastic job, the number can change between attempts."},
 		{"NODE_RANK", inEveryTask, "The same value as `RANK`. Frameworks treat each task as one node."},
 		{"LOCAL_RANK LOCAL_WORLD_SIZE", "The task has at most one GPU, or the framework is `pytorch`, `tensorflow`, `jax` or `mpi`.",
@@ -80,13 +77,13 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_PEER_HOSTS_NAME", withListedRole, "The comma-separated hosts of all tasks of a role, in index order."},
 		{"LLMOS_PEER_ADDRS_NAME", withListedRole, "The comma-separated `HOST:PORT` addresses of a named port on all tasks of a role, in index order."},
 		{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME", "The job has several tasks, and a network interface has the node's advertised address.",
-			"The network interface through which other ranks reach the node. If the agent's own environment sets the variable, every job with several tasks gets the agent's value instead of the detected interface."},
+			"The network interface through which other ranks reach the node. You can [override it](frameworks.md#network-interface)."},
 		{"NCCL_HOSTID", "The job runs on one host, or has services and does not use Ray.",
 			"An ID that the tasks of one attempt on one node share. NCCL treats [other jobs on the node](frameworks.md#nccl-and-ucx-between-jobs) as separate hosts."},
 		{"UCX_TLS", "The task does not run in Docker or Podman.",
-			"The transports that UCX may use: `^sm` in a service or a job with services, and `^posix,cma` in other jobs."},
-		{"VLLM_HOST_IP", "The job has several tasks, and a network interface has the node's advertised address.",
-			"The IP address at which the vLLM processes of other tasks reach the node. A value in the agent's own environment overrides the detected address."},
+			"The [transports that UCX may use](frameworks.md#nccl-and-ucx-between-jobs)."},
+		{"VLLM_HOST_IP", "As for `NCCL_SOCKET_IFNAME`.",
+			"The IP address at which the vLLM processes of other tasks reach the node."},
 		{"LLMOS_SERVICE_URL_NAME", withServices, "The URL of one of the [job's services](../jobs/post-training.md#run-a-trainer-with-its-services), through a gateway. `NAME` is the service's name in uppercase."},
 		{"LLMOS_SERVICE_ADDRS_NAME", withServices, "The comma-separated `HOST:PORT` addresses of the service's replicas. An address keeps working after its replica restarts."},
 		{"LLMOS_SERVICE_KEY", withServices, "The API key for the URLs of the job's services."},
@@ -105,7 +102,7 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_ATTEMPT_KEY_FILE", inEveryTask, "The path of a file with a secret key that all tasks of the attempt share. The ranks use the key to authenticate each other."},
 		{"LLMOS_CHECKPOINT_DIR", "The job sets `checkpoint`.", "The directory in which the task must save its [checkpoints](../jobs/checkpoints.md)."},
 		{"LLMOS_CHECKPOINT_SECONDS", "The job sets `checkpoint.memory`.", "The requested interval between in-memory checkpoints, in seconds."},
-		{"LLMOS_RESUME", whenResuming, "The local path of the checkpoint to load."},
+		{"LLMOS_RESUME", "The task resumes from a checkpoint that llmos stores.", "The local path of the checkpoint to load."},
 		{"LLMOS_RESUME_MODEL", "The checkpoint is from a job with `checkpoint.path`, and has one model.", "The path of the [checkpoint's model](../jobs/post-training.md#select-the-model)."},
 		{"LLMOS_RESUME_STEP", whenResuming, "The training step of the checkpoint in `LLMOS_RESUME`."},
 		{"LLMOS_RESUME_RANK", whenResuming, "The rank that saved the checkpoint in `LLMOS_RESUME`."},
@@ -129,7 +126,7 @@ var taskVariables = map[string][]envRow{
 	},
 	"system": {
 		{"PATH", "The task does not run in a container. A container uses the image's `PATH`.", inlineCode(taskconventions.DefaultPath) + ". If the job sets `PATH`, `${PATH}` in the job's value expands to the default."},
-		{"HOME", inEveryTask, "A private directory of the task, or the Unix user's own home directory. See [HOME](#home)."},
+		{"HOME", inEveryTask, "A private directory of the task, or the Unix user's own home directory. See [Home directory](sandbox.md#home-directory)."},
 		{"PWD", "The task has the [stable working directory](../jobs/environment.md#working-directory).", "The working directory."},
 		{"USER", inEveryTask, "The name of the Unix user that runs the task."},
 		{"LANG", inEveryTask, "`C.UTF-8`."},
@@ -144,26 +141,26 @@ var taskVariables = map[string][]envRow{
 			"The values from your shell. llmos also copies the variables that the environment's activation scripts export."},
 	},
 	"caches": {
-		{"XDG_CACHE_HOME", withCache, "The cache directory. pip, uv and many other tools use this variable."},
-		{"HF_HUB_CACHE", "The task has a cache, and the job sets none of `XDG_CACHE_HOME`, `HF_HOME` and `HUGGINGFACE_HUB_CACHE`.", "`huggingface/hub` in the cache directory."},
-		{"HF_TOKEN_PATH", "The task has a cache, and the job sets neither `XDG_CACHE_HOME` nor `HF_HOME`.", "`.cache/huggingface/token` in `HOME`, which keeps your Hugging Face token out of the shared cache."},
+		{"XDG_CACHE_HOME", inEveryTask, "The cache directory. pip, uv and many other tools use this variable."},
+		{"HF_HUB_CACHE", "The job sets none of `XDG_CACHE_HOME`, `HF_HOME` and `HUGGINGFACE_HUB_CACHE`.", "`huggingface/hub` in the cache directory."},
+		{"HF_TOKEN_PATH", "The job sets neither `XDG_CACHE_HOME` nor `HF_HOME`.", "`.cache/huggingface/token` in `HOME`, which keeps your Hugging Face token out of the shared cache."},
 		{"TORCH_HOME", withCacheXDG, "`torch` in the cache directory."},
 		{"TORCH_EXTENSIONS_DIR", withCacheXDG, "A private directory of the task. PyTorch extensions are not cached, because a killed build leaves a lock file that blocks later builds."},
-		{"TORCHINDUCTOR_CACHE_DIR", withCache, "`inductor` in the cache directory."},
-		{"TRITON_CACHE_DIR", "The task has a cache, and the job sets neither `TRITON_HOME` nor `TORCHINDUCTOR_CACHE_DIR`.", "`triton` in the cache directory."},
+		{"TORCHINDUCTOR_CACHE_DIR", inEveryTask, "`inductor` in the cache directory."},
+		{"TRITON_CACHE_DIR", "The job sets neither `TRITON_HOME` nor `TORCHINDUCTOR_CACHE_DIR`.", "`triton` in the cache directory."},
 		{"VLLM_CACHE_ROOT", withCacheXDG, "`vllm` in the cache directory."},
-		{"CUDA_CACHE_PATH", withCache, "`cuda` in the cache directory."},
+		{"CUDA_CACHE_PATH", inEveryTask, "`cuda` in the cache directory."},
 	},
 	"pytorch": {
-		{"GROUP_RANK GROUP_WORLD_SIZE", inPyTorch, "The same values as `RANK` and `WORLD_SIZE`."},
-		{"ROLE_NAME ROLE_RANK", inPyTorch, "The same values as `LLMOS_ROLE` and `LLMOS_ROLE_INDEX`."},
-		{"ROLE_WORLD_SIZE", "The framework is `pytorch`, and the job has one role or the task's role has a fixed size.", "The number of tasks in the task's role."},
-		{"TORCHELASTIC_RUN_ID", inPyTorch, "The ID of the job."},
-		{"TORCHELASTIC_RESTART_COUNT", inPyTorch, "The number of earlier attempts of the job."},
-		{"TORCHELASTIC_USE_AGENT_STORE", inPyTorch, "`False`, so that rank 0 hosts the rendezvous store."},
-		{"PET_NPROC_PER_NODE", inPyTorch, "The task's number of GPUs, or 1 in a task without GPUs."},
-		{"PET_MAX_RESTARTS", inPyTorch, "`0`, because llmos restarts failed jobs itself."},
-		{"PET_STANDALONE", "The framework is `pytorch`, and the job has one task.", "`1`, so that `torchrun` selects a free port."},
+		{"GROUP_RANK GROUP_WORLD_SIZE", inEveryTask, "The same values as `RANK` and `WORLD_SIZE`."},
+		{"ROLE_NAME ROLE_RANK", inEveryTask, "The same values as `LLMOS_ROLE` and `LLMOS_ROLE_INDEX`."},
+		{"ROLE_WORLD_SIZE", "The job has one role or the task's role has a fixed size.", "The number of tasks in the task's role."},
+		{"TORCHELASTIC_RUN_ID", inEveryTask, "The ID of the job."},
+		{"TORCHELASTIC_RESTART_COUNT", inEveryTask, "The number of earlier attempts of the job."},
+		{"TORCHELASTIC_USE_AGENT_STORE", inEveryTask, "`False`, so that rank 0 hosts the rendezvous store."},
+		{"PET_NPROC_PER_NODE", inEveryTask, "The task's number of GPUs, or 1 in a task without GPUs."},
+		{"PET_MAX_RESTARTS", inEveryTask, "`0`, because llmos restarts failed jobs itself."},
+		{"PET_STANDALONE", "The job has one task.", "`1`, so that `torchrun` selects a free port."},
 		{"PET_NNODES PET_NODE_RANK PET_MASTER_ADDR", inPyTorchGang, "The same values as `WORLD_SIZE`, `RANK` and `MASTER_ADDR`."},
 		{"PET_RDZV_BACKEND", inPyTorchGang, "`static`."},
 		{"PET_RDZV_ENDPOINT", inPyTorchGang, "The rendezvous address, `MASTER_ADDR:MASTER_PORT`."},
@@ -229,8 +226,7 @@ var programVariables = []envRow{
 	{"AWS_EC2_METADATA_DISABLED", "agent", "The value `true` stops the agent from requesting S3 credentials from the EC2 metadata service. An agent that finds no credentials sends anonymous S3 requests, and searches again after 1 minute."},
 	{"AWS_EC2_METADATA_SERVICE_ENDPOINT", "agent", "The URL of the EC2 metadata service. A request to the service times out after 2 seconds."},
 	{"AWS_WEB_IDENTITY_TOKEN_FILE AWS_CONTAINER_CREDENTIALS_RELATIVE_URI AWS_CONTAINER_CREDENTIALS_FULL_URI", "agent", "If one of these variables is set, the agent uses that IAM role for S3 instead of the EC2 instance role, as the AWS SDKs do."},
-	{"VLLM_HOST_IP", "agent", "The address that vLLM advertises in all jobs with several tasks on this node. By default, the agent uses the node's address."},
-	{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME", "agent", "The network interface for all jobs with several tasks on this node. By default, the agent detects the interface."},
+	{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME VLLM_HOST_IP", "agent", "Overrides the [detected value](#network) in all jobs with several tasks on this node."},
 	{"CUDA_MPS_PIPE_DIRECTORY", "agent", "The pipe directory of the node's CUDA MPS daemon. The default is `/tmp/nvidia-mps`."},
 	{"LD_LIBRARY_PATH", "agent", "Additional directories in which GPU detection and node tests search for the NVIDIA libraries."},
 	{"GOGC", "all", "The garbage collection target of the Go runtime. Setting this variable disables the garbage collector tuning of llmos."},
@@ -334,27 +330,21 @@ func pythonEnvNames(t *testing.T) map[string]bool {
 	return names
 }
 
-// flagVariables returns, for each variable that is bound to a flag, the commands by the flag's
-// name. A subcommand is represented by its top-level command.
-func flagVariables() map[string]map[string][]string {
-	bound := map[string]map[string][]string{}
-	var visit func(cmd *cobra.Command, top string)
-	visit = func(cmd *cobra.Command, top string) {
+// flagVariables returns the environment variables that set the default value of a flag.
+func flagVariables() map[string]bool {
+	bound := map[string]bool{}
+	var visit func(cmd *cobra.Command)
+	visit = func(cmd *cobra.Command) {
 		cmd.Flags().VisitAll(func(f *pflag.Flag) {
 			if match := envSuffix.FindStringSubmatch(f.Usage); match != nil {
-				if bound[match[1]] == nil {
-					bound[match[1]] = map[string][]string{}
-				}
-				bound[match[1]][f.Name] = append(bound[match[1]][f.Name], top)
+				bound[match[1]] = true
 			}
 		})
 		for _, sub := range cmd.Commands() {
-			visit(sub, top)
+			visit(sub)
 		}
 	}
-	for _, cmd := range cli.CommandTree().Commands() {
-		visit(cmd, cmd.CommandPath())
-	}
+	visit(cli.CommandTree())
 	return bound
 }
 
@@ -420,21 +410,6 @@ func TestEnvironmentReferenceIsUpToDate(t *testing.T) {
 	}
 	checkGeneratedRegion(t, page, "programs", markdownTable([]string{"Variable", "Read by", "Description"}, rows))
 
-	const maxCommandsListed = 6
-	rows = nil
-	bound := flagVariables()
-	for _, name := range slices.Sorted(maps.Keys(bound)) {
-		for _, flag := range slices.Sorted(maps.Keys(bound[name])) {
-			commands := slices.Compact(slices.Sorted(slices.Values(bound[name][flag])))
-			list := "Every command that has the flag"
-			if len(commands) <= maxCommandsListed {
-				for i, command := range commands {
-					commands[i] = "[" + inlineCode(command) + "](cli.md#" + manual.Anchor(command) + ")"
-				}
-				list = strings.Join(commands, ", ")
-			}
-			rows = append(rows, []string{inlineCode(name), inlineCode("--" + flag), list})
-		}
-	}
-	checkGeneratedRegion(t, page, "flags", markdownTable([]string{"Variable", "Flag", "Commands"}, rows))
+	names := slices.Sorted(maps.Keys(flagVariables()))
+	checkGeneratedRegion(t, page, "flags", codeList(names))
 }

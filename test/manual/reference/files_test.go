@@ -14,7 +14,7 @@ func fieldTables(mapping []fields.Field, prefix string, elsewhere ...string) str
 	var rows [][]string
 	var sections strings.Builder
 	for _, f := range mapping {
-		rows = append(rows, []string{inlineCode(prefix + f.Name), f.Type.Name, f.Default, f.Description + " Example: " + inlineCode(f.Name+": "+f.Example)})
+		rows = append(rows, []string{inlineCode(prefix + f.Name), f.Type.Name, f.Default, f.Description + " Example: " + inlineCode(f.Example)})
 		if step, nested := f.Type.Nested(); nested != nil && !slices.Contains(elsewhere, f.Name) {
 			sections.WriteString("\n### " + inlineCode(prefix+f.Name) + "\n\n" + fieldTables(nested, prefix+f.Name+step+".", elsewhere...))
 		}

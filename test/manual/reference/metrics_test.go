@@ -121,15 +121,18 @@ func TestMetricsReferenceIsUpToDate(t *testing.T) {
 		for _, label := range m.labels {
 			labels[label] = true
 		}
-		exporter := "leader"
-		if m.everyServer {
-			exporter = "every server"
+		name := inlineCode("llmos_" + m.name)
+		if m.kind != "gauge" {
+			name += " (" + m.kind + ")"
 		}
-		sections[section] = append(sections[section], []string{inlineCode("llmos_" + m.name), m.kind, codeList(m.labels), exporter, escapeMarkdown(m.help)})
+		if m.everyServer {
+			name += " (every server)"
+		}
+		sections[section] = append(sections[section], []string{name, codeList(m.labels), escapeMarkdown(m.help)})
 	}
 	text := ""
 	for i, s := range metricSections {
-		text += "## " + s.title + "\n\n" + markdownTable([]string{"Metric", "Type", "Labels", "Exported by", "Description"}, sections[i]) + "\n"
+		text += "## " + s.title + "\n\n" + markdownTable([]string{"Metric", "Labels", "Description"}, sections[i]) + "\n"
 	}
 	checkGeneratedRegion(t, "metrics.md", "metrics", text)
 

@@ -92,7 +92,10 @@ def describe_class(module: Module, node: ast.ClassDef) -> Iterator[str]:
     methods = [n for n in node.body if isinstance(n, ast.FunctionDef)]
     header = f"class {node.name}({', '.join(map(module.source, node.bases))}):".replace("():", ":")
     constructors = [textwrap.indent(module.signature(m), "    ") for m in methods if m.name == "__init__"]
-    yield python_block(f"{header}\n{constructors[0]}" if constructors else f"{header} ...")
+    if constructors:
+        yield python_block(f"{header}\n{constructors[0]}")
+    elif node.bases:
+        yield python_block(f"{header} ...")
     yield markdown(node.name, ast.get_docstring(node))
 
     members = list(attributes(module, node.body))

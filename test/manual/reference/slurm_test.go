@@ -2,12 +2,14 @@ package reference
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"llmos/proto/slurm"
 )
 
+// slurmOptionTable lists the options of commands. Options that differ only in their names share a row.
 func slurmOptionTable(commands slurm.Command) string {
 	var rows [][]string
 	for _, o := range slurm.Options {
@@ -28,8 +30,18 @@ func slurmOptionTable(commands slurm.Command) string {
 		if o.Short != 0 {
 			flags += fmt.Sprintf(", `-%c`", o.Short)
 		}
-		if len(names) > 0 {
-			rows = append(rows, []string{flags, strings.Join(names, ", "), o.Support.String(), strings.Join(variables, ", "), o.Note})
+		if len(names) == 0 {
+			continue
+		}
+		if o.Commands&commands == slurm.Submitting {
+			names = []string{"all"}
+		}
+		row := []string{flags, strings.Join(names, ", "), o.Support.String(), strings.Join(variables, ", "), o.Note}
+		same := slices.IndexFunc(rows, func(other []string) bool { return slices.Equal(other[1:], row[1:]) })
+		if same >= 0 {
+			rows[same][0] += "; " + flags
+		} else {
+			rows = append(rows, row)
 		}
 	}
 	return markdownTable([]string{"Option", "Commands", "Status", "Variables", "Note"}, rows)
