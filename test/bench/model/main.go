@@ -87,7 +87,8 @@ func run(bin, where string, size int64) error {
 		return err
 	}
 	direct := llmosMethod("llmos", bin)
-	relayed := llmosMethod("llmos, through the server", bin, "--advertise", fmt.Sprint("127.0.0.1:", closedPort))
+	// The server cannot dial the node either, so it uses the connection that the node has opened.
+	relayed := llmosMethod("llmos, node behind a firewall", bin, "--advertise", fmt.Sprint("127.0.0.1:", closedPort))
 	base := llmosMethod(fmt.Sprint("llmos with state version ", baseStateVersion), baseBin)
 	rsync := &method{name: "`rsync` over SSH, then `sync`", run: runRsync}
 	methods := []*method{direct, relayed, base, rsync}
