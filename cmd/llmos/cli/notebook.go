@@ -90,6 +90,7 @@ func (a *app) notebookCommand() *cobra.Command {
 			return s.diagnoseError(v.connectToExisting(cmd.Context()))
 		}}
 	cmd.Flags().SortFlags = false
+	cmd.SetUsageFunc(printJobCommandUsage)
 	cmd.Flags().IntVar(&v.port, "port", 0, "local `PORT` for JupyterLab (default: 8888, or a free port if 8888 is in use)")
 	cmd.Flags().BoolVar(&v.noBrowser, "no-browser", false, "print the JupyterLab URL without opening a browser")
 	cmd.Flags().DurationVar(&v.idleTimeout, "idle", 0, "stop a new notebook job after `DURATION` without user activity, even if kernels are busy (default: never)")

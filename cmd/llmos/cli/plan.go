@@ -60,6 +60,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	cmd.Flags().SortFlags = false
+	cmd.SetUsageFunc(printJobCommandUsage)
 	cmd.Flags().BoolVar(&listFiles, "files", false, "list every file that would be uploaded, even if there are more than 40")
 	spec.addFlags(cmd.Flags())
 	return cmd

@@ -120,24 +120,7 @@ To run a first job on this machine:
   llmos run --follow -- echo hello   # terminal 2: run a job and print its output
 
 On Linux, "llmos sbatch" runs a Slurm script. The other Slurm commands work the same way, and keep
-Slurm's exit codes.
-
-Exit codes:
-  0    Success
-  1    General failure
-  2    Invalid usage or input
-  3    Job, node or other object not found
-  4    Permission denied
-  5    Cluster unavailable, or request timed out
-  6    Conflict with the cluster's current state
-  7    Limit or capacity exceeded
-  75   "llmos slurm cluster" stopped with unfinished jobs
-  78   The llmos binary is too old, or this server was removed from the cluster
-  124  "llmos wait" reached its --timeout
-  130  Interrupted
-
-Commands that wait for a job exit with the job's own exit code. Examples are "llmos run --wait",
-"llmos run --follow", "llmos logs --follow" and "llmos wait".`
+Slurm's exit codes.`
 
 // commandsOfOtherTools maps command names of other schedulers to the llmos command to suggest.
 var commandsOfOtherTools = map[string]string{
@@ -176,6 +159,7 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 		},
 	}
 	root.Flags().BoolVar(&showVersion, "version", false, "print the llmos version")
+	addExitCodesToHelp(root)
 	root.SetIn(a.in)
 	root.SetOut(a.out)
 	root.SetErr(a.errOut)

@@ -108,6 +108,7 @@ func (a *app) runCommand() *cobra.Command {
 	r.output.addFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
+	cmd.SetUsageFunc(printJobCommandUsage)
 	flags.BoolVarP(&r.wait, "wait", "w", false, "wait for the job to end, and exit with the job's exit code")
 	flags.BoolVarP(&r.follow, "follow", "f", false, "stream the job's logs until the job ends, and exit with the job's exit code")
 	flags.StringVar(&r.again, "again", "", "resubmit an earlier `JOB`; for a job array, resubmit only the indices that did not succeed")

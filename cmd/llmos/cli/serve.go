@@ -111,6 +111,7 @@ func (f *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
 	f.output.addFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
+	cmd.SetUsageFunc(printJobCommandUsage)
 	flags.BoolVar(&f.noWait, "no-wait", false, "exit without waiting for the replicas to become ready")
 	flags.BoolVar(&f.stopFirst, "stop-first", false, "if a new replica fits only after all current replicas stop, stop them first (causes downtime)")
 	flags.StringVar(&f.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not repeat the deployment (default: a random key)")

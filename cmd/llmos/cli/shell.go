@@ -47,6 +47,7 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 	f.run.conn.addFlags(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
+	cmd.SetUsageFunc(printJobCommandUsage)
 	flags.DurationVar(&f.idle, "idle", defaultShellIdleTimeout, "stop the shell's job after `DURATION` with no user, CPU or GPU activity")
 	flags.BoolVar(&f.keep, "keep", false, "keep the job running after the shell exits")
 	f.run.addContinueFlag(cmd)

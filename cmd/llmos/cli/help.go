@@ -1,0 +1,98 @@
+package cli
+
+import (
+	"slices"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+const exitCodesHelp = `Exit codes:
+  0    Success
+  1    General failure
+  2    Invalid usage or input
+  3    Job, node or other object not found
+  4    Permission denied
+  5    Cluster unavailable, or request timed out
+  6    Conflict with the cluster's current state
+  7    Limit or capacity exceeded
+  75   "llmos slurm cluster" stopped with unfinished jobs
+  78   The llmos binary is too old, or this server was removed from the cluster
+  124  "llmos wait" reached its --timeout
+  130  Interrupted
+
+Commands that wait for a job exit with the job's own exit code. Examples are "llmos run --wait",
+"llmos run --follow", "llmos logs --follow" and "llmos wait".`
+
+// addExitCodesToHelp prints the exit codes at the end of the root command's help.
+func addExitCodesToHelp(root *cobra.Command) {
+	printHelp := root.HelpFunc()
+	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
+		printHelp(cmd, args)
+		if cmd == root { // subcommands inherit this function
+			cmd.Printf("\n%s\n", exitCodesHelp)
+		}
+	})
+}
+
+// otherFlagsTitle is the heading of the flags that no group names.
+const otherFlagsTitle = "Other flags"
+
+// jobFlagGroups lists the help sections of the commands that describe a job, in display order.
+var jobFlagGroups = []struct {
+	title string
+	names []string
+}{
+	{"Common flags", []string{
+		"name", "tasks", "gpus", "cpu", "memory", "image", "env", "queue", "time-limit", "wait",
+		"follow", "no-wait", "replicas", "idle", "keep", "port", "no-browser", "files", "output",
+		"help",
+	}},
+	{"Service flags", []string{"model", "health", "engine", "stop-first"}},
+	{"Resource and placement flags", []string{
+		"gpu-model", "gpu-share", "gpu-memory", "disk", "where", "within", "reservation",
+	}},
+	{"Code and dependency flags", []string{
+		"workdir", "code", "code-limit", "requirements", "extras", "dependency-groups", "setup",
+		"no-environment",
+	}},
+	{"Data flags", []string{"input", "save", "mount", "secret", "store"}},
+	{"Scheduling flags", []string{
+		"priority", "after", "expected", "deadline", "cron", "time-zone", "overlap",
+	}},
+	{"Checkpoint and restart flags", []string{
+		"retries", "again", "continue", "resume", "checkpoint", "checkpoint-memory",
+		"checkpoint-path",
+	}},
+	{"Array and sweep flags", []string{"array", "parallel", "param", "param-file", "metric", "goal"}},
+	{otherFlagsTitle, nil},
+	{"Connection flags", []string{"client-dir", "context", "server", "timeout"}},
+}
+
+func jobFlagGroupTitle(name string) string {
+	for _, group := range jobFlagGroups {
+		if slices.Contains(group.names, name) {
+			return group.title
+		}
+	}
+	return otherFlagsTitle
+}
+
+// printJobCommandUsage is a cobra usage function that lists the flags under the headings of
+// jobFlagGroups. The flags of a group appear in the order of their registration.
+func printJobCommandUsage(cmd *cobra.Command) error {
+	cmd.Printf("Usage:\n  %s\n\nExamples:\n%s\n", cmd.UseLine(), cmd.Example)
+	for _, group := range jobFlagGroups {
+		flags := pflag.NewFlagSet(group.title, pflag.ContinueOnError)
+		flags.SortFlags = false
+		cmd.Flags().VisitAll(func(flag *pflag.Flag) {
+			if jobFlagGroupTitle(flag.Name) == group.title {
+				flags.AddFlag(flag)
+			}
+		})
+		if flags.HasAvailableFlags() {
+			cmd.Printf("\n%s:\n%s", group.title, flags.FlagUsages())
+		}
+	}
+	return nil
+}
