@@ -8,20 +8,20 @@ import (
 
 // filesAllowedToOpen lists the files in cmd that may open files directly, and what they open.
 var filesAllowedToOpen = map[string]string{
-	"cmd/llmos/submit/python_env.go":              "scripts of conda's environments",
-	"cmd/llmos/credentials/clientdir.go":          "client.json, which llmos login writes",
-	"cmd/llmos/project/ignore.go":                 "files that git and pip define; proto/util/textfile decodes them, and other encodings are used byte by byte, as git does",
-	"cmd/llmos/credentials/contexts.go":           "context.json and current-context, which llmos login and llmos context write",
-	"cmd/llmos/daemonutil/program_pages_linux.go": "/proc/self/smaps, which the kernel writes",
-	"cmd/llmos/daemonutil/hide_tokens_linux.go":   "/proc/self/stat, which the kernel writes",
-	"cmd/llmos/slurmcli/sbatch.go":                "batch scripts, which run byte by byte as they are",
-	"cmd/llmos/cli/run_submit.go":                 "the start of a command, which can be a binary",
-	"cmd/llmos/setup/binary.go":                   "llmos binaries and release archives",
-	"cmd/llmos/cli/tensorboard_copy.go":           "TensorBoard's binary event files",
-	"cmd/llmos/daemonutil/init_linux.go":          "/proc/1/comm, which the kernel writes",
-	"cmd/llmos/daemonutil/sentinel_linux.go":      "/proc/1/comm, which the kernel writes",
-	"cmd/llmos/daemonutil/systemd_files.go":       "unit files, which are restored byte by byte",
-	"cmd/llmos/taskattach/ssh_config.go":          "the SSH client's configuration, which gets one line and stays as it is, byte by byte",
+	"cmd/llmos/submit/python_env.go":                     "scripts of conda's environments",
+	"cmd/llmos/credentials/clientdir.go":                 "client.json, which llmos login writes",
+	"cmd/llmos/project/ignore.go":                        "files that git and pip define; proto/util/textfile decodes them, and other encodings are used byte by byte, as git does",
+	"cmd/llmos/credentials/contexts.go":                  "context.json and current-context, which llmos login and llmos context write",
+	"cmd/llmos/daemon/daemonutil/program_pages_linux.go": "/proc/self/smaps, which the kernel writes",
+	"cmd/llmos/daemon/daemonutil/hide_tokens_linux.go":   "/proc/self/stat, which the kernel writes",
+	"cmd/llmos/slurmcli/sbatch.go":                       "batch scripts, which run byte by byte as they are",
+	"cmd/llmos/cli/run_submit.go":                        "the start of a command, which can be a binary",
+	"cmd/llmos/setup/binary.go":                          "llmos binaries and release archives",
+	"cmd/llmos/cli/tensorboard_copy.go":                  "TensorBoard's binary event files",
+	"cmd/llmos/daemon/daemonutil/init_linux.go":          "/proc/1/comm, which the kernel writes",
+	"cmd/llmos/daemon/daemonutil/sentinel_linux.go":      "/proc/1/comm, which the kernel writes",
+	"cmd/llmos/daemon/daemonutil/systemd_files.go":       "unit files, which are restored byte by byte",
+	"cmd/llmos/taskattach/ssh_config.go":                 "the SSH client's configuration, which gets one line and stays as it is, byte by byte",
 }
 
 // TestUserFilesAreReadThroughTextfilePackage checks that files written by users are read through

@@ -20,7 +20,7 @@ var purePackages = []string{
 	"agent/probe",
 	"agent/reconcile",
 	"agent/resourcepolicy",
-	"cmd/llmos/daemonconfig",
+	"cmd/llmos/daemon/daemonconfig",
 	"fsm",
 	"fsm/access",
 	"fsm/admission",

@@ -1,5 +1,5 @@
 // Package systemd embeds the systemd units for servers and agents. Distribution packages install
-// the units unchanged, and cmd/llmos/daemonutil writes them on hosts without such a package.
+// the units unchanged, and cmd/llmos/daemon/daemonutil writes them on hosts without such a package.
 package systemd
 
 import "embed"

@@ -13,7 +13,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"llmos/cmd/llmos/cli"
-	"llmos/cmd/llmos/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/server/auth"
 	"llmos/server/jobspec"
 )

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/consoleproxy"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -85,7 +86,7 @@ func (a *app) consoleLinkCommand() *cobra.Command {
 	cmd.Flags().StringVar(&o.baseURL, "at", "", "base `URL` of the login link, such as https://llmos.example.com (default: the address of the first known server)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed("for") && !cmd.Flags().Changed("role") {
-			if err := rejectFlags(cmd.Flags(), "without a role to grant in the queue", "add --role viewer, --role member or --role operator", "queue"); err != nil {
+			if err := cmdutil.RejectFlags(cmd.Flags(), "without a role to grant in the queue", "add --role viewer, --role member or --role operator", "queue"); err != nil {
 				return err
 			}
 			o.role, o.queue = "", ""

@@ -10,13 +10,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
 
-const contextEnvVar = "LLMOS_CONTEXT"
+const contextEnvVar = cmdutil.ContextEnvVar
 
 // contextCommand returns the `llmos context` command.
 func (a *app) contextCommand() *cobra.Command {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cmdutil"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
@@ -34,7 +35,7 @@ Use --undo to return the node to service.`,
 			req := &pb.DrainNodeRequest{NodeId: args[0], Undo: undo, Reason: reason}
 			switch {
 			case undo:
-				if err := rejectFlags(cmd.Flags(), "with --undo", "omit the flag, or run: llmos drain "+args[0]+" --undo", "now", "stop-after", "reason"); err != nil {
+				if err := cmdutil.RejectFlags(cmd.Flags(), "with --undo", "omit the flag, or run: llmos drain "+args[0]+" --undo", "now", "stop-after", "reason"); err != nil {
 					return err
 				}
 			case now && stopAfter != "":

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -47,10 +48,7 @@ var exitCodeByKind = map[pb.ErrorKind]int{
 	pb.ErrorKind_ERROR_KIND_INTERNAL:    exitFailed,
 }
 
-// exitStatus is an error that only sets the exit code. The command has already printed any message.
-type exitStatus int
-
-func (e exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
+type exitStatus = cmdutil.ExitStatus
 
 // reportError prints the message and hint of err and returns the exit code.
 func (a *app) reportError(ctx context.Context, err error) int {
@@ -137,5 +135,5 @@ func (s *specErrors) hintFor(e *fault.Error) string {
 }
 
 func invalidInputf(format string, args ...any) *fault.Error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, format, args...)
+	return cmdutil.InvalidInputf(format, args...)
 }

@@ -2,13 +2,13 @@
 //
 // Each command or command group has a file of the same name and is built by a method of app. A
 // larger command has additional files with the command name as a prefix. root.go lists all
-// commands, and session.go connects to the cluster.
+// commands, and session.go connects to the cluster. Package daemon implements the daemon commands.
 package cli
 
 import (
 	"os"
 
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonutil"
 )
 
 // version is the release version that Main received. It is empty in a plain `go build`.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/cmd/llmos/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/cmd/llmos/maintenance"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"

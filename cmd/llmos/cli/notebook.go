@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -66,7 +67,7 @@ func (a *app) notebookCommand() *cobra.Command {
 				return invalidInputf("%s takes at most one job", cmd.CommandPath()).Hint("omit the job to start a new notebook, or reconnect to a notebook, as in: llmos notebook notebook-1")
 			}
 			if len(args) == 1 {
-				return rejectFlags(cmd.Flags(), "when you reconnect to the job "+args[0], "omit the flag, or omit the job to start a new notebook", append(specFlagNames(), "idle", "continue")...)
+				return cmdutil.RejectFlags(cmd.Flags(), "when you reconnect to the job "+args[0], "omit the flag, or omit the job to start a new notebook", append(specFlagNames(), "idle", "continue")...)
 			}
 			if v.idleTimeout < 0 {
 				return invalidInputf("invalid --idle %s: must not be negative", v.idleTimeout).Hint("use a duration such as 2h, or omit --idle")

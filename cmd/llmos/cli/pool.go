@@ -17,10 +17,6 @@ import (
 )
 
 // The default and the help of the flag --pool-commands.
-const (
-	defaultPoolCommandDir = "/etc/llmos/pool-commands"
-	poolCommandsUsage     = "allow node pools to run the programs in `DIR`"
-)
 
 func (a *app) poolCommand() *cobra.Command {
 	cmd := &cobra.Command{

@@ -6,7 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/cmd/llmos/daemonconfig"
+	"llmos/cmd/llmos/cmdutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
 )
 
 // commandFactory builds a top-level command on demand. Building all commands took 10% of the
@@ -192,14 +193,4 @@ func (a *app) applyEnvToFlags(cmd *cobra.Command) error {
 	return daemonconfig.ApplyEnv(cmd.Flags(), cmd.CommandPath(), a.lookupEnv)
 }
 
-// requireArgCount returns a validator for the number of arguments. A negative maxCount means no
-// limit. what describes the expected arguments in the error message.
-func requireArgCount(minCount, maxCount int, what string) cobra.PositionalArgs {
-	return func(cmd *cobra.Command, args []string) error {
-		if len(args) >= minCount && (maxCount < 0 || len(args) <= maxCount) {
-			return nil
-		}
-		e := invalidInputf("%s takes %s", cmd.CommandPath(), what)
-		return e.Hint("for example: %s", strings.TrimSpace(strings.SplitN(cmd.Example, "\n", 2)[0]))
-	}
-}
+var requireArgCount = cmdutil.RequireArgCount

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -47,16 +48,16 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 // rejectFlagsForRerun returns an error for a flag that cannot change an earlier job.
 func (r *runFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
 	flag, _ := r.earlierJob()
-	if err := rejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's environment", "submit the command or the job file again with --no-environment", "no-environment"); err != nil {
+	if err := cmdutil.RejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's environment", "submit the command or the job file again with --no-environment", "no-environment"); err != nil {
 		return err
 	}
-	if err := rejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's code and dependencies", "submit the command or the job file again", projectFlagNames...); err != nil {
+	if err := cmdutil.RejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's code and dependencies", "submit the command or the job file again", projectFlagNames...); err != nil {
 		return err
 	}
-	if err := rejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's inputs", "submit the command or the job file again", "input"); err != nil {
+	if err := cmdutil.RejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's inputs", "submit the command or the job file again", "input"); err != nil {
 		return err
 	}
-	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's parameters", "submit the command or the job file again", "param", "param-file"); err != nil {
+	if err := cmdutil.RejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's parameters", "submit the command or the job file again", "param", "param-file"); err != nil {
 		return err
 	}
 	return nil

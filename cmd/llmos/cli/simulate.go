@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/proto/util/humanize"
 	"llmos/proto/util/textfile/open"
 	"llmos/server/simulate"

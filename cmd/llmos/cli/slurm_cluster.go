@@ -15,7 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/credentials"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/cmd/llmos/slurm"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -60,7 +61,7 @@ func (a *app) slurmClusterCommand() *cobra.Command {
 		Use: "cluster --state-dir DIR [FILE...]", Short: "Run a personal cluster in a Slurm allocation", Long: slurmClusterLong, Args: cobra.ArbitraryArgs,
 		Example: "  llmos slurm cluster --state-dir /scratch/me/llmos --requeue 10 train.yaml\n" +
 			"  llmos slurm cluster --state-dir /scratch/me/llmos --stay",
-		RunE: withInit(func(cmd *cobra.Command, args []string) error {
+		RunE: daemon.WithInit(func(cmd *cobra.Command, args []string) error {
 			return a.runSlurmCluster(cmd.Context(), o, args)
 		}),
 	}
@@ -106,7 +107,7 @@ func (a *app) newSlurmCluster(ctx context.Context, o *slurmClusterFlags, files [
 	}
 	c := &slurmCluster{a: a, flags: o, dir: slurmStateDir(dir), surplusAgents: map[int]*slurmAgents{}}
 	if o.stopBefore != "" {
-		if c.stopBefore, err = parseDeadline("--stop-before", o.stopBefore); err != nil {
+		if c.stopBefore, err = daemon.ParseDeadline("--stop-before", o.stopBefore); err != nil {
 			return nil, err
 		}
 	}

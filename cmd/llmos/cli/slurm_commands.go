@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/slurmnode"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/cmd/llmos/slurmcli"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"

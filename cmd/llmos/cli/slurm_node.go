@@ -21,6 +21,7 @@ import (
 	"llmos/agent/device/nvidia"
 	"llmos/agent/device/sysfs"
 	"llmos/agent/nodestatus"
+	"llmos/cmd/llmos/daemon"
 	"llmos/cmd/llmos/slurm"
 	pb "llmos/proto/llmos/v1"
 )
@@ -59,7 +60,7 @@ func (a *app) slurmNodeCommand() *cobra.Command {
 		Use: "node STATE_DIR [SLOT]", Short: "Run one agent for llmos slurm cluster", Hidden: true,
 		Long:    "Run the agent of this Slurm node. With SLOT, run an agent that only serves that slot's data.",
 		Example: "  llmos slurm node /scratch/me/llmos", Args: requireArgCount(1, 2, "a state directory and an optional slot"),
-		RunE: withInit(func(cmd *cobra.Command, args []string) error {
+		RunE: daemon.WithInit(func(cmd *cobra.Command, args []string) error {
 			ignoreRepeatedSIGTERM(cmd.Context())
 			if err := a.runSlurmNode(cmd.Context(), slurmStateDir(args[0]), args[1:]); err != nil {
 				a.printData("%s\n", slurmNodeFailed)
@@ -121,7 +122,7 @@ func (a *app) runSlurmNode(ctx context.Context, dir slurmStateDir, slotArg []str
 	cfg.Labels = map[string]string{slurmSlotLabel: strconv.Itoa(slot), slurmLockLabel: strconv.Itoa(m.Lock.Number)}
 	cfg.MountDirs = []*pb.HostFolder{{Path: "/"}} // a single-user cluster allows any mount that the user can read
 	cfg.Version = readBuildInfo(version).Version
-	return a.runAgent(ctx, cfg, shutdownPolicy{deadline: m.SignalWindow}, func() {})
+	return a.daemons().RunGuestAgent(ctx, cfg, m.SignalWindow)
 }
 
 // applySlurmGrant limits the agent to the resources of this job step, and returns the agent's slot.

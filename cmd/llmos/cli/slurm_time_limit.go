@@ -7,6 +7,7 @@ import (
 	"errors"
 	"time"
 
+	"llmos/cmd/llmos/daemon"
 	"llmos/cmd/llmos/slurm"
 	"llmos/proto/util/ctxtime"
 )
@@ -40,7 +41,7 @@ func (c *slurmCluster) readTimeLimits(ctx context.Context) (time.Duration, error
 		return 0, invalidInputf("--stop-before %s leaves no time to run jobs, because the allocation ends in %s", c.flags.stopBefore, left).
 			Hint("lower --stop-before, or raise the --time of sbatch")
 	}
-	c.signalWindow = defaultShutdownDeadline
+	c.signalWindow = daemon.DefaultShutdownDeadline
 	if killWait, err := slurm.KillWait(ctx); err == nil {
 		c.signalWindow = drainWindow(killWait)
 	} else {

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/fault"
 	"llmos/server/jobspec"
 )
@@ -39,14 +40,7 @@ func flagForSpecField(field string) string {
 // specFieldToFlagReplacer rewrites job file syntax in a hint as flag syntax.
 var specFieldToFlagReplacer = strings.NewReplacer("time_limit", "--time-limit", "may: [submit]", "--may submit", "count: 2..8", "--tasks 2..8", "replicas: ", "--replicas ", "gpu_share", "--gpu-share", "set gpus", "set --gpus", "set workdir", "set --workdir", "set name", "set --name")
 
-// errorAtField attributes err to the given field or flag.
-func errorAtField(err error, field string) *fault.Error { return fault.From(err).At(field, 0) }
-
-// errorAtFlagKeepLine is like errorAtField but keeps the line number, for flags that name a file.
-func errorAtFlagKeepLine(err error, field string) *fault.Error {
-	f := fault.From(err)
-	return f.At(field, int(f.Fault.Line))
-}
+var errorAtField = cmdutil.ErrorAtField
 
 // mergeSpecErrors appends the errors in more to errs, skipping flags that already have an error in
 // errs.

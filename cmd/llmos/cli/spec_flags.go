@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"llmos/cmd/llmos/cmdutil"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -105,7 +106,7 @@ func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
 // specForInteractiveJob builds the spec of a shell or notebook job. The job may submit other jobs
 // unless --may is set, because its owner types the commands.
 func (a *app) specForInteractiveJob(flags *pflag.FlagSet, s *specFlags, kind string, command []string) (*pb.JobSpec, error) {
-	if err := rejectFlags(flags, "with llmos "+kind+", which starts a single job", "to submit a job array or a cron job, use: llmos run", multiJobFlags...); err != nil {
+	if err := cmdutil.RejectFlags(flags, "with llmos "+kind+", which starts a single job", "to submit a job array or a cron job, use: llmos run", multiJobFlags...); err != nil {
 		return nil, err
 	}
 	spec, err := a.specFromCommandLine(flags, s, command)

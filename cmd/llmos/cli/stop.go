@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/joblabels"
@@ -77,7 +78,7 @@ Stopping a finished job has no effect.`,
 func (f *stopFlags) validate(cmd *cobra.Command, args []string) error {
 	switch {
 	case f.orphans:
-		return rejectFlags(cmd.Flags(), "with --stray", "remove the flag", "reason", "output", "runs", "label", "user")
+		return cmdutil.RejectFlags(cmd.Flags(), "with --stray", "remove the flag", "reason", "output", "runs", "label", "user")
 	case f.user == "" && cmd.Flags().Changed("user"):
 		return invalidInputf("--user is empty").Hint("specify a user, or omit --user to stop your own jobs")
 	case len(f.labels) > 0:
@@ -85,7 +86,7 @@ func (f *stopFlags) validate(cmd *cobra.Command, args []string) error {
 	case f.output.json && len(args) > 1:
 		return invalidInputf("-o json works with only one job, but %d jobs were specified", len(args)).Hint("stop the jobs one at a time")
 	}
-	return rejectFlags(cmd.Flags(), "without --label", "remove the flag", "user")
+	return cmdutil.RejectFlags(cmd.Flags(), "without --label", "remove the flag", "user")
 }
 
 // stopNamedJobs stops jobs in order, up to the first job that cannot be stopped.

@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
 	"path/filepath"
 	"regexp"
@@ -120,10 +121,10 @@ func isFlagDefinition(n ast.Node) bool {
 // TestMessagesDoNotBypassTheClusterFlags fails for a file that starts to use an output stream directly.
 func TestMessagesDoNotBypassTheClusterFlags(t *testing.T) {
 	// These files pass on the streams, or write data, task output or a daemon's log to them.
-	allowed := strings.Fields(`agent.go app.go audit.go batch.go build_env.go build_log.go completion.go context.go debug.go exec.go forecast.go gateway.go
-		history.go logs.go notify.go output_guard.go root.go run.go secret.go server.go service.go setup.go simulate.go ssh.go
-		serve.go user.go version.go wait.go`)
-	inspectSources(t, ".", func(at token.Position, n ast.Node) bool {
+	allowed := strings.Fields(`app.go audit.go batch.go build_env.go build_log.go completion.go context.go daemons_linux.go debug.go exec.go forecast.go
+		history.go logs.go notify.go output_guard.go root.go run.go secret.go setup.go simulate.go ssh.go
+		serve.go user.go version.go wait.go ../daemon/agent.go ../daemon/gateway.go ../daemon/server.go ../daemon/service.go`)
+	check := func(at token.Position, n ast.Node) bool {
 		if call, is := n.(*ast.CallExpr); is && len(call.Args) > 1 && isAppStream(call.Args[0]) && at.Filename != "app.go" {
 			if f, is := call.Fun.(*ast.SelectorExpr); is && strings.HasPrefix(f.Sel.Name, "Fprint") {
 				t.Errorf("%s: use printf or eprintf for a message, or printData for data", at)
@@ -133,12 +134,19 @@ func TestMessagesDoNotBypassTheClusterFlags(t *testing.T) {
 			t.Errorf("%s: use printf, eprintf or messageOut for a message; if the stream carries data, add the file to this test", at)
 		}
 		return true
-	})
+	}
+	for _, dir := range []string{".", "../daemon"} {
+		inspectSources(t, dir, check)
+	}
 }
 
-// isAppStream reports whether n is a.out or a.errOut.
+// isAppStream reports whether n is a.out or a.errOut, or the same stream of a cmdutil.Process.
 func isAppStream(n ast.Node) bool {
 	field, is := n.(*ast.SelectorExpr)
+	if is && (field.Sel.Name == "Out" || field.Sel.Name == "ErrOut") {
+		owner := types.ExprString(field.X)
+		return owner == "c" || owner == "cmds" || strings.HasSuffix(owner, ".cli")
+	}
 	if !is || field.Sel.Name != "out" && field.Sel.Name != "errOut" {
 		return false
 	}

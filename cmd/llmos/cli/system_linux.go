@@ -16,7 +16,7 @@ import (
 	"llmos/agent/ray"
 	"llmos/agent/selftest"
 	"llmos/agent/slurmnode"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/proto/slurm"
 	"llmos/server"
 	"llmos/transport/collective/hosthub"

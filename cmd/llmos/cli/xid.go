@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/device/xid"
+	"llmos/cmd/llmos/cmdutil"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -39,7 +40,7 @@ func (a *app) xidCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			t, err := xid.ParseOverrides(cmd.Context(), actions)
 			if err != nil {
-				return errorAtFlagKeepLine(err, "--xid-actions")
+				return cmdutil.ErrorAtFlagKeepLine(err, "--xid-actions")
 			}
 			rows := t.Entries()
 			if len(args) > 0 {

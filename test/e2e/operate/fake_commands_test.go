@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonutil"
 )
 
 // The fake commands are the test binary invoked under other names. These environment variables

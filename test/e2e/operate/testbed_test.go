@@ -18,7 +18,7 @@ import (
 	"syscall"
 	"testing"
 
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/test/harness/raftlock"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"llmos/cmd/llmos/cli"
-	"llmos/cmd/llmos/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/server/jobspec"
 	"llmos/test/manual"
 )

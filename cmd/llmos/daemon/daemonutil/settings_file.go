@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"llmos/cmd/llmos/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/textfile/open"

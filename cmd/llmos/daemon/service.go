@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"os"
@@ -10,19 +10,20 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/taskenv"
-	"llmos/cmd/llmos/daemonconfig"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/cmdutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
 
-// serviceCommand returns the `llmos service` command.
-func (a *app) serviceCommand() *cobra.Command {
+// Service returns the `llmos service` command.
+func (c *Commands) Service() *cobra.Command {
 	const agentExample = "agent --join 10.0.0.1:7300 --token-file agent.token"
 	// Cobra validates arguments only for a command that has a run function.
 	showHelp := func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	example := "  llmos service install " + agentExample
-	top := &cobra.Command{Use: "service", Short: "Install or uninstall the systemd unit of the llmos server or agent", Args: requireArgCount(0, 0, "the subcommand install or uninstall"), Example: example, RunE: showHelp,
+	top := &cobra.Command{Use: "service", Short: "Install or uninstall the systemd unit of the llmos server or agent", Args: cmdutil.RequireArgCount(0, 0, "the subcommand install or uninstall"), Example: example, RunE: showHelp,
 		Long: `Install the llmos server or agent as a systemd unit, so that the daemon starts at boot and restarts
 after a failure.
 
@@ -41,26 +42,26 @@ saving the flags. If one of those files exists, llmos rejects flags that differ 
 
 You can repeat the command. If the unit is running, llmos restarts the unit only if the flags differ
 from the saved settings.`,
-		Args: requireArgCount(0, 0, "the subcommand server or agent"), Example: example, RunE: showHelp,
+		Args: cmdutil.RequireArgCount(0, 0, "the subcommand server or agent"), Example: example, RunE: showHelp,
 	}
-	top.AddCommand(install, a.serviceUninstallCommand())
+	top.AddCommand(install, c.serviceUninstallCommand())
 	server, agent := &serverFlags{}, &agentFlags{}
-	install.AddCommand(a.serviceInstallCommand("server", "server --bootstrap --listen 10.0.0.1:7300", &server.processFlags, server.addFlags, server.addUnitPaths),
-		a.serviceInstallCommand("agent", agentExample, &agent.processFlags, agent.addFlags, agent.addUnitPaths))
+	install.AddCommand(c.serviceInstallCommand("server", "server --bootstrap --listen 10.0.0.1:7300", &server.processFlags, server.addFlags, server.addUnitPaths),
+		c.serviceInstallCommand("agent", agentExample, &agent.processFlags, agent.addFlags, agent.addUnitPaths))
 	return top
 }
 
 // serviceInstallCommand returns the `llmos service install server` or `llmos service install agent`
 // command. addFlags registers the flags of that process. addUnitPaths adds the paths that the
 // process uses in addition to its data directory.
-func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFlags func(*cobra.Command), addUnitPaths func(*app, *daemonutil.SystemdService) error) *cobra.Command {
-	cmd := &cobra.Command{Use: kind, Short: "Install and start the llmos-" + kind + " systemd unit", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos service install " + example}
+func (c *Commands) serviceInstallCommand(kind, example string, p *processFlags, addFlags func(*cobra.Command), addUnitPaths func(*Commands, *daemonutil.SystemdService) error) *cobra.Command {
+	cmd := &cobra.Command{Use: kind, Short: "Install and start the llmos-" + kind + " systemd unit", Args: cmdutil.RequireArgCount(0, 0, "no arguments"), Example: "  llmos service install " + example}
 	addFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if os.Geteuid() != 0 {
 			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "installing a systemd unit requires root privileges").Hint("run the command with sudo")
 		}
-		dir, err := p.resolveDataDir(a, kind)
+		dir, err := p.resolveDataDir(c, kind)
 		if err != nil {
 			return err
 		}
@@ -77,21 +78,21 @@ func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFl
 		if err != nil {
 			return err
 		}
-		token, err := p.takeJoinToken(a, cmd, dir)
+		token, err := p.takeJoinToken(c, cmd, dir)
 		if err != nil {
 			return err
 		}
-		s := &daemonutil.SystemdService{Kind: kind, Executable: self, Args: daemonconfig.ExplicitFlagArgs(cmd.Flags(), "data-dir", "token", "token-file"), DataDir: dir, Out: a.errOut,
+		s := &daemonutil.SystemdService{Kind: kind, Executable: self, Args: daemonconfig.ExplicitFlagArgs(cmd.Flags(), "data-dir", "token", "token-file"), DataDir: dir, Out: c.ErrOut,
 			Token: token, Changes: settings.Changes()}
 		if settings.IsManaged() {
 			s.ManagedSettings = settings.Path
 		}
 		if p.config != "" {
-			if s.ConfigPath, err = a.absPath(p.config); err != nil {
+			if s.ConfigPath, err = c.AbsPath(p.config); err != nil {
 				return err
 			}
 		}
-		if err := addUnitPaths(a, s); err != nil {
+		if err := addUnitPaths(c, s); err != nil {
 			return err
 		}
 		return s.Install(cmd.Context())
@@ -100,7 +101,7 @@ func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFl
 }
 
 // addUnitPaths checks that the sandbox of the server's unit can use the paths in the server's flags.
-func (o *serverFlags) addUnitPaths(a *app, s *daemonutil.SystemdService) error {
+func (o *serverFlags) addUnitPaths(c *Commands, s *daemonutil.SystemdService) error {
 	auditFile := o.auditTo
 	if auditFile == "journald" {
 		auditFile = ""
@@ -112,7 +113,7 @@ func (o *serverFlags) addUnitPaths(a *app, s *daemonutil.SystemdService) error {
 		if p.path == "" || strings.Contains(p.path, "://") {
 			continue
 		}
-		path, err := a.absPath(p.path)
+		path, err := c.AbsPath(p.path)
 		if err != nil {
 			return err
 		}
@@ -126,23 +127,23 @@ func (o *serverFlags) addUnitPaths(a *app, s *daemonutil.SystemdService) error {
 	return nil
 }
 
-func (o *agentFlags) addUnitPaths(a *app, s *daemonutil.SystemdService) (err error) {
-	s.Mounts, err = o.hostDirs(a)
+func (o *agentFlags) addUnitPaths(c *Commands, s *daemonutil.SystemdService) (err error) {
+	s.Mounts, err = o.hostDirs(c)
 	return err
 }
 
 // hostDirs returns the absolute paths of the directories that the agent's flags name.
-func (o *agentFlags) hostDirs(a *app) (dirs []string, err error) {
+func (o *agentFlags) hostDirs(c *Commands) (dirs []string, err error) {
 	mounts, err := taskenv.ParseMountDirs(o.allowedMounts)
 	if err != nil {
-		return nil, errorAtField(err, "--allow-mount")
+		return nil, cmdutil.ErrorAtField(err, "--allow-mount")
 	}
 	for _, m := range mounts {
 		dirs = append(dirs, m.Path)
 	}
 	taskMounts, err := taskenv.ParseNodeMounts(o.taskMounts)
 	if err != nil {
-		return nil, errorAtField(err, "--task-mount")
+		return nil, cmdutil.ErrorAtField(err, "--task-mount")
 	}
 	for _, m := range taskMounts {
 		dirs = append(dirs, m.Source)
@@ -151,7 +152,7 @@ func (o *agentFlags) hostDirs(a *app) (dirs []string, err error) {
 		if dir == "" || dir == "none" || strings.Contains(dir, "://") {
 			continue
 		}
-		if dir, err = a.absPath(dir); err != nil {
+		if dir, err = c.AbsPath(dir); err != nil {
 			return nil, err
 		}
 		dirs = append(dirs, dir)
@@ -159,7 +160,7 @@ func (o *agentFlags) hostDirs(a *app) (dirs []string, err error) {
 	return dirs, nil
 }
 
-func (a *app) serviceUninstallCommand() *cobra.Command {
+func (c *Commands) serviceUninstallCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "uninstall server|agent", Short: "Stop and remove the systemd unit of the server or agent",
 		Long: `Stop the llmos server or agent, disable its systemd unit, and delete the unit file that "llmos service
@@ -167,15 +168,15 @@ install" wrote. You must run this command as root.
 
 The command keeps the data directory, and the host remains a member of the cluster. Running tasks
 continue after the agent stops, so drain the node first.`,
-		Args: requireArgCount(1, 1, "server or agent"), ValidArgs: []string{"server", "agent"}, Example: "  llmos service uninstall agent",
+		Args: cmdutil.RequireArgCount(1, 1, "server or agent"), ValidArgs: []string{"server", "agent"}, Example: "  llmos service uninstall agent",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !slices.Contains(cmd.ValidArgs, args[0]) {
-				return invalidInputf("unknown daemon %q", args[0]).Hint("specify server or agent")
+				return cmdutil.InvalidInputf("unknown daemon %q", args[0]).Hint("specify server or agent")
 			}
 			if os.Geteuid() != 0 {
 				return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "uninstalling a systemd unit requires root privileges").Hint("run the command with sudo")
 			}
-			return (&daemonutil.SystemdService{Kind: args[0], Out: a.errOut}).Uninstall(cmd.Context())
+			return (&daemonutil.SystemdService{Kind: args[0], Out: c.ErrOut}).Uninstall(cmd.Context())
 		},
 	}
 }

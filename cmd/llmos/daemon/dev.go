@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"cmp"
@@ -10,8 +10,10 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -19,9 +21,11 @@ import (
 
 	"llmos/agent"
 	"llmos/agent/device/nvidia"
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/consoleproxy"
 	"llmos/cmd/llmos/credentials"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -76,14 +80,15 @@ and queues.
 Ctrl-C stops all jobs and then the cluster. With --keep-tasks, tasks keep running, and the next
 "llmos dev" resumes managing them.`
 
-func (a *app) devCommand() *cobra.Command {
+// Dev returns the `llmos dev` command.
+func (c *Commands) Dev() *cobra.Command {
 	o := &devFlags{}
 	cmd := &cobra.Command{
-		Use: "dev", Short: "Run a single-machine cluster for development", Long: devLong, Args: requireArgCount(0, 0, "no arguments"),
+		Use: "dev", Short: "Run a single-machine cluster for development", Long: devLong, Args: cmdutil.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos dev\n  llmos dev --devices 8xA100-40GB",
-		RunE: withInit(func(cmd *cobra.Command, _ []string) error {
+		RunE: WithInit(func(cmd *cobra.Command, _ []string) error {
 			o.gatewayIfFree = !cmd.Flags().Changed("gateway")
-			return a.runDev(cmd.Context(), o)
+			return c.runDev(cmd.Context(), o)
 		}),
 	}
 	f := cmd.Flags()
@@ -98,15 +103,15 @@ func (a *app) devCommand() *cobra.Command {
 	f.StringVar(&o.user, "user", "", "run tasks as this Unix `USER` unless the job specifies a user (default: the current user)")
 	f.StringVar(&o.poolCommands, "pool-commands", defaultPoolCommandDir, poolCommandsUsage)
 	f.BoolVar(&o.keepTasks, "keep-tasks", false, `leave tasks running when "llmos dev" exits`)
-	bindFlagToEnv(f, "engine", "LLMOS_ENGINE")
-	bindFlagToEnv(f, "data-dir", "LLMOS_DEV_DIR")
-	bindFlagToEnv(f, "client-dir", "LLMOS_CLIENT_DIR")
+	daemonconfig.BindEnv(f, "engine", "LLMOS_ENGINE")
+	daemonconfig.BindEnv(f, "data-dir", "LLMOS_DEV_DIR")
+	daemonconfig.BindEnv(f, "client-dir", "LLMOS_CLIENT_DIR")
 	return cmd
 }
 
 // devCluster is the single-process cluster that `llmos dev` runs.
 type devCluster struct {
-	a                *app
+	cli              *Commands
 	flags            *devFlags
 	dir              string
 	log              *slog.Logger
@@ -118,9 +123,9 @@ type devCluster struct {
 	tasksRunAsRoot   bool   // applies to tasks that do not specify a user
 }
 
-func (a *app) runDev(ctx context.Context, o *devFlags) error {
+func (c *Commands) runDev(ctx context.Context, o *devFlags) error {
 	daemonutil.UnsetTokenEnv()
-	d := &devCluster{a: a, flags: o}
+	d := &devCluster{cli: c, flags: o}
 	logFile, err := d.initDataDirAndLog()
 	if err != nil {
 		return err
@@ -141,21 +146,21 @@ func (a *app) runDev(ctx context.Context, o *devFlags) error {
 // initDataDirAndLog creates the data directory and opens the log file. Logging to the terminal
 // would bury the startup banner.
 func (d *devCluster) initDataDirAndLog() (io.Closer, error) {
-	dir, err := d.a.absPath(d.flags.dataDir)
+	dir, err := d.cli.AbsPath(d.flags.dataDir)
 	if err == nil && dir == "" {
-		dir, err = credentials.UserDataDir(d.a.getenv)
+		dir, err = credentials.UserDataDir(d.cli.Getenv)
 		dir = filepath.Join(dir, "dev")
 	}
 	if err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, invalidInputf("cannot create the data directory: %w", err).Hint("choose another directory with --data-dir")
+		return nil, cmdutil.InvalidInputf("cannot create the data directory: %w", err).Hint("choose another directory with --data-dir")
 	}
 	d.dir = dir
 	f, err := os.OpenFile(filepath.Join(dir, devLogFile), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
-		return nil, invalidInputf("cannot create the log file: %w", err)
+		return nil, cmdutil.InvalidInputf("cannot create the log file: %w", err)
 	}
 	d.log = slog.New(slog.NewTextHandler(f, nil))
 	return f, nil
@@ -166,7 +171,7 @@ func (d *devCluster) startServer(ctx context.Context) error {
 	cfg.DataDir, cfg.ClientDir = filepath.Join(d.dir, "server"), filepath.Join(d.dir, "client")
 	cfg.Listen, cfg.Name, cfg.ClusterName, cfg.Bootstrap = d.flags.listen, "dev", "dev", true
 	cfg.PoolCommandDir = d.flags.poolCommands
-	cfg.Log, cfg.Version = d.log.With("process", "server"), readBuildInfo(version).Version
+	cfg.Log, cfg.Version = d.log.With("process", "server"), d.cli.Version()
 	cfg.Timing.HeartbeatTimeout, cfg.Timing.ElectionTimeout, cfg.Timing.LeaderLease = devHeartbeatTimeout, devHeartbeatTimeout, devLeaderLease
 	if d.flags.gateway != disabledListenAddr {
 		cfg.Gateway = gateway.Config{Listen: d.flags.gateway, AllowLocalWithoutKey: true, DrainTimeout: devGatewayDrainTimeout}
@@ -232,7 +237,7 @@ func (d *devCluster) runAgentUntilShutdown(ctx context.Context, serverEnded chan
 func (d *devCluster) startAgent(ctx context.Context) (*agent.Agent, error) {
 	cfg := agent.DefaultConfig()
 	cfg.DataDir, cfg.Listen, cfg.Join = filepath.Join(d.dir, "agent"), d.flags.agentListen, []string{d.server.Addr()}
-	cfg.Log, cfg.Version = d.log.With("process", "agent"), readBuildInfo(version).Version
+	cfg.Log, cfg.Version = d.log.With("process", "agent"), d.cli.Version()
 	cfg.Devices, cfg.RuntimeSocket, cfg.TaskUser, cfg.MountDirs = d.flags.devices, d.flags.runtimeSocket, d.flags.user, []*pb.HostFolder{{Path: "/"}} // a single-user cluster allows any mount that the user can read
 	if cfg.Devices == "" && !d.hasNVIDIAGPUs(ctx) {
 		cfg.Devices, d.simulationReason = devSimulatedDevices, "no GPU was found; use --devices to simulate other GPUs"
@@ -268,7 +273,7 @@ func (d *devCluster) hasNVIDIAGPUs(ctx context.Context) bool {
 // replaces only the context of a development cluster, and never selects a context. If other commands
 // would use a different context, contextToExport is set.
 func (d *devCluster) installClientCredentials() error {
-	contexts, err := d.a.listContexts(d.flags.clientDir)
+	contexts, err := d.cli.ListContexts(d.flags.clientDir)
 	if err != nil {
 		return err
 	}
@@ -282,7 +287,7 @@ func (d *devCluster) installClientCredentials() error {
 	if old != nil {
 		dir, name = old.Dir, old.Name
 	}
-	if dir != contexts.CurrentDir || cmp.Or(d.a.getenv(contextEnvVar), name) != name {
+	if dir != contexts.CurrentDir || cmp.Or(d.cli.Getenv(cmdutil.ContextEnvVar), name) != name {
 		d.contextToExport = name
 	}
 	if err := credentials.Save(dir, &credentials.ClientConfig{ClusterID: cluster, Servers: []string{d.server.Addr()}, Dev: true}, d.creds); err != nil {
@@ -318,10 +323,9 @@ func (d *devCluster) waitForNodeReady(ctx context.Context, ended chan error) boo
 }
 
 func (d *devCluster) printBanner(ctx context.Context) {
-	a, t := d.a, d.a.stdoutColorizer()
-	a.printf("%s\n", t.colorize(styleBold, "The single-machine cluster is running."))
+	d.cli.Printf("%s\n", d.cli.Bold("The single-machine cluster is running."))
 	line := func(name, text string) {
-		a.printf("  %s %s\n", t.colorize(styleFaint, fmt.Sprintf("%-8s", name)), text)
+		d.cli.Printf("  %s %s\n", d.cli.Faint(fmt.Sprintf("%-8s", name)), text)
 	}
 	line("server", d.server.Addr())
 	if nodes, err := d.client.ListNodes(ctx, &pb.ListNodesRequest{}); err == nil {
@@ -345,27 +349,27 @@ func (d *devCluster) printBanner(ctx context.Context) {
 	if d.tasksRunAsRoot {
 		line("warning", "tasks run as root because llmos dev runs as root; to use another Unix user, set --user")
 	}
-	a.printf("\nIn another terminal, try:\n")
+	d.cli.Printf("\nIn another terminal, try:\n")
 	if d.contextToExport != "" {
-		a.printf("  export LLMOS_CONTEXT=%s   %s\n", d.contextToExport, t.colorize(styleFaint, "# needed because this cluster is not your current context"))
+		d.cli.Printf("  export LLMOS_CONTEXT=%s   %s\n", d.contextToExport, d.cli.Faint("# needed because this cluster is not your current context"))
 	}
 	for _, next := range []string{"llmos run --follow -- echo hello", "llmos run -n 4 --gpus 1 --wait -- sleep 5", "llmos ps -a", "llmos nodes"} {
-		a.printf("  %s\n", next)
+		d.cli.Printf("  %s\n", next)
 	}
 	ends := "Press Ctrl-C to stop all jobs and the cluster."
 	if d.flags.keepTasks {
 		ends = "Press Ctrl-C to stop the cluster. Tasks keep running, and the next llmos dev resumes managing them."
 	}
-	a.printf("\n%s\n", t.colorize(styleFaint, ends))
+	d.cli.Printf("\n%s\n", d.cli.Faint(ends))
 }
 
 func formatNodeSummary(n *pb.NodeView, simulationReason string) string {
-	text := fmt.Sprintf("%s: %s CPUs, %s", n.GetNode().GetName(), formatMilli(n.GetNode().GetCpuMilli()), humanize.CompactBytes(n.GetNode().GetMemoryBytes()))
+	text := fmt.Sprintf("%s: %s CPUs, %s", n.GetNode().GetName(), humanize.Thousandths(n.GetNode().GetCpuMilli()), humanize.CompactBytes(n.GetNode().GetMemoryBytes()))
 	total := map[string]int{}
 	for _, d := range n.GetNode().GetDevices() {
 		total[d.Model]++
 	}
-	for _, model := range sortedKeys(total) {
+	for _, model := range slices.Sorted(maps.Keys(total)) {
 		text += fmt.Sprintf(", %d × %s", total[model], model)
 	}
 	if simulationReason != "" && len(total) > 0 {
@@ -378,7 +382,7 @@ func formatNodeSummary(n *pb.NodeView, simulationReason string) string {
 // cluster is down, the user could no longer list or stop leftover tasks.
 func (d *devCluster) stopJobs() {
 	if d.flags.keepTasks {
-		d.a.eprintf("\nstopping the cluster; tasks keep running\n")
+		d.cli.Eprintf("\nstopping the cluster; tasks keep running\n")
 		return
 	}
 	for round := 0; ; round++ {
@@ -388,15 +392,15 @@ func (d *devCluster) stopJobs() {
 		count := humanize.Plural(len(jobs), "job")
 		switch {
 		case err != nil:
-			d.a.eprintf("\nllmos: cannot stop the jobs: %s\n", fault.From(err).Fault.Message)
+			d.cli.Eprintf("\nllmos: cannot stop the jobs: %s\n", fault.From(err).Fault.Message)
 			return
 		case len(jobs) == 0:
 			return
 		case round == devStopRounds:
-			d.a.eprintf("llmos: cannot stop %s, because new jobs keep arriving\n", count)
+			d.cli.Eprintf("llmos: cannot stop %s, because new jobs keep arriving\n", count)
 			return
 		case round == 0:
-			d.a.eprintf("\nstopping %s; press Ctrl-C again to exit immediately\n", count)
+			d.cli.Eprintf("\nstopping %s; press Ctrl-C again to exit immediately\n", count)
 		}
 		if !d.stopAndWait(jobs) {
 			return
@@ -407,10 +411,10 @@ func (d *devCluster) stopJobs() {
 // stopAndWait stops jobs and waits for those that had started. It reports whether it succeeded.
 func (d *devCluster) stopAndWait(jobs []*pb.JobView) bool {
 	ok := true
-	ids := jobIDsInStopOrder(jobs)
+	ids := d.cli.JobIDsInStopOrder(jobs)
 	for i, result := range d.client.StopEach(context.Background(), ids, "llmos dev was stopped", devStopTimeout) {
 		if result.Err != nil {
-			d.a.eprintf("llmos: cannot stop job %s: %s\n", ids[i], fault.From(result.Err).Fault.Message)
+			d.cli.Eprintf("llmos: cannot stop job %s: %s\n", ids[i], fault.From(result.Err).Fault.Message)
 			ok = false
 		}
 	}
@@ -421,7 +425,7 @@ func (d *devCluster) stopAndWait(jobs []*pb.JobView) bool {
 			continue // if the job has started since, the next round waits for it
 		}
 		if err := d.client.WatchJob(ctx, v.Job.Id, func(*pb.JobView) error { return nil }); err != nil {
-			d.a.eprintf("llmos: job %s has not finished stopping: %s\n", v.Job.Id, fault.From(err).Fault.Message)
+			d.cli.Eprintf("llmos: job %s has not finished stopping: %s\n", v.Job.Id, fault.From(err).Fault.Message)
 			ok = false
 		}
 	}

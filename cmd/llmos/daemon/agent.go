@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -16,8 +17,9 @@ import (
 	"llmos/agent/device/xid"
 	"llmos/agent/hostcheck"
 	"llmos/agent/taskenv"
-	"llmos/cmd/llmos/daemonconfig"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/cmdutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/proto/fault"
 	"llmos/server/jobspec"
 )
@@ -55,7 +57,7 @@ type agentFlags struct {
 	shutdown       string
 	allowMIG       bool
 	check          bool
-	format         outputFormat
+	wantsJSON      func() bool
 }
 
 // agentGCPercent is the agent's GOGC value. The agent shares the node's memory with tasks. Half the
@@ -78,50 +80,51 @@ Use --check to verify the host's drivers and configuration without starting the 
 prints each problem with a suggested fix. With --check, the command exits with code 0 if the host
 can run jobs.`
 
-func (a *app) agentCommand() *cobra.Command {
+// Agent returns the `llmos agent` command.
+func (c *Commands) Agent() *cobra.Command {
 	o := &agentFlags{}
 	cmd := &cobra.Command{
-		Use: "agent", Short: "Run the agent that executes tasks on this host", Long: agentLong, Args: requireArgCount(0, 0, "no arguments"),
+		Use: "agent", Short: "Run the agent that executes tasks on this host", Long: agentLong, Args: cmdutil.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos agent --join 10.0.0.1:7300 --token-file agent.token --shared-dir /srv/shared\n" +
 			"  sudo llmos agent --join 10.0.0.1:7300 --token-file agent.token --user train\n" +
 			"  llmos agent --join 10.0.0.1:7300 --token-file agent.token --devices 4xH100-80GB   # simulate four GPUs\n" +
 			"  llmos agent --check",
-		RunE: withInit(func(cmd *cobra.Command, _ []string) error {
-			file, err := o.loadSettingsFile(a, cmd, "agent")
+		RunE: WithInit(func(cmd *cobra.Command, _ []string) error {
+			file, err := o.loadSettingsFile(c, cmd, "agent")
 			if err != nil {
 				return err
 			}
-			cfg, err := a.agentConfig(cmd.Context(), o)
+			cfg, err := c.agentConfig(cmd.Context(), o)
 			if err != nil {
 				return daemonconfig.AddErrorLocation(cmd.Flags(), err)
 			}
-			shutdown, err := a.shutdownPolicy(o.shutdown)
+			shutdown, err := c.shutdownPolicy(o.shutdown)
 			if err != nil {
 				return daemonconfig.AddErrorLocation(cmd.Flags(), err)
 			}
 			if o.check {
-				return a.checkHost(cmd.Context(), cfg, o.format.json)
+				return c.checkHost(cmd.Context(), cfg, o.wantsJSON())
 			}
 			if cmd.Flags().Changed("output") {
-				return invalidInputf("--output cannot be used without --check").Hint("to print the host check as JSON, run: llmos agent --check -o json")
+				return cmdutil.InvalidInputf("--output cannot be used without --check").Hint("to print the host check as JSON, run: llmos agent --check -o json")
 			}
-			if cfg.Token, err = o.takeJoinToken(a, cmd, cfg.DataDir); err != nil {
+			if cfg.Token, err = o.takeJoinToken(c, cmd, cfg.DataDir); err != nil {
 				return err
 			}
 			if os.Getenv("GOGC") == "" {
 				daemonutil.SetGCPercent(agentGCPercent)
 			}
-			return daemonconfig.AddErrorLocation(cmd.Flags(), a.runAgent(cmd.Context(), cfg, shutdown, func() { file.PersistFlags(o.save, cfg.Log) }))
+			return daemonconfig.AddErrorLocation(cmd.Flags(), c.runAgent(cmd.Context(), cfg, shutdown, func() { file.PersistFlags(o.save, cfg.Log) }))
 		}),
 	}
 	o.addFlags(cmd)
-	o.format.addFlag(cmd)
+	o.wantsJSON = c.AddOutputFlag(cmd)
 	f := cmd.Flags()
 	f.Lookup("output").Usage = "with --check, print the report in this `FORMAT`: table or json"
 	f.BoolVar(&o.check, "check", false, "check whether this host is ready to run jobs, print any problems, and exit")
 	daemonconfig.MarkActionFlags(f, "output", "check")
 	shown := &agentFlags{}
-	cmd.AddCommand(a.processConfigCommand("agent", &shown.processFlags, shown.addFlags), a.agentLeaveCommand())
+	cmd.AddCommand(c.processConfigCommand("agent", &shown.processFlags, shown.addFlags), c.agentLeaveCommand())
 	return cmd
 }
 
@@ -158,30 +161,30 @@ func (a *agentFlags) addFlags(cmd *cobra.Command) {
 	f.BoolVar(&a.noGossip, "no-gossip", false, "disable server discovery through gossip, and find servers only through --join")
 	f.StringVar(&a.timing, "timing", "lan", "use the gossip intervals of this `PROFILE`: lan for production, or fast for single-host tests")
 	a.hooks.addFlags(f)
-	bindFlagToEnv(f, "engine", "LLMOS_ENGINE")
-	bindFlagToEnv(f, "devices", "LLMOS_DEVICES_SPEC")
-	bindFlagToEnv(f, "shared-dir", "LLMOS_SHARED_DIR")
-	bindFlagToEnv(f, "log-store", "LLMOS_LOG_STORE")
-	bindFlagToEnv(f, "user", "LLMOS_TASK_USER")
-	bindFlagToEnv(f, "link-limit", "LLMOS_LINK_LIMIT")
-	bindFlagToEnv(f, "memory-dir", "LLMOS_MEMORY_DIR")
-	bindFlagToEnv(f, "cache-dir", "LLMOS_CACHE_DIR")
-	bindFlagToEnv(f, "cache-size", "LLMOS_CACHE_SIZE")
-	bindFlagToEnv(f, "port-range", "LLMOS_PORT_RANGE")
-	bindFlagToEnv(f, "xid-actions", "LLMOS_XID_ACTIONS")
-	bindFlagToEnv(f, "memory-overrun", "LLMOS_MEMORY_OVERRUN")
-	bindFlagToEnv(f, "stranger-memory", "LLMOS_STRANGER_MEMORY")
-	bindFlagToEnv(f, "allow-mig", "LLMOS_ALLOW_MIG")
+	daemonconfig.BindEnv(f, "engine", "LLMOS_ENGINE")
+	daemonconfig.BindEnv(f, "devices", "LLMOS_DEVICES_SPEC")
+	daemonconfig.BindEnv(f, "shared-dir", "LLMOS_SHARED_DIR")
+	daemonconfig.BindEnv(f, "log-store", "LLMOS_LOG_STORE")
+	daemonconfig.BindEnv(f, "user", "LLMOS_TASK_USER")
+	daemonconfig.BindEnv(f, "link-limit", "LLMOS_LINK_LIMIT")
+	daemonconfig.BindEnv(f, "memory-dir", "LLMOS_MEMORY_DIR")
+	daemonconfig.BindEnv(f, "cache-dir", "LLMOS_CACHE_DIR")
+	daemonconfig.BindEnv(f, "cache-size", "LLMOS_CACHE_SIZE")
+	daemonconfig.BindEnv(f, "port-range", "LLMOS_PORT_RANGE")
+	daemonconfig.BindEnv(f, "xid-actions", "LLMOS_XID_ACTIONS")
+	daemonconfig.BindEnv(f, "memory-overrun", "LLMOS_MEMORY_OVERRUN")
+	daemonconfig.BindEnv(f, "stranger-memory", "LLMOS_STRANGER_MEMORY")
+	daemonconfig.BindEnv(f, "allow-mig", "LLMOS_ALLOW_MIG")
 	daemonconfig.MarkPathFlags(f, "devices", "shared-dir", "log-store", "engine", "cache-dir", "xid-actions")
 }
 
-func (a *app) agentConfig(ctx context.Context, o *agentFlags) (agent.Config, error) {
+func (c *Commands) agentConfig(ctx context.Context, o *agentFlags) (agent.Config, error) {
 	cfg := agent.DefaultConfig()
 	var err error
-	if cfg.DataDir, err = o.resolveDataDir(a, "agent"); err != nil {
+	if cfg.DataDir, err = o.resolveDataDir(c, "agent"); err != nil {
 		return cfg, err
 	}
-	if cfg.Log, err = o.newLogger(a.errOut); err != nil {
+	if cfg.Log, err = o.newLogger(c.ErrOut); err != nil {
 		return cfg, err
 	}
 	if cfg.PortMin, cfg.PortMax, err = daemonconfig.ParsePortRange(o.portRange); err != nil {
@@ -190,23 +193,23 @@ func (a *app) agentConfig(ctx context.Context, o *agentFlags) (agent.Config, err
 	if cfg.Labels, err = daemonconfig.ParseLabels(o.labels); err != nil {
 		return cfg, err
 	}
-	if cfg.SharedDir, err = a.absPath(o.sharedDir); err != nil {
+	if cfg.SharedDir, err = c.AbsPath(o.sharedDir); err != nil {
 		return cfg, err
 	}
 	if cfg.LogStore = o.logStore; cfg.LogStore != "" && !strings.Contains(cfg.LogStore, "://") {
-		if cfg.LogStore, err = a.absPath(cfg.LogStore); err != nil {
+		if cfg.LogStore, err = c.AbsPath(cfg.LogStore); err != nil {
 			return cfg, err
 		}
 	}
 	if cfg.MountDirs, err = taskenv.ParseMountDirs(o.allowedMounts); err != nil {
-		return cfg, errorAtField(err, "--allow-mount")
+		return cfg, cmdutil.ErrorAtField(err, "--allow-mount")
 	}
-	if cfg.Hooks, err = a.hookConfig(&o.hooks); err != nil {
+	if cfg.Hooks, err = c.hookConfig(&o.hooks); err != nil {
 		return cfg, err
 	}
 	cfg.TaskEnv = o.taskEnv
 	if cfg.TaskMounts, err = taskenv.ParseNodeMounts(o.taskMounts); err != nil {
-		return cfg, errorAtField(err, "--task-mount")
+		return cfg, cmdutil.ErrorAtField(err, "--task-mount")
 	}
 	for _, amount := range []struct {
 		text, flag string
@@ -221,65 +224,67 @@ func (a *app) agentConfig(ctx context.Context, o *agentFlags) (agent.Config, err
 			continue
 		}
 		if *amount.into, err = amount.parse(amount.text); err != nil {
-			return cfg, errorAtField(err, amount.flag)
+			return cfg, cmdutil.ErrorAtField(err, amount.flag)
 		}
 	}
 	for _, text := range o.transferIPs {
 		ip, err := netip.ParseAddr(text)
 		if err != nil {
-			return cfg, invalidInputf("%s is not an IP address", fault.Quoted(text)).At("--transfer-ip", 0).Hint("use an address of this host without a port, such as 10.1.0.7")
+			return cfg, cmdutil.InvalidInputf("%s is not an IP address", fault.Quoted(text)).At("--transfer-ip", 0).Hint("use an address of this host without a port, such as 10.1.0.7")
 		}
 		cfg.TransferIPs = append(cfg.TransferIPs, ip)
 	}
-	if cfg.MemoryDir, err = a.absPath(o.memoryDir); err != nil {
+	if cfg.MemoryDir, err = c.AbsPath(o.memoryDir); err != nil {
 		return cfg, err
 	}
 	if cfg.CacheDir = o.cacheDir; cfg.CacheDir != agent.NoCache {
-		if cfg.CacheDir, err = a.absPath(cfg.CacheDir); err != nil {
+		if cfg.CacheDir, err = c.AbsPath(cfg.CacheDir); err != nil {
 			return cfg, err
 		}
 	}
 	if cfg.XIDs, err = xid.ParseOverrides(ctx, o.xidActions); err != nil {
-		return cfg, errorAtFlagKeepLine(err, "--xid-actions")
+		return cfg, cmdutil.ErrorAtFlagKeepLine(err, "--xid-actions")
 	}
 	if o.foreignMemory == "off" {
 		cfg.ForeignMemoryBytes = -1
 	} else if o.foreignMemory != "" {
 		if cfg.ForeignMemoryBytes, err = jobspec.ParseBytes(o.foreignMemory); err != nil {
-			return cfg, errorAtField(err, "--stranger-memory")
+			return cfg, cmdutil.ErrorAtField(err, "--stranger-memory")
 		}
 	}
 	if cfg.FastGossip = o.timing == "fast"; !cfg.FastGossip && o.timing != "lan" {
-		return cfg, invalidInputf("invalid timing profile %q: must be lan or fast", o.timing).At("--timing", 0)
+		return cfg, cmdutil.InvalidInputf("invalid timing profile %q: must be lan or fast", o.timing).At("--timing", 0)
 	}
 	cfg.Listen, cfg.Advertise, cfg.Name, cfg.Join, cfg.Token = o.listen, o.advertise, o.name, o.join, o.token
 	cfg.OverrunPolicy, cfg.AllowMIG, cfg.TaskNetwork = o.memoryOverrun, o.allowMIG, o.taskNetwork
-	cfg.Devices, cfg.TaskUser, cfg.Gossip, cfg.Version = o.devices, o.user, !o.noGossip, readBuildInfo(version).Version
+	cfg.Devices, cfg.TaskUser, cfg.Gossip, cfg.Version = o.devices, o.user, !o.noGossip, c.Version()
 	cfg.AllowDevices, cfg.NoLandlock, cfg.RuntimeSocket = o.allowedDevices, o.noLandlock, o.runtimeSocket
 	return cfg, nil
 }
 
-func (a *app) runAgent(ctx context.Context, cfg agent.Config, shutdown shutdownPolicy, whenReady func()) error {
+// RunGuestAgent runs an agent whose tasks cannot outlive it. When ctx is canceled, the agent drains
+// its node for up to deadline.
+func (c *Commands) RunGuestAgent(ctx context.Context, cfg agent.Config, deadline time.Duration) error {
+	return c.runAgent(ctx, cfg, shutdownPolicy{deadline: deadline}, func() {})
+}
+
+func (c *Commands) runAgent(ctx context.Context, cfg agent.Config, shutdown shutdownPolicy, whenReady func()) error {
 	syscall.Umask(daemonUmask)
 	defer daemonutil.TuneGC(agentGCPercent)()
 	g, err := agent.New(cfg)
 	if err != nil {
 		return err
 	}
-	return errors.Join(daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), shutdown.apply(g, cfg), whenReady), g.Close())
+	return errors.Join(daemonutil.RunWithSystemdNotify(ctx, c.Getenv(daemonutil.NotifySocketEnvVar), shutdown.apply(g, cfg), whenReady), g.Close())
 }
 
-// checkHost runs the preflight checks and prints a report. It returns a nonzero exitStatus if the
+// checkHost runs the preflight checks and prints a report. It returns ErrCheckFailed if the
 // host cannot run jobs.
-func (a *app) checkHost(ctx context.Context, cfg agent.Config, asJSON bool) error {
-	width := maxOutputWidth
-	if a.outTTY {
-		width = min(a.terminalWidth(), maxOutputWidth)
-	}
+func (c *Commands) checkHost(ctx context.Context, cfg agent.Config, asJSON bool) error {
 	syscall.Umask(daemonUmask) // for the trial task
 	list := agent.CheckHost(ctx, cfg)
-	if err := hostcheck.WriteReport(a.out, list, asJSON, width, bool(a.stdoutColorizer())); err != nil || hostcheck.IsReady(list) {
+	if err := hostcheck.WriteReport(c.Out, list, asJSON, c.OutputWidth(), c.Color); err != nil || hostcheck.IsReady(list) {
 		return err
 	}
-	return exitStatus(exitFailed)
+	return cmdutil.ErrCheckFailed
 }

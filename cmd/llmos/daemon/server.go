@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"context"
@@ -9,13 +9,19 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/credentials"
-	"llmos/cmd/llmos/daemonconfig"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/server"
 	"llmos/server/gateway"
 	"llmos/server/jobspec"
 	"llmos/server/metrics"
+)
+
+const (
+	defaultPoolCommandDir = "/etc/llmos/pool-commands"
+	poolCommandsUsage     = "allow node pools to run the programs in `DIR`"
 )
 
 // serverFlags holds the flags of `llmos server`.
@@ -51,34 +57,34 @@ Start each additional server with --join and --token-file. Create the token with
 Later starts do not need --bootstrap, --join or --token-file, because the server stores its identity
 in its data directory.`
 
-func (a *app) serverCommand() *cobra.Command {
+// Server returns the `llmos server` command.
+func (c *Commands) Server() *cobra.Command {
 	o := &serverFlags{}
 	cmd := &cobra.Command{
-		Use: "server", Short: "Run a control plane server", Long: serverLong, Args: requireArgCount(0, 0, "no arguments"),
+		Use: "server", Short: "Run a control plane server", Long: serverLong, Args: cmdutil.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos server --bootstrap --listen 10.0.0.1:7300\n" +
 			"  llmos server --listen 10.0.0.2:7300 --join 10.0.0.1:7300 --token-file server.token",
-		RunE: withInit(func(cmd *cobra.Command, _ []string) error {
-			file, err := o.loadSettingsFile(a, cmd, "server")
+		RunE: WithInit(func(cmd *cobra.Command, _ []string) error {
+			file, err := o.loadSettingsFile(c, cmd, "server")
 			if err != nil {
 				return err
 			}
-			cfg, err := a.serverConfig(o)
+			cfg, err := c.serverConfig(o)
 			if err != nil {
 				return daemonconfig.AddErrorLocation(cmd.Flags(), err)
 			}
-			if cfg.Token, err = o.takeJoinToken(a, cmd, cfg.DataDir); err != nil {
+			if cfg.Token, err = o.takeJoinToken(c, cmd, cfg.DataDir); err != nil {
 				return err
 			}
 			// The default gateway port may already be in use if several test servers share a host.
 			// Only an explicit --gateway address is required to work.
 			cfg.GatewayOptional = !cmd.Flags().Changed("gateway")
-			return daemonconfig.AddErrorLocation(cmd.Flags(), a.runServer(cmd.Context(), cfg, func() { file.PersistFlags(o.save, cfg.Log) }))
+			return daemonconfig.AddErrorLocation(cmd.Flags(), c.runServer(cmd.Context(), cfg, func() { file.PersistFlags(o.save, cfg.Log) }))
 		}),
 	}
 	o.addFlags(cmd)
 	shown := &serverFlags{}
-	cmd.AddCommand(a.processConfigCommand("server", &shown.processFlags, shown.addFlags), a.serverRestoreCommand(), a.serverRecoverCommand())
-	cmd.AddCommand(a.serverRemoveCommand(), a.serverReplaceCommand())
+	cmd.AddCommand(c.processConfigCommand("server", &shown.processFlags, shown.addFlags), c.serverRestoreCommand(), c.serverRecoverCommand())
 	return cmd
 }
 
@@ -99,8 +105,8 @@ func (s *serverFlags) addFlags(cmd *cobra.Command) {
 	s.gateway.addFlags(cmd, "gateway", ":"+defaultGatewayPort, "; to disable this server's gateway, use --gateway none")
 	f.BoolVar(&s.rejoin, "rejoin", false, `rejoin the cluster as a new server, for example after "llmos server rm"; the old Raft log is kept as a backup`)
 	f.BoolVar(&s.moved, "moved", false, "confirm that the data directory was moved rather than copied, so that the server keeps its identity")
-	bindFlagToEnv(f, "client-dir", "LLMOS_CLIENT_DIR")
-	bindFlagToEnv(f, "timing", "LLMOS_TIMING")
+	daemonconfig.BindEnv(f, "client-dir", "LLMOS_CLIENT_DIR")
+	daemonconfig.BindEnv(f, "timing", "LLMOS_TIMING")
 	daemonconfig.MarkTransient(f, "bootstrap", "cluster-name", "client-dir", "rejoin", "moved")
 	f.StringVar(&s.webCert, "web-cert", "", "read the web console's TLS certificate from this PEM `FILE` (default: a certificate from the cluster's CA)")
 	f.StringVar(&s.webKey, "web-key", "", "read the private key of the web console's TLS certificate from this PEM `FILE`")
@@ -108,16 +114,16 @@ func (s *serverFlags) addFlags(cmd *cobra.Command) {
 	daemonconfig.MarkPathFlags(f, "pool-commands", "gateway-cert", "gateway-key", "web-cert", "web-key", "metrics-token-file", "audit-to")
 }
 
-func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
+func (c *Commands) serverConfig(o *serverFlags) (server.Config, error) {
 	cfg := server.DefaultConfig()
 	var err error
-	if cfg.DataDir, err = o.resolveDataDir(a, "server"); err != nil {
+	if cfg.DataDir, err = o.resolveDataDir(c, "server"); err != nil {
 		return cfg, err
 	}
-	if cfg.ClientDir, err = credentials.ResolveClientDir(a.getenv, o.clientDir); err != nil && o.bootstrap {
+	if cfg.ClientDir, err = credentials.ResolveClientDir(c.Getenv, o.clientDir); err != nil && o.bootstrap {
 		return cfg, err
 	}
-	if cfg.Log, err = o.newLogger(a.errOut); err != nil {
+	if cfg.Log, err = o.newLogger(c.ErrOut); err != nil {
 		return cfg, err
 	}
 	switch o.timing {
@@ -125,20 +131,20 @@ func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
 	case "fast":
 		cfg.Timing = server.FastTiming()
 	default:
-		return cfg, invalidInputf("invalid timing profile %q: must be lan or fast", o.timing).At("--timing", 0)
+		return cfg, cmdutil.InvalidInputf("invalid timing profile %q: must be lan or fast", o.timing).At("--timing", 0)
 	}
 	switch o.bulkEncryption {
 	case "aes", "":
 	case "none":
 		cfg.UnencryptedTransfers = true
 	default:
-		return cfg, invalidInputf("invalid encryption mode %q: must be aes or none", o.bulkEncryption).At("--bulk-seal", 0)
+		return cfg, cmdutil.InvalidInputf("invalid encryption mode %q: must be aes or none", o.bulkEncryption).At("--bulk-seal", 0)
 	}
 	if o.snapshotThreshold > 0 {
 		cfg.Timing.SnapshotThreshold = o.snapshotThreshold
 	}
 	cfg.Listen, cfg.Advertise, cfg.Name, cfg.ClusterName = o.listen, o.advertise, o.name, o.clusterName
-	cfg.Bootstrap, cfg.Join, cfg.Token, cfg.Version = o.bootstrap, o.join, o.token, readBuildInfo(version).Version
+	cfg.Bootstrap, cfg.Join, cfg.Token, cfg.Version = o.bootstrap, o.join, o.token, c.Version()
 	cfg.MetricsAddr, cfg.AuditForwardTo, cfg.Rejoin, cfg.Moved = o.metricsAddr, o.auditTo, o.rejoin, o.moved
 	if err := jobspec.CheckStoreLocation(o.backupStore); err != nil {
 		return cfg, err.At("backup-store", 0)
@@ -146,7 +152,7 @@ func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
 	cfg.BackupStore, cfg.PoolCommandDir = o.backupStore, o.poolCommands
 	if o.metricsTokenFile != "" {
 		if cfg.MetricsToken, err = metrics.ReadTokenFile(o.metricsTokenFile); err != nil {
-			return cfg, invalidInputf("cannot read the metrics token: %w", err).At("metrics-token-file", 0).
+			return cfg, cmdutil.InvalidInputf("cannot read the metrics token: %w", err).At("metrics-token-file", 0).
 				Hint("create a token with: openssl rand -hex 32 > FILE")
 		}
 	}
@@ -157,7 +163,7 @@ func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
 	return cfg, err
 }
 
-func (a *app) runServer(ctx context.Context, cfg server.Config, whenReady func()) error {
+func (c *Commands) runServer(ctx context.Context, cfg server.Config, whenReady func()) error {
 	syscall.Umask(daemonUmask)
 	defer daemonutil.TuneGC(daemonutil.DefaultGCPercent)()
 	for {
@@ -166,12 +172,12 @@ func (a *app) runServer(ctx context.Context, cfg server.Config, whenReady func()
 			return err
 		}
 		cfg.Rejoin = false // rejoin only on the first iteration
-		err = daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), s, func() {
+		err = daemonutil.RunWithSystemdNotify(ctx, c.Getenv(daemonutil.NotifySocketEnvVar), s, func() {
 			whenReady()
-			if cfg.Bootstrap && a.errTTY {
-				a.eprintf("the cluster is running at %s; in another terminal, try:\n  llmos status\n  llmos token create --role agent   # create a join token for a node\n", s.Addr())
+			if cfg.Bootstrap && c.ErrTTY {
+				c.Eprintf("the cluster is running at %s; in another terminal, try:\n  llmos status\n  llmos token create --role agent   # create a join token for a node\n", s.Addr())
 				if key, err := s.CurrentRecoveryKey(); err == nil {
-					a.eprintf("recovery key, needed to restore backups of this cluster (store the key away from this host):\n  %s\n", key)
+					c.Eprintf("recovery key, needed to restore backups of this cluster (store the key away from this host):\n  %s\n", key)
 				}
 			}
 		})

@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"io"
@@ -11,9 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/credentials"
-	"llmos/cmd/llmos/daemonconfig"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/transport/datadir"
 )
 
@@ -49,7 +50,7 @@ func (p *processFlags) addFlags(cmd *cobra.Command, what, listen string) {
 	f.StringVar(&p.token, "token", "", "join the cluster with this `TOKEN`; prefer --token-file, because other users of the host can read command lines")
 	f.StringVar(&p.name, "name", "", "register this "+what+" in the cluster as `NAME` (default: the hostname)")
 	for _, name := range []string{"data-dir", "listen", "advertise", "join", "token", "token-file", "name"} {
-		bindFlagToEnv(f, name, "LLMOS_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_")))
+		daemonconfig.BindEnv(f, name, "LLMOS_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_")))
 	}
 	daemonconfig.MarkActionFlags(f, "config", "save")
 	daemonconfig.MarkTransient(f, "data-dir", "join", "token", "token-file")
@@ -57,28 +58,24 @@ func (p *processFlags) addFlags(cmd *cobra.Command, what, listen string) {
 }
 
 // loadSettingsFile fills in unset flags from the settings file. what is "server" or "agent".
-func (p *processFlags) loadSettingsFile(a *app, cmd *cobra.Command, what string) (*daemonutil.SettingsFile, error) {
-	return daemonutil.LoadSettings(cmd.Context(), cmd.Flags(), daemonutil.SettingsOptions{Kind: what, ConfigPath: p.config, Save: p.save, DataDir: func() (string, error) { return p.resolveDataDir(a, what) }})
+func (p *processFlags) loadSettingsFile(c *Commands, cmd *cobra.Command, what string) (*daemonutil.SettingsFile, error) {
+	return daemonutil.LoadSettings(cmd.Context(), cmd.Flags(), daemonutil.SettingsOptions{Kind: what, ConfigPath: p.config, Save: p.save, DataDir: func() (string, error) { return p.resolveDataDir(c, what) }})
 }
 
 // processConfigCommand returns the `config` subcommand, which prints the effective settings of a
 // server or an agent. flags registers the flags of that process.
-func (a *app) processConfigCommand(what string, p *processFlags, flags func(cmd *cobra.Command)) *cobra.Command {
+func (c *Commands) processConfigCommand(what string, p *processFlags, flags func(cmd *cobra.Command)) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "config", Short: "Show the " + what + "'s effective settings", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "config", Short: "Show the " + what + "'s effective settings", Args: cmdutil.RequireArgCount(0, 0, "no arguments"),
 		Long: `Show the settings that "llmos ` + what + `" would start with on this host, and the source of each value.
 
 Flags override environment variables. Environment variables override the settings file.`,
 		Example: "  llmos " + what + " config",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if _, err := p.loadSettingsFile(a, cmd, what); err != nil {
+			if _, err := p.loadSettingsFile(c, cmd, what); err != nil {
 				return err
 			}
-			t := &table{header: []string{"SETTING", "VALUE", "FROM"}}
-			for _, r := range daemonconfig.ListEffective(cmd.Flags()) {
-				t.addRow(plainCell(r.Name), plainCell(r.Value), plainCell(r.Source))
-			}
-			a.printTable(t)
+			c.PrintSettings(daemonconfig.ListEffective(cmd.Flags()))
 			return nil
 		},
 	}
@@ -91,23 +88,23 @@ func (p *processFlags) addLogFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&p.logFormat, "log-format", "text", "write the log in this `FORMAT`: text or json")
 	f.StringVar(&p.logLevel, "log-level", "info", "minimum log `LEVEL`: debug, info, warn or error")
-	bindFlagToEnv(f, "log-format", "LLMOS_LOG_FORMAT")
-	bindFlagToEnv(f, "log-level", "LLMOS_LOG_LEVEL")
+	daemonconfig.BindEnv(f, "log-format", "LLMOS_LOG_FORMAT")
+	daemonconfig.BindEnv(f, "log-level", "LLMOS_LOG_LEVEL")
 }
 
 // resolveDataDir returns the absolute path of the data directory.
-func (p *processFlags) resolveDataDir(a *app, what string) (string, error) {
+func (p *processFlags) resolveDataDir(c *Commands, what string) (string, error) {
 	if p.dataDir != "" {
-		return a.absPath(p.dataDir)
+		return c.AbsPath(p.dataDir)
 	}
 	if os.Geteuid() == 0 {
 		return filepath.Join("/var/lib/llmos", what), nil
 	}
-	home, err := credentials.UserDataDir(a.getenv)
+	home, err := credentials.UserDataDir(c.Getenv)
 	if err != nil {
 		return "", err
 	}
-	dir, err := a.absPath(filepath.Join(home, what))
+	dir, err := c.AbsPath(filepath.Join(home, what))
 	if err != nil || what != "agent" {
 		return dir, err
 	}
@@ -117,7 +114,7 @@ func (p *processFlags) resolveDataDir(a *app, what string) (string, error) {
 func (p *processFlags) newLogger(w io.Writer) (*slog.Logger, error) {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(p.logLevel)); err != nil {
-		return nil, invalidInputf("invalid log level %q: must be debug, info, warn or error", p.logLevel).At("--log-level", 0)
+		return nil, cmdutil.InvalidInputf("invalid log level %q: must be debug, info, warn or error", p.logLevel).At("--log-level", 0)
 	}
 	options := &slog.HandlerOptions{Level: level}
 	switch p.logFormat {
@@ -126,5 +123,5 @@ func (p *processFlags) newLogger(w io.Writer) (*slog.Logger, error) {
 	case "json":
 		return slog.New(slog.NewJSONHandler(w, options)), nil
 	}
-	return nil, invalidInputf("invalid log format %q: must be text or json", p.logFormat).At("--log-format", 0)
+	return nil, cmdutil.InvalidInputf("invalid log format %q: must be text or json", p.logFormat).At("--log-format", 0)
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"context"
@@ -11,8 +11,10 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/credentials"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -26,6 +28,7 @@ import (
 const (
 	defaultGatewayPort     = "7380"
 	gatewayRefreshInterval = time.Minute     // between certificate checks and server list refreshes
+	gatewayRefreshTimeout  = 5 * time.Second // for one request for the server list
 	gatewayWatchRetryDelay = 2 * time.Second // after the route watch fails
 	disabledListenAddr     = "none"
 )
@@ -48,7 +51,7 @@ func (g *gatewayFlags) addFlags(cmd *cobra.Command, name, listen, more string) {
 	f.DurationVar(&g.drainTimeout, "gateway-drain", 30*time.Second, "on shutdown, wait up to `DURATION` for in-flight gateway requests to finish")
 	f.StringSliceVar(&g.origins, "gateway-origins", []string{gateway.AnyOrigin}, "let browsers call the gateway from these comma-separated `ORIGINS` (CORS), such as https://chat.example.org; to reject all origins, use --gateway-origins none")
 	f.StringVar(&g.memory, "gateway-memory", "", "let the gateway use up to `SIZE` of memory in total to buffer request bodies (default: 256Mi)")
-	bindFlagToEnv(f, name, "LLMOS_GATEWAY")
+	daemonconfig.BindEnv(f, name, "LLMOS_GATEWAY")
 }
 
 func (g *gatewayFlags) buildConfig(log *slog.Logger) (gateway.Config, error) {
@@ -59,7 +62,7 @@ func (g *gatewayFlags) buildConfig(log *slog.Logger) (gateway.Config, error) {
 	var err error
 	if g.memory != "" {
 		if cfg.MaxBodyMemory, err = jobspec.ParseBytes(g.memory); err != nil {
-			return cfg, errorAtField(err, "--gateway-memory")
+			return cfg, cmdutil.ErrorAtField(err, "--gateway-memory")
 		}
 	}
 	cfg.TLS, err = gateway.LoadTLSConfig("gateway", g.cert, g.key, log)
@@ -76,13 +79,15 @@ directory.
 If the gateway loses its server, the gateway connects to another server. While no server is
 reachable, the gateway keeps using the last known routes.`
 
-func (a *app) gatewayCommand() *cobra.Command {
-	c, o, p := &connectionFlags{}, &gatewayFlags{}, &processFlags{}
+// Gateway returns the `llmos gateway` command.
+func (c *Commands) Gateway() *cobra.Command {
+	var selectCluster ClusterSelector
+	o, p := &gatewayFlags{}, &processFlags{}
 	cmd := &cobra.Command{
-		Use: "gateway", Short: "Run a standalone gateway that routes requests to services", Long: gatewayLong, Args: requireArgCount(0, 0, "no arguments"),
+		Use: "gateway", Short: "Run a standalone gateway that routes requests to services", Long: gatewayLong, Args: cmdutil.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos gateway --listen 0.0.0.0:80\n  llmos gateway --listen :443 --gateway-cert chain.pem --gateway-key key.pem",
-		RunE: withInit(func(cmd *cobra.Command, _ []string) error {
-			log, err := p.newLogger(a.errOut)
+		RunE: WithInit(func(cmd *cobra.Command, _ []string) error {
+			log, err := p.newLogger(c.ErrOut)
 			if err != nil {
 				return err
 			}
@@ -90,10 +95,10 @@ func (a *app) gatewayCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.runGateway(cmd.Context(), c, cfg)
+			return c.runGateway(cmd.Context(), selectCluster, cfg)
 		}),
 	}
-	c.addFlags(cmd)
+	selectCluster = c.AddConnectionFlags(cmd)
 	o.addFlags(cmd, "listen", ":"+defaultGatewayPort, "")
 	p.addLogFlags(cmd)
 	return cmd
@@ -104,13 +109,13 @@ type standaloneGateway struct {
 	*gateway.Gateway
 	client    *client.Client
 	creds     *transport.Credentials
-	a         *app
+	cli       *Commands
 	clientDir string // contains the credentials
 	log       *slog.Logger
 }
 
-func (a *app) runGateway(ctx context.Context, c *connectionFlags, cfg gateway.Config) error {
-	dir, err := a.contextDir(c)
+func (c *Commands) runGateway(ctx context.Context, selectCluster ClusterSelector, cfg gateway.Config) error {
+	dir, servers, err := selectCluster()
 	if err != nil {
 		return err
 	}
@@ -118,11 +123,10 @@ func (a *app) runGateway(ctx context.Context, c *connectionFlags, cfg gateway.Co
 	if err != nil {
 		return err
 	}
-	servers := file.Servers
-	if len(c.servers) > 0 {
-		servers = c.servers
+	if len(servers) == 0 {
+		servers = file.Servers
 	}
-	d := &standaloneGateway{a: a, clientDir: dir, creds: creds, log: cfg.Log}
+	d := &standaloneGateway{cli: c, clientDir: dir, creds: creds, log: cfg.Log}
 	d.client = client.New(servers, func(addr string) (*grpc.ClientConn, error) {
 		return transport.NewGRPCClient(addr, creds, pb.MemberRole_MEMBER_ROLE_SERVER)
 	})
@@ -142,7 +146,7 @@ func (a *app) runGateway(ctx context.Context, c *connectionFlags, cfg gateway.Co
 		return err
 	}
 	d.log.Info("gateway started", "addr", d.Addr(), "servers", servers)
-	return daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), d, func() { d.log.Info("gateway is accepting requests", "addr", d.Addr()) })
+	return daemonutil.RunWithSystemdNotify(ctx, c.Getenv(daemonutil.NotifySocketEnvVar), d, func() { d.log.Info("gateway is accepting requests", "addr", d.Addr()) })
 }
 
 // Run serves requests until ctx is canceled. The route watch continues until the last request has
@@ -176,10 +180,10 @@ func (g *standaloneGateway) watchRoutes(ctx context.Context) {
 func (g *standaloneGateway) refreshCertAndServersLoop(ctx context.Context) {
 	for {
 		credentials.ProbeServerCA(ctx, g.creds, g.client.Servers())
-		if err := g.a.ensureValidCertificate(ctx, g.clientDir, g.creds, g.client.Servers()); err != nil {
+		if err := g.cli.EnsureValidCertificate(ctx, g.clientDir, g.creds, g.client.Servers()); err != nil {
 			g.log.Error("gateway certificate check failed", "err", fault.From(err))
 		}
-		callCtx, cancel := context.WithTimeout(ctx, serverRefreshTimeout)
+		callCtx, cancel := context.WithTimeout(ctx, gatewayRefreshTimeout)
 		_, err := g.client.AskServers(callCtx)
 		cancel()
 		if err != nil && !errors.Is(err, context.Canceled) {

@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"context"
@@ -11,15 +11,15 @@ import (
 
 	"llmos/agent"
 	"llmos/agent/departure"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/daemon/daemonutil"
 )
 
 // This file stops an agent whose tasks cannot outlive it, such as an agent in a container or in a
 // Slurm allocation. Such an agent drains its node before it exits.
 
-// defaultShutdownDeadline fits into the 30 seconds that Kubernetes and Slurm wait by default between
+// DefaultShutdownDeadline fits into the 30 seconds that Kubernetes and Slurm wait by default between
 // SIGTERM and SIGKILL.
-const defaultShutdownDeadline = 25 * time.Second
+const DefaultShutdownDeadline = 25 * time.Second
 
 // drainReason is the reason of the departure that a stopping agent announces.
 const drainReason = "the agent is stopping, and its tasks cannot outlive it"
@@ -36,15 +36,15 @@ type shutdownPolicy struct {
 }
 
 // shutdownPolicy returns the policy for a value of --shutdown-deadline.
-func (a *app) shutdownPolicy(flag string) (shutdownPolicy, error) {
-	isGuest := daemonutil.IsMainProcessOfContainer() || slices.ContainsFunc(batchJobEnvVars, func(name string) bool { return a.getenv(name) != "" })
+func (c *Commands) shutdownPolicy(flag string) (shutdownPolicy, error) {
+	isGuest := daemonutil.IsMainProcessOfContainer() || slices.ContainsFunc(batchJobEnvVars, func(name string) bool { return c.Getenv(name) != "" })
 	switch flag {
 	case "off":
 		return shutdownPolicy{}, nil
 	case "":
-		return shutdownPolicy{deadline: defaultShutdownDeadline, onlyIfAllSignaled: !isGuest}, nil
+		return shutdownPolicy{deadline: DefaultShutdownDeadline, onlyIfAllSignaled: !isGuest}, nil
 	}
-	deadline, err := parseDeadline("--shutdown-deadline", flag)
+	deadline, err := ParseDeadline("--shutdown-deadline", flag)
 	return shutdownPolicy{deadline: deadline}, err
 }
 

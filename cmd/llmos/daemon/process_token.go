@@ -1,14 +1,15 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"os"
 
 	"github.com/spf13/cobra"
 
-	"llmos/cmd/llmos/daemonconfig"
-	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/cmdutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/proto/fault"
 	"llmos/transport/datadir"
 )
@@ -18,17 +19,17 @@ import (
 //
 // A member that has joined needs no token. For such a member, an unusable token file is only a
 // warning, so that the member still starts after the file was deleted.
-func (p *processFlags) takeJoinToken(a *app, cmd *cobra.Command, dataDir string) (string, error) {
+func (p *processFlags) takeJoinToken(c *Commands, cmd *cobra.Command, dataDir string) (string, error) {
 	daemonutil.UnsetTokenEnv()
-	if errHideTokens != nil {
-		a.eprintf("warning: cannot erase the token from this process's environment: %v; use --token-file instead\n", errHideTokens)
+	if c.HideTokensError != nil {
+		c.Eprintf("warning: cannot erase the token from this process's environment: %v; use --token-file instead\n", c.HideTokensError)
 	}
 	token, file := cmd.Flags().Lookup("token"), cmd.Flags().Lookup("token-file")
 	switch {
 	case p.tokenFile == "":
 		return p.token, nil
 	case p.token != "" && daemonconfig.IsOnCommandLine(token) && daemonconfig.IsOnCommandLine(file):
-		return "", invalidInputf("--token and --token-file cannot be used together").Hint("remove --token")
+		return "", cmdutil.InvalidInputf("--token and --token-file cannot be used together").Hint("remove --token")
 	case p.token != "" && !daemonconfig.Overrides(file, token):
 		return p.token, nil
 	}
@@ -37,11 +38,11 @@ func (p *processFlags) takeJoinToken(a *app, cmd *cobra.Command, dataDir string)
 		if cluster, _ := datadir.ReadClusterID(dataDir); cluster == "" { // the daemon reports a corrupt data directory
 			return "", err
 		}
-		a.eprintf("warning: %s; continuing without a token, because this host has already joined the cluster\n", fault.From(err).Fault.Message)
+		c.Eprintf("warning: %s; continuing without a token, because this host has already joined the cluster\n", fault.From(err).Fault.Message)
 		return "", nil
 	}
 	if info, err := os.Stat(p.tokenFile); err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0 {
-		a.eprintf("warning: all users of this host, including tasks, may be able to read the token file; run: chmod 600 %s\n", p.tokenFile)
+		c.Eprintf("warning: all users of this host, including tasks, may be able to read the token file; run: chmod 600 %s\n", p.tokenFile)
 	}
 	return text, nil
 }

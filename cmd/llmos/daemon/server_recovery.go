@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -31,10 +32,10 @@ After the restore:
   4. Add more servers with new join tokens.`
 
 // serverRestoreCommand returns the `llmos server restore` command.
-func (a *app) serverRestoreCommand() *cobra.Command {
+func (c *Commands) serverRestoreCommand() *cobra.Command {
 	var cfg server.RestoreConfig
 	var dataDir, clientDir string
-	cmd := &cobra.Command{Use: "restore FILE", Short: "Restore a cluster from a backup file", Long: restoreLong, Args: requireArgCount(1, 1, "one backup file or store"),
+	cmd := &cobra.Command{Use: "restore FILE", Short: "Restore a cluster from a backup file", Long: restoreLong, Args: cmdutil.RequireArgCount(1, 1, "one backup file or store"),
 		Example: "  llmos server restore /mnt/safe/llmos.backup --listen 10.0.0.9:7300\n  llmos server restore s3://runs/llmos --listen 10.0.0.9:7300"}
 	f := cmd.Flags()
 	f.StringVar(&dataDir, "data-dir", "", "store the restored server's state in `DIR`, which must be empty or new (default: the same directory as for \"llmos server\")")
@@ -46,30 +47,30 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 	f.BoolVar(&cfg.AsNew, "as-new", false, "restore into a separate test cluster that has new keys and no nodes; users must log in again")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if cfg.File = args[0]; !cfg.AsNew {
-			cfg.Key = a.promptRecoveryKey(cfg.KeyPath)
-		} else if err := rejectFlags(f, "with --as-new, which creates a separate cluster with new keys", "omit one of the flags", "key", "cluster-name"); err != nil {
+			cfg.Key = c.promptRecoveryKey(cfg.KeyPath)
+		} else if err := cmdutil.RejectFlags(f, "with --as-new, which creates a separate cluster with new keys", "omit one of the flags", "key", "cluster-name"); err != nil {
 			return err
 		}
-		if cfg.DataDir, err = a.serverDataDir(dataDir); err != nil {
+		if cfg.DataDir, err = c.serverDataDir(dataDir); err != nil {
 			return err
 		}
-		if cfg.ClientDir, err = credentials.ResolveClientDir(a.getenv, clientDir); err != nil {
+		if cfg.ClientDir, err = credentials.ResolveClientDir(c.Getenv, clientDir); err != nil {
 			return err
 		}
 		if cfg.AsNew && !cmd.Flags().Changed("client-dir") {
 			cfg.ClientDir = filepath.Join(cfg.DataDir, "client") // the default directory holds the real cluster's credentials
 		}
 		if info, err := os.Stat(cfg.File); objstore.IsExternalAddress(cfg.File) || err == nil && info.IsDir() {
-			if cfg.File, err = a.downloadNewestBackup(cmd.Context(), cfg.File); err != nil {
+			if cfg.File, err = c.downloadNewestBackup(cmd.Context(), cfg.File); err != nil {
 				return err
 			}
 			defer os.Remove(cfg.File)
 		}
-		cfg.ReportDamage = func(err error) { a.eprintf("llmos: warning: some finished jobs were not restored: %v\n", err) }
+		cfg.ReportDamage = func(err error) { c.Eprintf("llmos: warning: some finished jobs were not restored: %v\n", err) }
 		about, err := server.RestoreBackup(cmd.Context(), cfg)
-		if running := fault.From(err); err != nil && running.Fault.Kind == pb.ErrorKind_ERROR_KIND_CONFLICT && cfg.ConfirmClusterName == "" && about.Name != "" && a.errTTY {
-			a.eprintf("%s\nto restore anyway, enter the cluster's name: ", running.Fault.Message)
-			if cfg.ConfirmClusterName = a.readLine(); cfg.ConfirmClusterName == "" {
+		if running := fault.From(err); err != nil && running.Fault.Kind == pb.ErrorKind_ERROR_KIND_CONFLICT && cfg.ConfirmClusterName == "" && about.Name != "" && c.ErrTTY {
+			c.Eprintf("%s\nto restore anyway, enter the cluster's name: ", running.Fault.Message)
+			if cfg.ConfirmClusterName = c.readLine(); cfg.ConfirmClusterName == "" {
 				return err
 			}
 			about, err = server.RestoreBackup(cmd.Context(), cfg)
@@ -78,10 +79,10 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 			return err
 		}
 		if cfg.AsNew {
-			a.printf("restored a separate copy of cluster %s to %s; start the server, and connect with the copy's own credentials:\n  llmos server --data-dir %s --listen %s\n  llmos status --client-dir %s\n", about.Name, cfg.DataDir, cfg.DataDir, cfg.Listen, cfg.ClientDir)
+			c.Printf("restored a separate copy of cluster %s to %s; start the server, and connect with the copy's own credentials:\n  llmos server --data-dir %s --listen %s\n  llmos status --client-dir %s\n", about.Name, cfg.DataDir, cfg.DataDir, cfg.Listen, cfg.ClientDir)
 			return nil
 		}
-		a.printf("restored cluster %s to %s; start the server:\n  llmos server --data-dir %s --listen %s\nthen check which jobs are still running:\n  llmos resume --look\n", about.Name, cfg.DataDir, cfg.DataDir, cfg.Listen)
+		c.Printf("restored cluster %s to %s; start the server:\n  llmos server --data-dir %s --listen %s\nthen check which jobs are still running:\n  llmos resume --look\n", about.Name, cfg.DataDir, cfg.DataDir, cfg.Listen)
 		return nil
 	}
 	return cmd
@@ -103,11 +104,11 @@ Raft log as a backup. If you have no credentials on this host, the command write
 credentials to ~/.config/llmos, or to $LLMOS_CLIENT_DIR.`
 
 // serverRecoverCommand returns the `llmos server recover` command.
-func (a *app) serverRecoverCommand() *cobra.Command {
+func (c *Commands) serverRecoverCommand() *cobra.Command {
 	var dataDir string
 	var dryRun bool
 	var seen []string
-	cmd := &cobra.Command{Use: "recover", Short: "Recover the cluster after a permanent loss of quorum", Long: recoverLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "recover", Short: "Recover the cluster after a permanent loss of quorum", Long: recoverLong, Args: cmdutil.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos server recover --look\n  llmos server recover --seen 7/1234"}
 	f := cmd.Flags()
 	f.StringVar(&dataDir, "data-dir", "", "read the surviving server's state from `DIR` (default: the same directory as for \"llmos server\")")
@@ -115,7 +116,7 @@ func (a *app) serverRecoverCommand() *cobra.Command {
 	f.StringSliceVar(&seen, "seen", nil, "the Raft log `POSITION` of another surviving server, as \"llmos server recover --look\" prints it, such as 7/1234 (repeatable)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if dryRun && len(seen) > 0 {
-			return invalidInputf("--seen cannot be used with --look, which prints only this server's position").Hint("omit one of the flags")
+			return cmdutil.InvalidInputf("--seen cannot be used with --look, which prints only this server's position").Hint("omit one of the flags")
 		}
 		var others []raftrecovery.LastLogPosition
 		for _, text := range seen {
@@ -125,7 +126,7 @@ func (a *app) serverRecoverCommand() *cobra.Command {
 			}
 			others = append(others, o)
 		}
-		dir, err := a.serverDataDir(dataDir)
+		dir, err := c.serverDataDir(dataDir)
 		if err != nil {
 			return err
 		}
@@ -135,50 +136,50 @@ func (a *app) serverRecoverCommand() *cobra.Command {
 		}
 		defer s.Close()
 		if dryRun {
-			a.printf("%s\nserver %s: term %d, index %d, one of %d servers\n", s.Last, s.ID, s.Last.Term, s.Last.Index, len(s.Servers))
+			c.Printf("%s\nserver %s: term %d, index %d, one of %d servers\n", s.Last, s.ID, s.Last.Term, s.Last.Index, len(s.Servers))
 			return nil
 		}
 		g, err := s.Recover(cmd.Context(), others)
 		if err != nil {
 			return err
 		}
-		a.printf("server %s is now the cluster's only server (generation %s); start the server with its usual command\n", s.ID, strings.Fields(g.String())[0])
-		clientDir, err := credentials.ResolveClientDir(a.getenv, "")
+		c.Printf("server %s is now the cluster's only server (generation %s); start the server with its usual command\n", s.ID, strings.Fields(g.String())[0])
+		clientDir, err := credentials.ResolveClientDir(c.Getenv, "")
 		if err == nil {
 			err = s.WriteAdminCredentials(clientDir)
 		}
 		if err != nil { // the recovery itself has succeeded
-			a.eprintf("llmos: warning: no administrator credentials were written: %s; to create an administrator, see: llmos user add --help\n", fault.From(err).Fault.Message)
+			c.Eprintf("llmos: warning: no administrator credentials were written: %s; to create an administrator, see: llmos user add --help\n", fault.From(err).Fault.Message)
 			return nil
 		}
-		a.printf("your credentials for the cluster are in %s\n", clientDir)
+		c.Printf("your credentials for the cluster are in %s\n", clientDir)
 		return nil
 	}
 	return cmd
 }
 
 // serverDataDir returns the directory that --data-dir names, or the default data directory of a server.
-func (a *app) serverDataDir(flag string) (string, error) {
-	return (&processFlags{dataDir: flag}).resolveDataDir(a, "server")
+func (c *Commands) serverDataDir(flag string) (string, error) {
+	return (&processFlags{dataDir: flag}).resolveDataDir(c, "server")
 }
 
 // promptRecoveryKey returns the recovery key from LLMOS_RECOVERY_KEY. If neither that variable nor
 // path is set, it prompts on the terminal.
-func (a *app) promptRecoveryKey(path string) string {
+func (c *Commands) promptRecoveryKey(path string) string {
 	if path != "" { // --key overrides the environment variable
 		return ""
 	}
-	if key := a.getenv("LLMOS_RECOVERY_KEY"); key != "" || !a.errTTY {
+	if key := c.Getenv("LLMOS_RECOVERY_KEY"); key != "" || !c.ErrTTY {
 		return key
 	}
-	a.eprintf("enter the backup's recovery key (from llmos backup key): ")
-	return a.readLine()
+	c.Eprintf("enter the backup's recovery key (from llmos backup key): ")
+	return c.readLine()
 }
 
-func (a *app) readLine() string {
+func (c *Commands) readLine() string {
 	var text []byte
 	for b := make([]byte, 1); len(text) < 1024; { // read byte by byte, to leave later lines unread
-		if n, err := a.in.Read(b); n == 0 || err != nil || b[0] == '\n' {
+		if n, err := c.In.Read(b); n == 0 || err != nil || b[0] == '\n' {
 			break
 		}
 		text = append(text, b[0])
@@ -188,9 +189,9 @@ func (a *app) readLine() string {
 
 // downloadNewestBackup copies the newest automatic backup in a store to a temporary file, and returns the
 // file's path.
-func (a *app) downloadNewestBackup(ctx context.Context, location string) (path string, err error) {
+func (c *Commands) downloadNewestBackup(ctx context.Context, location string) (path string, err error) {
 	if !objstore.IsExternalAddress(location) {
-		if location, err = a.absPath(location); err != nil {
+		if location, err = c.AbsPath(location); err != nil {
 			return "", err
 		}
 	}
@@ -202,6 +203,6 @@ func (a *app) downloadNewestBackup(ctx context.Context, location string) (path s
 	if err = errors.Join(err, file.Close()); err != nil {
 		return "", errors.Join(err, os.Remove(file.Name()))
 	}
-	a.eprintf("restoring %s\n", name)
+	c.Eprintf("restoring %s\n", name)
 	return file.Name(), nil
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"llmos/cmd/llmos/daemonconfig"
+	"llmos/cmd/llmos/daemon/daemonconfig"
 )
 
 // simulateAgentStart simulates one start of an agent whose data directory is under root. It returns

@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"strings"
@@ -9,6 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/departure"
+	"llmos/cmd/llmos/cmdutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
+	"llmos/cmd/llmos/display"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -18,12 +21,12 @@ import (
 // maxLeaveDeadline limits --deadline. It equals the longest grace period.
 const maxLeaveDeadline = 24 * time.Hour
 
-func (a *app) agentLeaveCommand() *cobra.Command {
+func (c *Commands) agentLeaveCommand() *cobra.Command {
 	var p processFlags
 	var deadline, reason string
 	var cancel bool
 	cmd := &cobra.Command{
-		Use: "leave", Short: "Move jobs and data off this host before it shuts down", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "leave", Short: "Move jobs and data off this host before it shuts down", Args: cmdutil.RequireArgCount(0, 0, "no arguments"),
 		Long: `Tell the agent that this host is about to shut down or to be preempted. Run the command as root on
 the host. The command needs no cluster credentials.
 
@@ -38,18 +41,18 @@ The node accepts tasks again after the host has rebooted, 10 minutes after the d
 "llmos agent leave --cancel".`,
 		Example: "  sudo llmos agent leave --deadline 2m --reason 'spot preemption'\n  sudo llmos agent leave --cancel",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			dataDir, err := p.resolveDataDir(a, "agent")
+			dataDir, err := p.resolveDataDir(c, "agent")
 			if err != nil {
 				return err
 			}
 			if cancel {
-				if err := rejectFlags(cmd.Flags(), "with --cancel", "omit the flag, or run: llmos agent leave --cancel", "deadline", "reason"); err != nil {
+				if err := cmdutil.RejectFlags(cmd.Flags(), "with --cancel", "omit the flag, or run: llmos agent leave --cancel", "deadline", "reason"); err != nil {
 					return err
 				}
 				if err := departure.Cancel(dataDir); err != nil {
 					return err
 				}
-				a.printf("this host is no longer leaving\n")
+				c.Printf("this host is no longer leaving\n")
 				return nil
 			}
 			window, err := parseLeaveDeadline(deadline)
@@ -67,7 +70,7 @@ The node accepts tasks again after the host has rebooted, 10 minutes after the d
 			if !progress.IsComplete() {
 				return incompleteDepartureError(progress, "llmos continues until the host goes away; next time, pass a longer --deadline if you can")
 			}
-			a.printf("this host can shut down: all tasks have ended, and all data has a copy on another node\n")
+			c.Printf("this host can shut down: all tasks have ended, and all data has a copy on another node\n")
 			return nil
 		},
 	}
@@ -76,24 +79,25 @@ The node accepts tasks again after the host has rebooted, 10 minutes after the d
 	f.StringVar(&reason, "reason", "the host is about to shut down", "record `TEXT` as the reason for the drain, shown by \"llmos nodes\"")
 	f.BoolVar(&cancel, "cancel", false, "withdraw the notice, so that the node accepts new tasks again")
 	f.StringVar(&p.dataDir, "data-dir", "", "the agent's data directory `DIR` (default: /var/lib/llmos/agent for root, otherwise ~/.local/share/llmos/agent)")
-	bindFlagToEnv(f, "data-dir", "LLMOS_DATA_DIR")
+	daemonconfig.BindEnv(f, "data-dir", "LLMOS_DATA_DIR")
 	return cmd
 }
 
 func parseLeaveDeadline(text string) (time.Duration, error) {
 	if text == "" {
-		return 0, invalidInputf("--deadline is required").Hint("pass the time until the host goes away, such as --deadline 30s")
+		return 0, cmdutil.InvalidInputf("--deadline is required").Hint("pass the time until the host goes away, such as --deadline 30s")
 	}
-	return parseDeadline("--deadline", text)
+	return ParseDeadline("--deadline", text)
 }
 
-func parseDeadline(flag, text string) (time.Duration, error) {
+// ParseDeadline parses the value of a flag that limits the duration of a drain.
+func ParseDeadline(flag, text string) (time.Duration, error) {
 	ms, err := jobspec.ParseDuration(text)
 	if err != nil {
-		return 0, errorAtField(err, flag)
+		return 0, cmdutil.ErrorAtField(err, flag)
 	}
 	if ms < time.Second.Milliseconds() || ms > maxLeaveDeadline.Milliseconds() {
-		return 0, invalidInputf("invalid deadline %s: must be from 1s to 24h", text).At(flag, 0)
+		return 0, cmdutil.InvalidInputf("invalid deadline %s: must be from 1s to 24h", text).At(flag, 0)
 	}
 	return time.Duration(ms) * time.Millisecond, nil
 }
@@ -106,10 +110,10 @@ func incompleteDepartureError(p departure.Progress, deadlineHint string) error {
 		left = append(left, humanize.Plural(p.Tasks, "task")+" did not end")
 	}
 	if p.ToCopy != "" {
-		left = append(left, "no other node has a copy of "+sanitizeLine(p.ToCopy))
+		left = append(left, "no other node has a copy of "+display.SanitizeLine(p.ToCopy))
 	}
 	if p.Stays != "" {
-		left = append(left, "only this host has "+sanitizeLine(p.Stays))
+		left = append(left, "only this host has "+display.SanitizeLine(p.Stays))
 	}
 	if !p.Drained {
 		left = append(left, "the servers have not confirmed the drain")

@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package daemon
 
 import (
 	"time"
@@ -8,7 +8,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"llmos/agent/hooks"
-	"llmos/cmd/llmos/daemonconfig"
+	"llmos/cmd/llmos/cmdutil"
+	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/server/jobspec"
 )
 
@@ -31,16 +32,16 @@ func (h *hookFlags) addFlags(f *pflag.FlagSet) {
 	daemonconfig.MarkPathFlags(f, "prolog", "epilog", "health-check", "reboot-program")
 }
 
-func (a *app) hookConfig(h *hookFlags) (cfg hooks.Config, err error) {
+func (c *Commands) hookConfig(h *hookFlags) (cfg hooks.Config, err error) {
 	if h.scope != "" && h.scope != "task" && h.scope != "job" {
-		return cfg, invalidInputf("invalid scope %q: must be task or job", h.scope).At("--hook-scope", 0)
+		return cfg, cmdutil.InvalidInputf("invalid scope %q: must be task or job", h.scope).At("--hook-scope", 0)
 	}
 	cfg.PerJob = h.scope == "job"
 	for _, p := range []struct {
 		path string
 		into *string
 	}{{h.prolog, &cfg.Prolog}, {h.epilog, &cfg.Epilog}, {h.healthCheck, &cfg.HealthCheck}, {h.reboot, &cfg.Reboot}} {
-		if *p.into, err = a.absPath(p.path); err != nil {
+		if *p.into, err = c.AbsPath(p.path); err != nil {
 			return cfg, err
 		}
 	}
@@ -57,10 +58,10 @@ func (a *app) hookConfig(h *hookFlags) (cfg hooks.Config, err error) {
 		}
 		ms, err := jobspec.ParseDuration(d.text)
 		if err != nil {
-			return cfg, errorAtField(err, d.flag)
+			return cfg, cmdutil.ErrorAtField(err, d.flag)
 		}
 		if ms < time.Second.Milliseconds() || ms > d.limit.Milliseconds() {
-			return cfg, invalidInputf("invalid duration %s: must be from 1s to %s", d.text, jobspec.FormatDuration(d.limit.Milliseconds())).At(d.flag, 0)
+			return cfg, cmdutil.InvalidInputf("invalid duration %s: must be from 1s to %s", d.text, jobspec.FormatDuration(d.limit.Milliseconds())).At(d.flag, 0)
 		}
 		*d.into = time.Duration(ms) * time.Millisecond
 	}
