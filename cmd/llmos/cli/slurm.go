@@ -2,13 +2,88 @@
 
 package cli
 
-import "github.com/spf13/cobra"
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"llmos/cmd/llmos/slurmcluster"
+	"llmos/proto/client"
+	"llmos/proto/fault"
+	"llmos/transport"
+)
 
 func (a *app) slurmCommand() *cobra.Command {
-	cmd := newParentCommand("slurm", "Run Slurm scripts on llmos, or llmos on a Slurm cluster", a.slurmCheckCommand(), a.slurmInstallCommand(), a.slurmClusterCommand(), a.slurmNodeCommand())
+	cluster := &slurmcluster.Commands{
+		Process:        a.process(),
+		Submitter:      &jobFileSubmitter{a: a},
+		RunAgent:       a.daemons().RunGuestAgent,
+		IsUnavailable:  func(err error) bool { return exitCodeByKind[fault.Kind(err)] == exitUnavailable },
+		ExitFailed:     exitFailed,
+		ExitConflict:   exitConflict,
+		ExitUnfinished: exitUnfinished,
+	}
+	cmd := newParentCommand("slurm", "Run Slurm scripts on llmos, or llmos on a Slurm cluster",
+		a.slurmCheckCommand(), a.slurmInstallCommand(), cluster.Cluster(), cluster.Node())
 	cmd.Long = `Run Slurm scripts on llmos, or run llmos inside a Slurm allocation.
 
 llmos provides sbatch, srun, salloc, squeue, scancel, sacct, scontrol and sinfo. Run them as
 "llmos sbatch" and so on, or under their own names after "llmos slurm install".`
 	return cmd
 }
+
+// jobFileSubmitter implements slurmcluster.Submitter.
+type jobFileSubmitter struct {
+	a       *app
+	flags   runFlags // the defaults of `llmos run`
+	jobs    *submission
+	session *session
+}
+
+func (j *jobFileSubmitter) Load(ctx context.Context, names []string) (ordered []string, err error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
+	defaults := &cobra.Command{}
+	defaults.SetContext(ctx)
+	j.flags.conn.addFlags(defaults)
+	j.flags.spec.addFlags(defaults.Flags())
+	j.jobs, err = j.a.loadSubmission(defaults, &j.flags.spec, names)
+	if err != nil {
+		return nil, err
+	}
+	for _, file := range j.jobs.files {
+		ordered = append(ordered, file.Name)
+	}
+	return ordered, nil
+}
+
+func (j *jobFileSubmitter) Connect(ctx context.Context, clientDir, addr string) (*client.Client, *transport.Credentials, error) {
+	s, err := j.a.openSession(ctx, &connectionFlags{clientDir: clientDir, servers: []string{addr}})
+	if err != nil {
+		return nil, nil, err
+	}
+	j.session = s
+	return s.Client, s.creds, nil
+}
+
+func (j *jobFileSubmitter) Submit(ctx context.Context, i int, requestID string, earlierIDs []string) (string, error) {
+	spec := j.jobs.specs[i]
+	for k, need := range j.jobs.dependencies[i] {
+		if need >= 0 {
+			spec.After[k].Job = earlierIDs[need]
+		}
+	}
+	if err := j.a.newJobPreparer(j.session, &j.flags, false).prepareJobs(ctx, spec); err != nil {
+		return "", err
+	}
+	j.flags.requestID = requestID
+	resp, err := j.a.submitJob(ctx, j.session, &j.flags, requestID, spec)
+	if err != nil {
+		return "", j.jobs.addErrorLocation(err, i)
+	}
+	j.a.printWarnings(resp.Warnings)
+	return resp.JobId, nil
+}
+
+func (j *jobFileSubmitter) Close() { j.session.close() }

@@ -135,7 +135,7 @@ func TestMessagesDoNotBypassTheClusterFlags(t *testing.T) {
 		}
 		return true
 	}
-	for _, dir := range []string{".", "../daemon"} {
+	for _, dir := range []string{".", "../daemon", "../slurmcluster"} {
 		inspectSources(t, dir, check)
 	}
 }

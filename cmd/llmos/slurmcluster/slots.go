@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package slurmcluster
 
 import (
 	"context"
@@ -25,13 +25,13 @@ import (
 // the other nodes have their data.
 
 const (
-	slurmAgentStartTimeout = 5 * time.Minute
-	slurmPollInterval      = 250 * time.Millisecond
+	agentStartTimeout = 5 * time.Minute
+	pollInterval      = 250 * time.Millisecond
 )
 
 // slotOf returns the slot of a node, or -1 for a node that the user has added.
 func slotOf(n *pb.NodeView) int {
-	slot, err := strconv.Atoi(n.GetNode().GetLabels()[slurmSlotLabel])
+	slot, err := strconv.Atoi(n.GetNode().GetLabels()[slotLabel])
 	if err != nil {
 		return -1
 	}
@@ -39,26 +39,26 @@ func slotOf(n *pb.NodeView) int {
 }
 
 // hasConnected reports whether the node's agent has connected during this allocation.
-func (c *slurmCluster) hasConnected(n *pb.NodeView) bool {
-	return n.GetNode().GetLabels()[slurmLockLabel] == strconv.Itoa(c.lock.Number)
+func (c *cluster) hasConnected(n *pb.NodeView) bool {
+	return n.GetNode().GetLabels()[lockLabel] == strconv.Itoa(c.lock.Number)
 }
 
-func (c *slurmCluster) listSlotNodes(ctx context.Context) ([]*pb.NodeView, error) {
-	resp, err := c.session.ListNodes(ctx, &pb.ListNodesRequest{})
+func (c *cluster) listSlotNodes(ctx context.Context) ([]*pb.NodeView, error) {
+	resp, err := c.client.ListNodes(ctx, &pb.ListNodesRequest{})
 	return slices.DeleteFunc(resp.GetNodes(), func(n *pb.NodeView) bool { return slotOf(n) < 0 }), err
 }
 
 // startAgents starts the agents of all slots. No task starts before every earlier node has
 // connected, because a job could otherwise resume from an older checkpoint.
-func (c *slurmCluster) startAgents(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, slurmAgentStartTimeout)
+func (c *cluster) startAgents(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, agentStartTimeout)
 	defer cancel()
 	earlier, err := c.listSlotNodes(ctx)
 	if err != nil {
 		return err
 	}
-	token, err := c.session.CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_AGENT,
-		Reusable: &pb.NodePresets{}, TtlMs: (2 * slurmAgentStartTimeout).Milliseconds()})
+	token, err := c.client.CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_AGENT,
+		Reusable: &pb.NodePresets{}, TtlMs: (2 * agentStartTimeout).Milliseconds()})
 	if err != nil {
 		return err
 	}
@@ -66,12 +66,12 @@ func (c *slurmCluster) startAgents(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if c.agents, err = startSlurmAgents(c.allocation.OnEachNode(self, "slurm", "node", string(c.dir)), c.interrupt); err != nil {
+	if c.agents, err = startAgentGroup(c.allocation.OnEachNode(self, "slurm", "node", string(c.dir)), c.interrupt); err != nil {
 		return err
 	}
-	start := slurmNodeMessage{Server: c.serverAddr, Token: token.Token, Lock: c.lock, SignalWindow: c.signalWindow}
+	start := nodeMessage{Server: c.serverAddr, Token: token.Token, Lock: c.lock, SignalWindow: c.signalWindow}
 	for _, n := range earlier {
-		if _, err := c.session.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: n.Node.Id, Reason: "the node belongs to an earlier Slurm allocation"}); err != nil {
+		if _, err := c.client.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: n.Node.Id, Reason: "the node belongs to an earlier Slurm allocation"}); err != nil {
 			return err
 		}
 		slot := slotOf(n)
@@ -80,8 +80,8 @@ func (c *slurmCluster) startAgents(ctx context.Context) error {
 		}
 		start.Start = append(start.Start, slot)
 		if slot >= c.allocation.Nodes {
-			g, err := startSlurmAgents(exec.Command(self, "slurm", "node", string(c.dir), strconv.Itoa(slot)), func(cause error) {
-				if cause == errSlurmAgentFailed { // any other exit is the expected end of the agent
+			g, err := startAgentGroup(exec.Command(self, "slurm", "node", string(c.dir), strconv.Itoa(slot)), func(cause error) {
+				if cause == errAgentFailed { // any other exit is the expected end of the agent
 					c.interrupt(cause)
 				}
 			})
@@ -96,7 +96,7 @@ func (c *slurmCluster) startAgents(ctx context.Context) error {
 	}
 	for _, n := range earlier {
 		if slotOf(n) < c.allocation.Nodes && slices.Contains(start.Start, slotOf(n)) {
-			if _, err := c.session.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: n.Node.Id, Undo: true}); err != nil {
+			if _, err := c.client.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: n.Node.Id, Undo: true}); err != nil {
 				return err
 			}
 		}
@@ -109,7 +109,7 @@ func (c *slurmCluster) startAgents(ctx context.Context) error {
 }
 
 // startSlots sends m, and waits until the agents of its slots have connected.
-func (c *slurmCluster) startSlots(ctx context.Context, m slurmNodeMessage) error {
+func (c *cluster) startSlots(ctx context.Context, m nodeMessage) error {
 	c.agents.send(m)
 	for _, g := range c.surplusAgents {
 		g.send(m)
@@ -123,10 +123,10 @@ func (c *slurmCluster) startSlots(ctx context.Context, m slurmNodeMessage) error
 			return nil
 		}
 		if err == nil {
-			err = ctxtime.Sleep(ctx, slurmPollInterval)
+			err = ctxtime.Sleep(ctx, pollInterval)
 		}
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			return fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "the agent of slot %d did not connect to %s within %s", missing[0], c.serverAddr, slurmAgentStartTimeout).
+			return fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "the agent of slot %d did not connect to %s within %s", missing[0], c.serverAddr, agentStartTimeout).
 				Hint("read %s, and check that the nodes can connect to each other", c.dir.path("log", fmt.Sprintf("agent-%d.log", missing[0])))
 		}
 		if err != nil {
@@ -138,7 +138,7 @@ func (c *slurmCluster) startSlots(ctx context.Context, m slurmNodeMessage) error
 // retireSurplusNodes takes the next step to remove each node that has no host in this allocation.
 // It reports whether a surplus agent still has a node. The server rejects the removal of a node that
 // is connected, or that has the last copy of any data.
-func (c *slurmCluster) retireSurplusNodes(ctx context.Context) (remaining bool, _ error) {
+func (c *cluster) retireSurplusNodes(ctx context.Context) (remaining bool, _ error) {
 	nodes, err := c.listSlotNodes(ctx)
 	if err != nil {
 		return false, err
@@ -159,7 +159,7 @@ func (c *slurmCluster) retireSurplusNodes(ctx context.Context) (remaining bool, 
 		if n.Node.State == pb.NodeState_NODE_STATE_READY {
 			continue
 		}
-		_, err := c.session.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: n.Node.Id})
+		_, err := c.client.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: n.Node.Id})
 		if err == nil && connected { // the directory still has the working directories of finished tasks
 			err = os.Rename(c.dir.slotDir(slot), c.dir.path("retired", n.Node.Id))
 		}

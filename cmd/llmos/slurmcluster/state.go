@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package slurmcluster
 
 import (
 	"context"
@@ -13,33 +13,33 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/cmd/llmos/slurm"
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/util/ctxtime"
 )
 
 // This file defines the state directory of `llmos slurm cluster`.
 
-const slurmLockCheckInterval = 2 * time.Second
+const lockCheckInterval = 2 * time.Second
 
-// slurmStateDir is the absolute path of a state directory.
-type slurmStateDir string
+// stateDir is the absolute path of a state directory.
+type stateDir string
 
-func (d slurmStateDir) path(names ...string) string {
+func (d stateDir) path(names ...string) string {
 	return filepath.Join(append([]string{string(d)}, names...)...)
 }
 
-func (d slurmStateDir) lockDir() string   { return d.path("lock") }
-func (d slurmStateDir) clientDir() string { return d.path("client") }
-func (d slurmStateDir) sharedDir() string { return d.path("shared") }
-func (d slurmStateDir) logStore() string  { return d.path("task-logs") }
+func (d stateDir) lockDir() string   { return d.path("lock") }
+func (d stateDir) clientDir() string { return d.path("client") }
+func (d stateDir) sharedDir() string { return d.path("shared") }
+func (d stateDir) logStore() string  { return d.path("task-logs") }
 
 // slotDir returns the data directory of the agent in a slot. Slot N runs on the allocation's node N.
-func (d slurmStateDir) slotDir(slot int) string { return d.path("nodes", strconv.Itoa(slot)) }
+func (d stateDir) slotDir(slot int) string { return d.path("nodes", strconv.Itoa(slot)) }
 
 // create creates the directory, and verifies that only this user can access it.
-func (d slurmStateDir) create() error {
+func (d stateDir) create() error {
 	unusable := func(err error) error {
-		return invalidInputf("cannot use the state directory: %w", err).Hint("set --state-dir to a new directory on a filesystem that all nodes share")
+		return cmdutil.InvalidInputf("cannot use the state directory: %w", err).Hint("set --state-dir to a new directory on a filesystem that all nodes share")
 	}
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return unusable(err)
@@ -52,7 +52,7 @@ func (d slurmStateDir) create() error {
 		return unusable(errors.New(string(d) + " belongs to another user"))
 	}
 	if info.Mode().Perm()&0o077 != 0 {
-		return invalidInputf("other users can access the state directory %s, which stores the cluster's keys", d).
+		return cmdutil.InvalidInputf("other users can access the state directory %s, which stores the cluster's keys", d).
 			Hint("set --state-dir to a new directory, or run: chmod 700 %s", d)
 	}
 	for _, dir := range []string{d.sharedDir(), d.logStore(), d.path("log"), d.path("retired")} {
@@ -65,7 +65,7 @@ func (d slurmStateDir) create() error {
 
 // openLog starts a new log for a server or an agent, and keeps the log of the previous allocation.
 // The file stays open until the process exits.
-func (d slurmStateDir) openLog(name string) (*slog.Logger, error) {
+func (d stateDir) openLog(name string) (*slog.Logger, error) {
 	file := d.path("log", name+".log")
 	if err := os.Rename(file, file+".1"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -79,11 +79,11 @@ func (d slurmStateDir) openLog(name string) (*slog.Logger, error) {
 
 // exitOnLockLoss ends the process if another allocation takes the lock before ctx is canceled. An
 // orderly stop would write to the other allocation's files.
-func (a *app) exitOnLockLoss(ctx context.Context, lock slurm.Lock) {
-	for ctxtime.Sleep(ctx, slurmLockCheckInterval) == nil {
+func (cmds *Commands) exitOnLockLoss(ctx context.Context, lock Lock) {
+	for ctxtime.Sleep(ctx, lockCheckInterval) == nil {
 		if lock.IsSuperseded() && ctx.Err() == nil {
-			a.eprintf("llmos: another allocation has locked the state directory; exiting immediately\n")
-			os.Exit(exitConflict)
+			cmds.Eprintf("llmos: another allocation has locked the state directory; exiting immediately\n")
+			os.Exit(cmds.ExitConflict)
 		}
 	}
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package slurmcluster
 
 import (
 	"io"
@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"llmos/agent"
+	"llmos/cmd/llmos/cmdutil"
 )
 
 func TestSlurmAgentOffersOnlyListedGPUs(t *testing.T) {
@@ -17,14 +18,12 @@ func TestSlurmAgentOffersOnlyListedGPUs(t *testing.T) {
 			t.Setenv(cuda, "unchanged")
 			t.Setenv(rocr, "unchanged")
 			env := map[string]string{"SLURM_CPUS_ON_NODE": "1", "SLURM_GPUS_ON_NODE": "1", listed: "2"}
-			a := newApp()
-			a.errOut = io.Discard
-			a.lookupEnv = func(name string) (string, bool) {
-				value, ok := env[name]
-				return value, ok
-			}
+			cmds := &Commands{Process: cmdutil.Process{
+				MessageErrOut: io.Discard,
+				Getenv:        func(name string) string { return env[name] },
+			}}
 			cfg := agent.Config{Devices: "none"}
-			if _, err := a.applySlurmGrant(&cfg); err != nil {
+			if _, err := cmds.applyGrant(&cfg); err != nil {
 				t.Fatal(err)
 			}
 			if listed != cuda && listed != rocr {

@@ -1,6 +1,6 @@
 //go:build unix
 
-package slurm
+package slurmcluster
 
 import (
 	"context"

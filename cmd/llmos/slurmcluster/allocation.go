@@ -1,6 +1,4 @@
-// Package slurm reads a Slurm job's allocation, runs Slurm's client commands, and locks a directory
-// for one allocation.
-package slurm
+package slurmcluster
 
 import (
 	"cmp"

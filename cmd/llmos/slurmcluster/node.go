@@ -1,6 +1,6 @@
 //go:build linux
 
-package cli
+package slurmcluster
 
 import (
 	"cmp"
@@ -21,8 +21,8 @@ import (
 	"llmos/agent/device/nvidia"
 	"llmos/agent/device/sysfs"
 	"llmos/agent/nodestatus"
+	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/daemon"
-	"llmos/cmd/llmos/slurm"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -30,20 +30,20 @@ import (
 // messages from standard input, so the join token appears in no argument, variable or file.
 
 const (
-	slurmSlotLabel = "slurm_slot"
-	slurmLockLabel = "slurm_start" // the number of the lock under which the agent started
+	slotLabel = "slurm_slot"
+	lockLabel = "slurm_start" // the number of the lock under which the agent started
 
 	// The server and the agent use memory of the allocation. A node reserves 10% of its memory for
-	// them, and at most slurmMaxMemoryReserve.
-	slurmMaxMemoryReserve = 1 << 30
+	// them, and at most maxMemoryReserve.
+	maxMemoryReserve = 1 << 30
 )
 
-// slurmNodeMessage starts or stops agents. Every agent process receives every message.
-type slurmNodeMessage struct {
+// nodeMessage starts or stops agents. Every agent process receives every message.
+type nodeMessage struct {
 	Start        []int // the slots whose agents start
 	Server       string
 	Token        string
-	Lock         slurm.Lock
+	Lock         Lock
 	SignalWindow time.Duration // how long an agent can drain its node after SIGTERM
 
 	StopWithin time.Duration // if set, every agent drains its node and exits
@@ -51,22 +51,23 @@ type slurmNodeMessage struct {
 
 // The line that an agent process prints when it exits.
 const (
-	slurmNodeStopped = "stopped"
-	slurmNodeFailed  = "failed"
+	nodeStopped = "stopped"
+	nodeFailed  = "failed"
 )
 
-func (a *app) slurmNodeCommand() *cobra.Command {
+// Node returns the hidden `llmos slurm node` command.
+func (cmds *Commands) Node() *cobra.Command {
 	return &cobra.Command{
 		Use: "node STATE_DIR [SLOT]", Short: "Run one agent for llmos slurm cluster", Hidden: true,
 		Long:    "Run the agent of this Slurm node. With SLOT, run an agent that only serves that slot's data.",
-		Example: "  llmos slurm node /scratch/me/llmos", Args: requireArgCount(1, 2, "a state directory and an optional slot"),
+		Example: "  llmos slurm node /scratch/me/llmos", Args: cmdutil.RequireArgCount(1, 2, "a state directory and an optional slot"),
 		RunE: daemon.WithInit(func(cmd *cobra.Command, args []string) error {
 			ignoreRepeatedSIGTERM(cmd.Context())
-			if err := a.runSlurmNode(cmd.Context(), slurmStateDir(args[0]), args[1:]); err != nil {
-				a.printData("%s\n", slurmNodeFailed)
+			if err := cmds.runNode(cmd.Context(), stateDir(args[0]), args[1:]); err != nil {
+				cmds.PrintData("%s\n", nodeFailed)
 				return err
 			}
-			a.printData("%s\n", slurmNodeStopped)
+			cmds.PrintData("%s\n", nodeStopped)
 			return nil
 		}),
 	}
@@ -78,39 +79,39 @@ func ignoreRepeatedSIGTERM(ctx context.Context) {
 	context.AfterFunc(ctx, func() { signal.Ignore(syscall.SIGTERM) })
 }
 
-func (a *app) runSlurmNode(ctx context.Context, dir slurmStateDir, slotArg []string) error {
+func (cmds *Commands) runNode(ctx context.Context, dir stateDir, slotArg []string) error {
 	cfg := agent.DefaultConfig()
 	cfg.Devices = "none"
 	var slot int
 	var err error
 	if len(slotArg) == 0 {
-		slot, err = a.applySlurmGrant(&cfg)
+		slot, err = cmds.applyGrant(&cfg)
 	} else if slot, err = strconv.Atoi(slotArg[0]); err != nil {
-		err = invalidInputf("invalid slot %q: must be a number", slotArg[0])
+		err = cmdutil.InvalidInputf("invalid slot %q: must be a number", slotArg[0])
 	}
 	if err != nil {
 		return err
 	}
 	host, _ := os.Hostname()
-	host = cmp.Or(a.getenv("SLURMD_NODENAME"), host)
+	host = cmp.Or(cmds.Getenv("SLURMD_NODENAME"), host)
 	if _, err := os.Stat(dir.lockDir()); err != nil {
-		return invalidInputf("node %s cannot read the state directory: %w", host, err).Hint("set --state-dir to a directory on a filesystem that all nodes share")
+		return cmdutil.InvalidInputf("node %s cannot read the state directory: %w", host, err).Hint("set --state-dir to a directory on a filesystem that all nodes share")
 	}
 
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	start := make(chan slurmNodeMessage, 1)
+	start := make(chan nodeMessage, 1)
 	go func() {
 		defer stop()
-		a.followSlurmMessages(ctx, dir, slot, start)
+		cmds.followMessages(ctx, dir, slot, start)
 	}()
-	var m slurmNodeMessage
+	var m nodeMessage
 	select {
 	case m = <-start:
 	case <-ctx.Done():
 		return nil
 	}
-	go a.exitOnLockLoss(context.WithoutCancel(ctx), m.Lock)
+	go cmds.exitOnLockLoss(context.WithoutCancel(ctx), m.Lock)
 
 	if cfg.Log, err = dir.openLog(fmt.Sprintf("agent-%d", slot)); err != nil {
 		return err
@@ -119,34 +120,34 @@ func (a *app) runSlurmNode(ctx context.Context, dir slurmStateDir, slotArg []str
 	cfg.Name = fmt.Sprintf("%.50s.%d", nodestatus.NodeNameFromHostname(host), slot)
 	cfg.DataDir, cfg.PortableDataDir, cfg.SharedDir, cfg.LogStore = dir.slotDir(slot), true, dir.sharedDir(), dir.logStore()
 	cfg.Listen, cfg.Join, cfg.Token, cfg.Gossip = ":0", []string{m.Server}, m.Token, false
-	cfg.Labels = map[string]string{slurmSlotLabel: strconv.Itoa(slot), slurmLockLabel: strconv.Itoa(m.Lock.Number)}
+	cfg.Labels = map[string]string{slotLabel: strconv.Itoa(slot), lockLabel: strconv.Itoa(m.Lock.Number)}
 	cfg.MountDirs = []*pb.HostFolder{{Path: "/"}} // a single-user cluster allows any mount that the user can read
-	cfg.Version = readBuildInfo(version).Version
-	return a.daemons().RunGuestAgent(ctx, cfg, m.SignalWindow)
+	cfg.Version = cmds.Version()
+	return cmds.RunAgent(ctx, cfg, m.SignalWindow)
 }
 
-// applySlurmGrant limits the agent to the resources of this job step, and returns the agent's slot.
-func (a *app) applySlurmGrant(cfg *agent.Config) (slot int, err error) {
-	grant, err := slurm.CurrentGrant(a.getenv)
+// applyGrant limits the agent to the resources of this job step, and returns the agent's slot.
+func (cmds *Commands) applyGrant(cfg *agent.Config) (slot int, err error) {
+	grant, err := CurrentGrant(cmds.Getenv)
 	if err != nil {
 		return 0, err
 	}
 	cfg.CPUMilli = int64(grant.CPUs) * 1000
-	cfg.MemoryBytes = grant.MemoryBytes - min(grant.MemoryBytes/10, slurmMaxMemoryReserve)
+	cfg.MemoryBytes = grant.MemoryBytes - min(grant.MemoryBytes/10, maxMemoryReserve)
 	if grant.MissingGPUs > 0 {
-		a.eprintf("warning: srun withheld %d of the batch node's GPUs from the agent; request the GPUs with --gpus-per-node\n", grant.MissingGPUs)
+		cmds.Eprintf("warning: srun withheld %d of the batch node's GPUs from the agent; request the GPUs with --gpus-per-node\n", grant.MissingGPUs)
 	}
 	if grant.GPUs == 0 {
 		return grant.NodeIndex, nil
 	}
-	if a.getenv(nvidia.VisibleDevicesEnvVar) == "" && a.getenv(sysfs.AMDVisibleDevicesEnvVar) == "" {
-		a.eprintf("warning: slot %d offers no GPUs, because Slurm set neither CUDA_VISIBLE_DEVICES nor ROCR_VISIBLE_DEVICES\n", grant.NodeIndex)
+	if cmds.Getenv(nvidia.VisibleDevicesEnvVar) == "" && cmds.Getenv(sysfs.AMDVisibleDevicesEnvVar) == "" {
+		cmds.Eprintf("warning: slot %d offers no GPUs, because Slurm set neither CUDA_VISIBLE_DEVICES nor ROCR_VISIBLE_DEVICES\n", grant.NodeIndex)
 		return grant.NodeIndex, nil
 	}
 	// Without a vendor's variable, the agent would offer all of that vendor's GPUs. An empty value
 	// selects no GPUs.
 	for _, name := range []string{nvidia.VisibleDevicesEnvVar, sysfs.AMDVisibleDevicesEnvVar} {
-		if err := os.Setenv(name, a.getenv(name)); err != nil {
+		if err := os.Setenv(name, cmds.Getenv(name)); err != nil {
 			return 0, err
 		}
 	}
@@ -154,11 +155,11 @@ func (a *app) applySlurmGrant(cfg *agent.Config) (slot int, err error) {
 	return grant.NodeIndex, nil
 }
 
-// followSlurmMessages passes on the message that starts the slot. It returns when the agent must
+// followMessages passes on the message that starts the slot. It returns when the agent must
 // exit, which includes the end of the input.
-func (a *app) followSlurmMessages(ctx context.Context, dir slurmStateDir, slot int, start chan<- slurmNodeMessage) {
-	for input := json.NewDecoder(a.in); ; {
-		var m slurmNodeMessage
+func (cmds *Commands) followMessages(ctx context.Context, dir stateDir, slot int, start chan<- nodeMessage) {
+	for input := json.NewDecoder(cmds.In); ; {
+		var m nodeMessage
 		if input.Decode(&m) != nil {
 			return
 		}
