@@ -14,6 +14,7 @@ import (
 
 	"llmos/agent/envbuild"
 	"llmos/agent/envspec"
+	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -23,7 +24,7 @@ func (a *app) buildEnvCommand() *cobra.Command {
 	return &cobra.Command{Use: "build-env REQUIREMENTS SETUP", Short: "Build a job's environment (used internally by build jobs)", Hidden: true, DisableFlagParsing: true,
 		Example: "  llmos build-env requirements.txt ''", Args: requireArgCount(1, 2, "a requirements file and a setup script, which may be empty"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if slices.Equal(args, []string{checkBuildOptionsArg}) {
+			if slices.Equal(args, []string{submit.CheckBuildOptionsArg}) {
 				return nil
 			}
 			args = append(args, "")

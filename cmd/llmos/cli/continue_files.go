@@ -66,7 +66,9 @@ func removeWrittenFilesInput(role *pb.RoleSpec) {
 // its code uploaded, or with --continue the earlier job with the program of fresh.
 func (a *app) prepareInteractiveJob(cmd *cobra.Command, s *session, r *runFlags, fresh *pb.JobSpec) (*pb.JobSpec, error) {
 	if r.continued == "" {
-		return fresh, a.newJobPreparer(s, r, true).prepareJobs(cmd.Context(), fresh)
+		p := a.newJobPreparer(s, &r.spec, r.conn.timeout)
+		p.WaitForBuilds = true
+		return fresh, p.PrepareJobs(cmd.Context(), fresh)
 	}
 	if err := r.rejectFlagsForRerun(cmd); err != nil {
 		return nil, err

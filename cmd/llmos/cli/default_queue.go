@@ -34,19 +34,6 @@ func (s *session) defaultQueue(ctx context.Context) (string, error) {
 	return jobinput.DefaultQueue(ctx, s)
 }
 
-// resolveQueue sets an empty spec.Queue to the user's default queue. A job that uploads files needs
-// its queue before it is submitted.
-func (p *jobPreparer) resolveQueue(ctx context.Context, spec *pb.JobSpec) {
-	if spec.Queue != "" {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, p.timeout)
-	defer cancel()
-	// The error is ignored, because servers of the first release cannot list users. The next request
-	// reports any other error.
-	spec.Queue, _ = p.s.defaultQueue(ctx)
-}
-
 func (a *app) contextQueueCommand() *cobra.Command {
 	var c connectionFlags
 	var unset bool

@@ -45,15 +45,17 @@ The command accepts the same job file and job flags as "llmos run".`,
 				return err
 			}
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-				p := &jobPreparer{a: a, s: s, flags: &spec, timeout: c.timeout, dryRun: true, listsAllFiles: listFiles}
-				if err := p.prepareJobs(ctx, b.specs[0]); err != nil {
+				p := a.newJobPreparer(s, &spec, c.timeout)
+				p.DryRun = true
+				p.ListsAllFiles = listFiles
+				if err := p.PrepareJobs(ctx, b.specs[0]); err != nil {
 					return err
 				}
 				resp, err := s.PlanJob(ctx, &pb.PlanJobRequest{Spec: b.specs[0]})
 				if err != nil {
 					return b.addErrorLocation(err, 0)
 				}
-				return a.printResult(&f, resp, func() { a.showPlan(b.specs[0], resp, p.notes...) })
+				return a.printResult(&f, resp, func() { a.showPlan(b.specs[0], resp, p.Notes...) })
 			})
 		},
 	}

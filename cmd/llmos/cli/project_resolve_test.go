@@ -11,14 +11,15 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
 
-// newStubPreparer returns a jobPreparer that is connected to a stubServer. The methods in failures
+// newStubPreparer returns a submit.Preparer that is connected to a stubServer. The methods in failures
 // return their error instead of a response.
-func newStubPreparer(t *testing.T, responses map[string]string, failures map[string]error) *jobPreparer {
+func newStubPreparer(t *testing.T, responses map[string]string, failures map[string]error) *submit.Preparer {
 	t.Helper()
 	stub := &stubServer{responses: responses}
 	server := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.UnknownServiceHandler(func(srv any, stream grpc.ServerStream) error {
@@ -34,7 +35,7 @@ func newStubPreparer(t *testing.T, responses map[string]string, failures map[str
 		t.Fatal(err)
 	}
 	t.Cleanup(s.close)
-	return &jobPreparer{a: a, s: s, timeout: time.Minute}
+	return a.newJobPreparer(s, &specFlags{}, time.Minute)
 }
 
 // TestResolveInputFallsBackOnOlderServer checks what an input means for user u-1 in queue red if the
@@ -82,7 +83,7 @@ func TestResolveInputFallsBackOnOlderServer(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			got, err := newStubPreparer(t, responses, failures).inputResolver().ResolveName(t.Context(), req, "u-1")
+			got, err := newStubPreparer(t, responses, failures).InputResolver().ResolveName(t.Context(), req, "u-1")
 			if err != nil || !proto.Equal(got, want) {
 				t.Errorf("ResolveName() = {%v}, %v; want {%v}", got, err, want)
 			}
@@ -98,7 +99,7 @@ func TestResolveInputReturnsServerErrors(t *testing.T) {
 		"older server":   {"ResolveInput": grpcstatus.Error(codes.Unimplemented, "unknown method"), "ListArtifacts": rejection},
 	} {
 		req := &pb.ResolveInputRequest{Queue: "red", Artifact: &pb.ArtifactRef{Name: "train", Version: 2}}
-		got, err := newStubPreparer(t, nil, failures).inputResolver().ResolveName(t.Context(), req, "u-1")
+		got, err := newStubPreparer(t, nil, failures).InputResolver().ResolveName(t.Context(), req, "u-1")
 		if err == nil || !proto.Equal(fault.From(err).Fault, rejection.Fault) {
 			t.Errorf("%s: ResolveName() = {%v}, %v; want the error %v", name, got, err, rejection)
 		}

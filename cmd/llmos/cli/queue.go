@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
@@ -127,7 +128,7 @@ func listQueuesToPrune(ctx context.Context, s *session, queues []*pb.Queue) ([]s
 	return gone, nil
 }
 
-const defaultQueueName = "default"
+const defaultQueueName = submit.DefaultQueueName
 
 func (a *app) queueListCommand() *cobra.Command {
 	var c connectionFlags

@@ -157,7 +157,7 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 		return err
 	}
 	defer s.close()
-	if err := a.newJobPreparer(s, r, false).prepareJobs(cmd.Context(), b.specs...); err != nil {
+	if err := a.newJobPreparer(s, &r.spec, r.conn.timeout).PrepareJobs(cmd.Context(), b.specs...); err != nil {
 		return err
 	}
 	if s.taskSocket != "" {

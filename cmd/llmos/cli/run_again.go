@@ -88,7 +88,7 @@ func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.Job
 	} else {
 		removeWrittenFilesInput(spec.Roles[0])
 	}
-	removeSharedGitLabels(spec)
+	submit.RemoveSharedGitLabels(spec)
 	if err := labelSweepRerun(ctx, s, id, spec); err != nil {
 		return nil, s.diagnoseError(err)
 	}

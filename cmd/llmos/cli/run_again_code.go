@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/project"
+	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
 )
@@ -45,7 +46,7 @@ func changedSnapshotDir(ctx context.Context, s *session, queue string, ref *pb.A
 	}
 	host, _ := os.Hostname()
 	dir, isLocal := strings.CutPrefix(versions[i].Source, host+":")
-	if !isLocal || snapshotArtifactName(queue, dir) != ref.Name {
+	if !isLocal || submit.SnapshotArtifactName(queue, dir) != ref.Name {
 		return ""
 	}
 	local, err := project.Open(ctx, project.Request{Dir: dir, Detect: true, MaxBytes: max(project.DefaultMaxBytes, 2*versions[i].SizeBytes)})

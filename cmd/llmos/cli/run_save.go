@@ -7,7 +7,7 @@ import (
 )
 
 // checkSaveIsPrivate rejects --save if concurrent runs would write to the same working directory.
-// Call it after prepareJobs, which clears the working directory of a role with uploaded code.
+// Call it after PrepareJobs, which clears the working directory of a role with uploaded code.
 func (s *specFlags) checkSaveIsPrivate(specs []*pb.JobSpec) error {
 	if len(s.outputs) == 0 {
 		return nil

@@ -139,7 +139,7 @@ func (a *app) runServe(cmd *cobra.Command, o *serveFlags, args []string) error {
 		return err
 	}
 	defer s.close()
-	if err := (&jobPreparer{a: a, s: s, flags: &o.spec, timeout: o.conn.timeout}).prepareJobs(cmd.Context(), spec); err != nil {
+	if err := a.newJobPreparer(s, &o.spec, o.conn.timeout).PrepareJobs(cmd.Context(), spec); err != nil {
 		return err
 	}
 	return a.deployServiceRevision(cmd.Context(), s, o, b, shown)

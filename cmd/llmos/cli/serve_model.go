@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	"llmos/proto/inference"
@@ -38,7 +39,7 @@ type modelSource struct {
 	modelName string // the default name for clients; empty means the service's name
 
 	// locate returns the model's place in the service's first input, and the default service name.
-	locate func(context.Context, *jobPreparer, *pb.JobSpec) (inference.StagedModel, string, error)
+	locate func(context.Context, *modelPreparer, *pb.JobSpec) (inference.StagedModel, string, error)
 }
 
 func parseModelSource(url string) (*modelSource, error) {
@@ -49,13 +50,13 @@ func parseModelSource(url string) (*modelSource, error) {
 	if err != nil {
 		return nil, err
 	}
-	locate := func(ctx context.Context, p *jobPreparer, spec *pb.JobSpec) (inference.StagedModel, string, error) {
-		resolver := storedModelResolver{jobPreparer: p, queue: cmp.Or(spec.Queue, defaultQueueName)}
+	locate := func(ctx context.Context, p *modelPreparer, spec *pb.JobSpec) (inference.StagedModel, string, error) {
+		resolver := storedModelResolver{modelPreparer: p, queue: cmp.Or(spec.Queue, defaultQueueName)}
 		model, err := resolver.resolve(ctx, scheme, ref)
 		if err != nil {
 			return inference.StagedModel{}, "", err
 		}
-		p.notify("using the model in %s", model)
+		p.Notify("using the model in %s", model)
 		spec.Roles[0].Inputs[0].Artifact = model.ref
 		return model.staged, model.serviceName, nil
 	}
@@ -70,7 +71,7 @@ func parseHubModelSource(url string) (*modelSource, error) {
 	if repo.Dataset {
 		return nil, invalidInputf("%s is a dataset, not a model", url).Hint("use hf://ORG/NAME")
 	}
-	locate := func(ctx context.Context, p *jobPreparer, spec *pb.JobSpec) (inference.StagedModel, string, error) {
+	locate := func(ctx context.Context, p *modelPreparer, spec *pb.JobSpec) (inference.StagedModel, string, error) {
 		model, err := p.locateHubModel(ctx, spec)
 		return model, repo.Name, err
 	}
@@ -92,17 +93,18 @@ func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineAr
 		return err
 	}
 	role, service := spec.Roles[0], spec.Service
-	if local := flags.projects[role]; flags.workdir == "" && flags.project.code == "" && flags.project.requirements == "" && !local.SelectsPackages() {
+	if local := flags.sources.Projects[role]; flags.workdir == "" && flags.project.code == "" && flags.project.requirements == "" && !local.SelectsPackages() {
 		role.Workdir, local.Dir = "", ""
-		flags.projects[role] = local
+		flags.sources.Projects[role] = local
 	}
 	s, err := a.openSession(ctx, &o.conn)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	p := &jobPreparer{a: a, s: s, flags: flags, timeout: o.conn.timeout, waitForBuilds: true}
-	p.resolveQueue(ctx, spec)
+	p := &modelPreparer{Preparer: a.newJobPreparer(s, flags, o.conn.timeout), s: s}
+	p.WaitForBuilds = true
+	p.ResolveQueue(ctx, spec)
 	model, defaultName, err := source.locate(ctx, p, spec)
 	if err != nil {
 		return s.diagnoseError(err)
@@ -125,15 +127,21 @@ func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineAr
 	if !cmd.Flags().Changed("replicas") {
 		b.unsetDefaultReplicas()
 	}
-	if err := p.prepareJobs(ctx, spec); err != nil {
+	if err := p.PrepareJobs(ctx, spec); err != nil {
 		return err
 	}
 	return a.deployServiceRevision(ctx, s, o, b, shown)
 }
 
+// modelPreparer prepares the service for a model URL.
+type modelPreparer struct {
+	*submit.Preparer
+	s *session
+}
+
 // locateHubModel returns the place of the model in the service's first input, which is a hub repository.
-func (p *jobPreparer) locateHubModel(ctx context.Context, spec *pb.JobSpec) (inference.StagedModel, error) {
-	remote, err := p.inputResolver().Describe(ctx, spec, spec.Roles[0], p.flags.imports[0])
+func (p *modelPreparer) locateHubModel(ctx context.Context, spec *pb.JobSpec) (inference.StagedModel, error) {
+	remote, err := p.InputResolver().Describe(ctx, spec, spec.Roles[0], p.Sources.Imports[0])
 	if err != nil {
 		return inference.StagedModel{}, err
 	}
@@ -146,10 +154,10 @@ func (p *jobPreparer) locateHubModel(ctx context.Context, spec *pb.JobSpec) (inf
 
 // setModelCommand selects an engine for the model from url, and sets the command. If defaultGPU is true
 // and the nodes have GPUs, each task gets one.
-func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, url string, model inference.StagedModel, defaultGPU bool, engineArgs []string) (err error) {
+func (p *modelPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, url string, model inference.StagedModel, defaultGPU bool, engineArgs []string) (err error) {
 	role := spec.Roles[0]
 	if defaultGPU && role.Resources.Gpus == 0 {
-		callCtx, cancel := context.WithTimeout(ctx, p.timeout)
+		callCtx, cancel := context.WithTimeout(ctx, p.Timeout)
 		defer cancel()
 		nodes, err := p.s.InspectWorkdir(callCtx, &pb.InspectWorkdirRequest{Queue: spec.Queue, Where: spec.GetPlacement().GetWhere(), Gpus: true})
 		if err != nil {
@@ -178,7 +186,7 @@ func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, url
 
 // findEngine returns the first of engines that a task of the service could start, or "". Only a job can
 // tell, because the answer depends on the task's user, image and environment.
-func (p *jobPreparer) findEngine(ctx context.Context, service *pb.JobSpec, engines []string) (string, error) {
+func (p *modelPreparer) findEngine(ctx context.Context, service *pb.JobSpec, engines []string) (string, error) {
 	own := proto.CloneOf(service.Roles[0])
 	role := &pb.RoleSpec{Name: own.Name, Count: 1, Command: []string{"/bin/sh", "-c", inference.FindEnginesScript()}, Image: own.Image, Mounts: own.Mounts,
 		User: own.User, Workdir: own.Workdir, Env: own.Env, Secrets: own.Secrets}
@@ -192,17 +200,17 @@ func (p *jobPreparer) findEngine(ctx context.Context, service *pb.JobSpec, engin
 	if own.Resources.Gpus > 0 { // the probe needs a node with GPUs, but must not wait for a free one
 		jobspec.AddNodeCondition(probe, "gpu_model")
 	}
-	p.flags.projects[role] = p.flags.projects[service.Roles[0]]
-	if err := p.prepareJobs(ctx, probe); err != nil {
+	p.Sources.Projects[role] = p.Sources.Projects[service.Roles[0]]
+	if err := p.PrepareJobs(ctx, probe); err != nil {
 		return "", err
 	}
-	callCtx, cancel := context.WithTimeout(ctx, p.timeout)
+	callCtx, cancel := context.WithTimeout(ctx, p.Timeout)
 	defer cancel()
 	resp, err := p.s.SubmitJob(callCtx, &pb.SubmitJobRequest{RequestId: newRequestID(), Spec: probe})
 	if err != nil {
 		return "", err
 	}
-	p.notify("looking for an inference engine in job %s", resp.JobId)
+	p.Notify("looking for an inference engine in job %s", resp.JobId)
 	var job *pb.Job
 	if err := p.s.WatchJob(ctx, resp.JobId, func(v *pb.JobView) error { job = v.Job; return nil }); err != nil {
 		return "", err

@@ -43,7 +43,7 @@ func (m *storedModel) String() string {
 
 // storedModelResolver finds stored models on behalf of a service in queue.
 type storedModelResolver struct {
-	*jobPreparer
+	*modelPreparer
 	queue string
 }
 
@@ -95,14 +95,14 @@ func (r storedModelResolver) resolveArtifact(ctx context.Context, ref *pb.Artifa
 }
 
 func (r storedModelResolver) listVersions(ctx context.Context, artifact string) (*pb.ListArtifactsResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.timeout)
+	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	return r.s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: artifact, AsQueue: r.queue})
 }
 
 // inspect finds the model in the manifest of a version, which exists at the given state index.
 func (r storedModelResolver) inspect(ctx context.Context, v *pb.ArtifactVersion, index uint64) (*storedModel, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.timeout)
+	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	digest, err := chunk.DigestFromBytes(v.ManifestSha256)
 	if err != nil {
@@ -131,7 +131,7 @@ func (r storedModelResolver) inspect(ctx context.Context, v *pb.ArtifactVersion,
 
 // findRun returns the named job, or the best run if the job is a sweep.
 func (r storedModelResolver) findRun(ctx context.Context, name string) (*pb.Job, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.timeout)
+	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	view, err := r.s.GetJob(ctx, &pb.GetJobRequest{JobId: name})
 	if err != nil {
@@ -157,7 +157,7 @@ func (r storedModelResolver) findRun(ctx context.Context, name string) (*pb.Job,
 			Hint("wait for the runs, or use the ID of one run; to list the runs, run: llmos runs %s", job.Id)
 	}
 	if !client.Finished(job.State) {
-		r.notify("%s has not finished; its best run so far is %s", job.Id, best)
+		r.Notify("%s has not finished; its best run so far is %s", job.Id, best)
 	}
 	view, err = r.s.GetJob(ctx, &pb.GetJobRequest{JobId: best})
 	return view.GetJob(), err
@@ -234,7 +234,7 @@ func (r storedModelResolver) resolveCheckpoint(ctx context.Context, name string,
 	if err != nil {
 		return nil, err
 	}
-	callCtx, cancel := context.WithTimeout(ctx, r.timeout)
+	callCtx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	list, err := r.s.ListCheckpoints(callCtx, &pb.ListCheckpointsRequest{JobId: job.Id})
 	if err != nil {
@@ -248,12 +248,12 @@ func (r storedModelResolver) resolveCheckpoint(ctx context.Context, name string,
 	if err != nil {
 		return nil, err
 	}
-	r.flags.imports = append(r.flags.imports, imports...)
+	r.Sources.Imports = append(r.Sources.Imports, imports...)
 	reader := &pb.JobSpec{Queue: r.queue, Roles: []*pb.RoleSpec{{Inputs: []*pb.InputSpec{input}}}}
-	if err := r.prepareInputs(ctx, reader); err != nil {
+	if err := r.PrepareInputs(ctx, reader); err != nil {
 		return nil, err
 	}
-	r.notify("using the checkpoint of %s at step %d", job.Id, checkpoint.Step)
+	r.Notify("using the checkpoint of %s at step %d", job.Id, checkpoint.Step)
 	model, err := r.resolveArtifact(ctx, input.Artifact)
 	if err != nil {
 		return nil, err

@@ -74,7 +74,7 @@ func (j *jobFileSubmitter) Submit(ctx context.Context, i int, requestID string, 
 			spec.After[k].Job = earlierIDs[need]
 		}
 	}
-	if err := j.a.newJobPreparer(j.session, &j.flags, false).prepareJobs(ctx, spec); err != nil {
+	if err := j.a.newJobPreparer(j.session, &j.flags.spec, j.flags.conn.timeout).PrepareJobs(ctx, spec); err != nil {
 		return "", err
 	}
 	j.flags.requestID = requestID

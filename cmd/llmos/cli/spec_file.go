@@ -40,13 +40,13 @@ func (a *app) parseJobFileWithFlags(ctx context.Context, set changedFlags, flags
 	if f.Spec.Service != nil && set.Changed("name") {
 		f.Spec.Name, f.Spec.GenerateName = flags.name, ""
 	}
-	flags.fromFile = true
-	flags.imports = append(flags.imports, f.Imports()...)
-	if flags.fileDirs == nil {
-		flags.fileDirs = map[*pb.RoleSpec]string{}
+	flags.sources.FromFile = true
+	flags.sources.Imports = append(flags.sources.Imports, f.Imports()...)
+	if flags.sources.FileDirs == nil {
+		flags.sources.FileDirs = map[*pb.RoleSpec]string{}
 	}
 	for _, role := range f.Spec.Roles {
-		flags.fileDirs[role] = dir
+		flags.sources.FileDirs[role] = dir
 	}
 	var errs jobspec.ErrorList
 	for _, role := range subjobs.Roles(f.Spec) {

@@ -160,9 +160,9 @@ func loadFileWithFlags(t *testing.T, text, args string) (spec *pb.JobSpec, local
 		return nil, "", err
 	}
 	for _, role := range subjobs.Roles(b.specs[0]) {
-		local += fmt.Sprintf("%+v\n", flags.projects[role])
+		local += fmt.Sprintf("%+v\n", flags.sources.Projects[role])
 	}
-	return b.specs[0], local + fmt.Sprint(flags.imports), nil
+	return b.specs[0], local + fmt.Sprint(flags.sources.Imports), nil
 }
 
 func TestFileWithFlagEqualsEditedFile(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"llmos/cmd/llmos/cmdutil"
+	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -14,41 +15,36 @@ import (
 // specFlags holds the flags that describe a job. Quantities are kept as strings and
 // parsed later, so that all errors can be reported together.
 type specFlags struct {
-	name          string
-	roles         []string
-	tasks         string
-	gpus          string
-	gpuModel      string
-	gpuShare      string
-	gpuMemory     string
-	cpu           string
-	memory        string
-	disk          string
-	image         string
-	mounts        []string
-	secrets       []string
-	inputs        []string
-	outputs       []string
-	env           []string
-	workdir       string
-	user          string
-	retries       int32
-	framework     string
-	grace         string
-	stopSignal    string
-	noEnvironment bool
-	shared        bool
-	project       projectFlags
-	schedule      scheduleFlags
-	sweep         sweepFlags
-	service       *serviceSpecFlags // set only for `llmos serve`
+	name       string
+	roles      []string
+	tasks      string
+	gpus       string
+	gpuModel   string
+	gpuShare   string
+	gpuMemory  string
+	cpu        string
+	memory     string
+	disk       string
+	image      string
+	mounts     []string
+	secrets    []string
+	inputs     []string
+	outputs    []string
+	env        []string
+	workdir    string
+	user       string
+	retries    int32
+	framework  string
+	grace      string
+	stopSignal string
+	shared     bool
+	project    projectFlags
+	schedule   scheduleFlags
+	sweep      sweepFlags
+	service    *serviceSpecFlags // set only for `llmos serve`
 
-	// These fields are set while the specs are built, and used by prepareJobs.
-	projects     map[*pb.RoleSpec]jobspec.Project
-	fileDirs     map[*pb.RoleSpec]string // the directory of each role's job file
-	imports      []jobspec.Import
-	maxCodeBytes int64
-	fromFile     bool
+	// sources is filled in while the specs are built.
+	sources submit.Sources
 
 	stopOnDivergence bool
 }
@@ -82,7 +78,7 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.stopSignal, "stop-signal", "", "stop tasks gracefully with `SIGNAL`, such as SIGINT (default: SIGTERM)")
 	f.BoolVar(&s.stopOnDivergence, "stop-on-divergence", false, "stop the job and mark it as failed as soon as a loss that the job reports is NaN or infinite")
 	f.BoolVar(&s.shared, "shared", false, `allow all members of the job's queue to use "llmos exec" and "llmos forward" on the job`)
-	f.BoolVar(&s.noEnvironment, "no-environment", false, "do not activate your current Python virtual environment or conda environment in the tasks")
+	f.BoolVar(&s.sources.NoEnvironment, "no-environment", false, "do not activate your current Python virtual environment or conda environment in the tasks")
 	bindFlagToEnv(f, "no-environment", "LLMOS_NO_ENVIRONMENT")
 	s.schedule.addFlags(f)
 	s.sweep.addFlags(f)

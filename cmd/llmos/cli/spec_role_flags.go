@@ -227,7 +227,7 @@ func (e *roleEditor) mergeInputs() {
 			}
 		}
 		inputs = append(inputs, in)
-		e.flags.imports = append(e.flags.imports, imports...)
+		e.flags.sources.Imports = append(e.flags.sources.Imports, imports...)
 	}
 	e.role.Inputs = mergeByKey(e.role.Inputs, inputs, target)
 }

@@ -1,4 +1,4 @@
-// Package submit prepares and sends the jobs of a command line. It applies the active Python environment to a job spec,
-// builds the spec that reruns a job or the failed indices of an array job, and submits several jobs in dependency order
-// with as few requests as possible.
+// Package submit prepares and sends the jobs of a command line. It uploads a job's code, finds or
+// builds the job's environment, and builds the spec that reruns a job. It submits several jobs in
+// dependency order with as few requests as possible.
 package submit

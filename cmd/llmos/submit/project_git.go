@@ -1,4 +1,4 @@
-package cli
+package submit
 
 import (
 	"context"
@@ -39,10 +39,10 @@ func setGitLabels(spec *pb.JobSpec, commit string, dirty bool) {
 
 // labelSharedWorkdir records the git state of a role that runs in the user's own directory. Services
 // and cron jobs get no labels, because they start tasks long after the directory has changed.
-func (p *jobPreparer) labelSharedWorkdir(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec) {
-	dir := p.flags.projects[role].Dir
+func (p *Preparer) labelSharedWorkdir(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec) {
+	dir := p.Sources.Projects[role].Dir
 	isShared := dir != "" && role.Workdir != "" // an upload clears the working directory
-	if !isShared || p.dryRun || p.s.taskSocket != "" || spec.Kind == pb.JobKind_JOB_KIND_SERVICE || spec.Cron != nil {
+	if !isShared || p.DryRun || p.Cluster.InTask || spec.Kind == pb.JobKind_JOB_KIND_SERVICE || spec.Cron != nil {
 		return
 	}
 	state, known := p.sharedGitStates[dir]
@@ -55,9 +55,9 @@ func (p *jobPreparer) labelSharedWorkdir(ctx context.Context, spec *pb.JobSpec, 
 	setGitLabels(spec, state.commit, state.dirty)
 }
 
-// removeSharedGitLabels removes the git labels from the spec of an earlier job, unless that job has
+// RemoveSharedGitLabels removes the git labels from the spec of an earlier job, unless that job has
 // uploaded code. A rerun in a shared directory uses the current files, not the earlier commit.
-func removeSharedGitLabels(spec *pb.JobSpec) {
+func RemoveSharedGitLabels(spec *pb.JobSpec) {
 	for _, role := range spec.Roles {
 		if slices.ContainsFunc(role.Inputs, func(in *pb.InputSpec) bool { return in.Use == pb.InputUse_INPUT_USE_CODE }) {
 			return

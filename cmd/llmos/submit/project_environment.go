@@ -1,4 +1,4 @@
-package cli
+package submit
 
 import (
 	"bytes"
@@ -35,9 +35,9 @@ const (
 	maxOutdatedEnvironments = 4
 )
 
-// checkBuildOptionsArg is the only argument of a build-env command that does nothing. The command fails in
+// CheckBuildOptionsArg is the only argument of a build-env command that does nothing. The command fails in
 // the release with state version 7, which ignores envspec.Options.
-const checkBuildOptionsArg = "--supports-options"
+const CheckBuildOptionsArg = "--supports-options"
 
 // buildVariablePatterns match the environment variables that change a build even if no file mentions them.
 var buildVariablePatterns = []string{"UV_*", "PIP_*", "PATH", "CC", "CXX", "CFLAGS", "CXXFLAGS", "CPPFLAGS", "LDFLAGS", "RUSTFLAGS", "CMAKE_*", "SKBUILD_*", "SETUPTOOLS_*", "HATCH_*",
@@ -58,11 +58,11 @@ type environmentRequest struct {
 	options envspec.Options   // Versions is set on first use
 }
 
-func (r *environmentRequest) queue() string { return cmp.Or(r.spec.Queue, defaultQueueName) }
+func (r *environmentRequest) queue() string { return cmp.Or(r.spec.Queue, DefaultQueueName) }
 
 // attachEnvironment adds the environment of a project to a role's inputs. It starts a build if the
 // environment does not exist.
-func (p *jobPreparer) attachEnvironment(ctx context.Context, r *environmentRequest) error {
+func (p *Preparer) attachEnvironment(ctx context.Context, r *environmentRequest) error {
 	source := cmp.Or(r.project.DescribeRequirements(), "the setup script")
 	if len(r.options.Selection) > 0 {
 		source += " with " + strings.Join(r.options.Selection, " ")
@@ -70,9 +70,9 @@ func (p *jobPreparer) attachEnvironment(ctx context.Context, r *environmentReque
 	if err := p.attachWorkspace(ctx, r.spec, r.role, r.project); err != nil {
 		return err
 	}
-	if p.dryRun {
-		p.notify("llmos would install the dependencies from %s, unless that environment is cached", source)
-		p.notify("the environment would use %s", r.project.DescribePython(r.nodes.GetPlatform()))
+	if p.DryRun {
+		p.Notify("llmos would install the dependencies from %s, unless that environment is cached", source)
+		p.Notify("the environment would use %s", r.project.DescribePython(r.nodes.GetPlatform()))
 		return nil
 	}
 	r.setVariables(ctx)
@@ -85,15 +85,15 @@ func (p *jobPreparer) attachEnvironment(ctx context.Context, r *environmentReque
 	if r.role.Inputs = append(r.role.Inputs, in); build == "" {
 		return nil
 	}
-	p.notify("installing the dependencies from %s in job %s", source, build)
+	p.Notify("installing the dependencies from %s in job %s", source, build)
 	// Only a batch job can wait for the output of another job.
-	if !p.waitForBuilds && r.spec.Cron == nil && r.spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
+	if !p.WaitForBuilds && r.spec.Cron == nil && r.spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
 		if !slices.ContainsFunc(r.spec.After, func(d *pb.Dependency) bool { return d.Job == build }) {
 			r.spec.After = append(r.spec.After, &pb.Dependency{Job: build})
 		}
 		return nil
 	}
-	if job, err := p.a.followBuild(ctx, p.s, build); err != nil {
+	if job, err := p.Terminal.FollowBuild(ctx, build); err != nil {
 		return err
 	} else if job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the dependencies could not be installed: job %s: %s", build, job.GetReason()).
@@ -172,14 +172,14 @@ func (r *environmentRequest) checkInputs(ctx context.Context, key string, record
 }
 
 // findEnvironment returns the caller's environment with the given name, or else the caller's unfinished build.
-func (p *jobPreparer) findEnvironment(ctx context.Context, r *environmentRequest, name string) (*pb.ResolveInputResponse, error) {
+func (p *Preparer) findEnvironment(ctx context.Context, r *environmentRequest, name string) (*pb.ResolveInputResponse, error) {
 	req := &pb.ResolveInputRequest{Queue: r.queue(), Artifact: &pb.ArtifactRef{Name: name}, Use: pb.InputUse_INPUT_USE_ENVIRONMENT, UnixUser: r.role.User}
-	return p.inputResolver().ResolveName(ctx, req, r.nodes.GetCaller())
+	return p.InputResolver().ResolveName(ctx, req, r.nodes.GetCaller())
 }
 
 // findOrStartBuild returns a valid environment. If none exists, ref has only a name, and build is the ID of
 // the job that builds the environment.
-func (p *jobPreparer) findOrStartBuild(ctx context.Context, r *environmentRequest) (ref *pb.ArtifactRef, build string, err error) {
+func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) (ref *pb.ArtifactRef, build string, err error) {
 	const nameDigits = 12
 	key, err := r.firstKey()
 	var changed []string
@@ -198,7 +198,7 @@ func (p *jobPreparer) findOrStartBuild(ctx context.Context, r *environmentReques
 		}
 		isLast := attempt == maxBuildSubmissions
 		if build, err = p.joinOrStartBuild(ctx, r, ref.Name, found.GetJobId(), isLast); build != "" && len(changed) > 0 {
-			p.notify("a cached environment does not match: %s", describeChangedInputs(changed))
+			p.Notify("a cached environment does not match: %s", describeChangedInputs(changed))
 		}
 		if build != "" || isLast {
 			break
@@ -223,29 +223,29 @@ func describeChangedInputs(names []string) string {
 // caller's unfinished build of the artifact, or "". If that build has other files, only its result shows
 // whether they matter, so joinOrStartBuild waits for the build and returns "". With isLast, it always
 // starts a build instead.
-func (p *jobPreparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, artifact, running string, isLast bool) (string, error) {
+func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, artifact, running string, isLast bool) (string, error) {
 	build, err := p.newBuildSpec(ctx, r, artifact)
 	if err != nil {
 		return "", err
 	}
-	callCtx, cancel := context.WithTimeout(ctx, p.timeout)
+	callCtx, cancel := context.WithTimeout(ctx, p.Timeout)
 	defer cancel()
 	if running != "" && !isLast {
-		view, err := p.s.GetJob(callCtx, &pb.GetJobRequest{JobId: running})
+		view, err := p.Cluster.GetJob(callCtx, &pb.GetJobRequest{JobId: running})
 		if err != nil {
 			return "", err
 		}
 		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && r.buildsSameEnvironment(roles[0], build.Roles[0]) {
 			return running, nil
 		}
-		p.notify("waiting for job %s, which is building the environment for an earlier version of the project", running)
-		_, err = p.a.followBuild(ctx, p.s, running)
+		p.Notify("waiting for job %s, which is building the environment for an earlier version of the project", running)
+		_, err = p.Terminal.FollowBuild(ctx, running)
 		return "", err
 	}
 	if isLast { // another job has the name
 		build.Name += "-" + strings.ToLower(rand.Text()[:6])
 	}
-	resp, err := p.s.SubmitJob(callCtx, &pb.SubmitJobRequest{RequestId: newRequestID(), Spec: build})
+	resp, err := p.Cluster.SubmitJob(callCtx, &pb.SubmitJobRequest{RequestId: p.Cluster.NewRequestID(), Spec: build})
 	return resp.GetJobId(), err
 }
 
@@ -268,7 +268,7 @@ func (r *environmentRequest) buildsSameEnvironment(a, b *pb.RoleSpec) bool {
 
 // newBuildSpec uploads the project, and returns the job that builds its environment. The job has the role's
 // user, variables and secrets, so that it can reach private package indexes.
-func (p *jobPreparer) newBuildSpec(ctx context.Context, r *environmentRequest, artifact string) (*pb.JobSpec, error) {
+func (p *Preparer) newBuildSpec(ctx context.Context, r *environmentRequest, artifact string) (*pb.JobSpec, error) {
 	if r.options.Versions == nil {
 		r.options.Versions = r.project.Versions(ctx)
 	}
@@ -279,7 +279,7 @@ func (p *jobPreparer) newBuildSpec(ctx context.Context, r *environmentRequest, a
 	quote := func(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 	script := `exec "$LLMOS_PROGRAM" build-env ` + quote(r.project.Requirements) + " " + quote(r.setup)
 	if r.options.NeedsCurrentAgent() || project.IsSetuptoolsProject(r.project.Requirements) {
-		script = `"$LLMOS_PROGRAM" build-env ` + checkBuildOptionsArg + ` 2>/dev/null || { echo "llmos: node $LLMOS_NODE_NAME runs an earlier release, which cannot install ` +
+		script = `"$LLMOS_PROGRAM" build-env ` + CheckBuildOptionsArg + ` 2>/dev/null || { echo "llmos: node $LLMOS_NODE_NAME runs an earlier release, which cannot install ` +
 			`extras, workspaces or setup.py; ask an administrator to upgrade the agent" >&2; exit 1; }; ` + script
 	}
 	role := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1, User: r.role.User, Secrets: r.role.Secrets, Env: maps.Clone(r.env), Command: []string{"/bin/sh", "-c", script},

@@ -1,4 +1,4 @@
-package cli
+package submit
 
 import (
 	"cmp"
@@ -9,35 +9,35 @@ import (
 	"strings"
 	"time"
 
+	"llmos/cmd/llmos/display"
 	"llmos/cmd/llmos/project"
-	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
 
 // warnOnce prints the warnings that no earlier role or job of the command has caused.
-func (p *jobPreparer) warnOnce(warnings ...string) {
+func (p *Preparer) warnOnce(warnings ...string) {
 	for _, text := range warnings {
 		if !slices.Contains(p.warnings, text) {
 			p.warnings = append(p.warnings, text)
-			p.a.printWarnings([]string{sanitizeLine(text)})
+			p.Terminal.PrintWarnings([]string{display.SanitizeLine(text)})
 		}
 	}
 }
 
 // warnAboutUninstalledDependencies warns if a prepared role has a dependency file that nothing
 // installs, and the user has not chosen another source of packages.
-func (p *jobPreparer) warnAboutUninstalledDependencies(role *pb.RoleSpec) {
-	local := p.flags.projects[role]
-	dir := cmp.Or(local.Dir, role.Workdir, p.flags.fileDirs[role])
+func (p *Preparer) warnAboutUninstalledDependencies(role *pb.RoleSpec) {
+	local := p.Sources.Projects[role]
+	dir := cmp.Or(local.Dir, role.Workdir, p.Sources.FileDirs[role])
 	switch {
 	case dir == "", role.Image != "" && local.Code != jobspec.CodeUpload:
 		return // the role uses no local directory
-	case p.s.taskSocket != "", local.InheritsFrom != nil:
+	case p.Cluster.InTask, local.InheritsFrom != nil:
 		return // the role inherits its dependencies
 	case local.Requirements != "", slices.Contains(p.searched, role):
 		return
-	case submit.NamesPythonEnv(role):
+	case NamesPythonEnv(role):
 		return
 	case local.Setup == "" && jobspec.FindInput(role, pb.InputUse_INPUT_USE_ENVIRONMENT) != nil:
 		return
@@ -53,7 +53,7 @@ func (p *jobPreparer) warnAboutUninstalledDependencies(role *pb.RoleSpec) {
 	case role.Image != "":
 		cause = "the job has an image"
 		fix = "add the packages to the image"
-	case project.IsHomeOrAbove(dir, cmp.Or(p.a.getenv("HOME"), home)):
+	case project.IsHomeOrAbove(dir, cmp.Or(p.getenv("HOME"), home)):
 		fix = "move the project into a directory of its own and " + fix
 	case local.Dir == "" && role.Workdir == "":
 		cause = "the job file has no workdir"

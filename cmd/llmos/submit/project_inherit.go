@@ -1,4 +1,4 @@
-package cli
+package submit
 
 import (
 	"cmp"
@@ -17,9 +17,9 @@ type preparedRole struct {
 
 // prepareInheritingRole is prepareRole for a role that inherits the project of its owner. The role shares
 // the owner's upload and environment if it can. Otherwise the same project is prepared for this role.
-func (p *jobPreparer) prepareInheritingRole(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec) (nodes *pb.InspectWorkdirResponse, usesLocalEnv bool, err error) {
-	own := p.flags.projects[role]
-	project := p.flags.projects[own.InheritsFrom]
+func (p *Preparer) prepareInheritingRole(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec) (nodes *pb.InspectWorkdirResponse, usesLocalEnv bool, err error) {
+	own := p.Sources.Projects[role]
+	project := p.Sources.Projects[own.InheritsFrom]
 	source := p.roles[own.InheritsFrom]
 	isUploaded := own.InheritsFrom.Workdir == ""
 	needsCopy := !isUploaded && jobspec.HasRelativeOutputs(role)
@@ -46,6 +46,6 @@ func (p *jobPreparer) prepareInheritingRole(ctx context.Context, spec *pb.JobSpe
 	if needsCopy {
 		role.Workdir = ""
 	}
-	p.flags.projects[role] = project
+	p.Sources.Projects[role] = project
 	return p.prepareRole(ctx, spec, role)
 }

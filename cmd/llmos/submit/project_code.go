@@ -1,4 +1,4 @@
-package cli
+package submit
 
 import (
 	"cmp"
@@ -33,8 +33,8 @@ type snapshotUpload struct {
 }
 
 // attachCode makes the project's snapshot the working directory of a role.
-func (p *jobPreparer) attachCode(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, local *localProject) error {
-	if !p.dryRun {
+func (p *Preparer) attachCode(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, local *localProject) error {
+	if !p.DryRun {
 		go local.gitState() // git runs during the upload
 		defer local.gitState()
 	}
@@ -42,7 +42,7 @@ func (p *jobPreparer) attachCode(ctx context.Context, spec *pb.JobSpec, role *pb
 	if err != nil {
 		return err
 	}
-	if p.dryRun {
+	if p.DryRun {
 		role.Workdir = "/" // keeps a relative program path valid
 		if role.Image != "" {
 			role.Workdir = ""
@@ -56,27 +56,27 @@ func (p *jobPreparer) attachCode(ctx context.Context, spec *pb.JobSpec, role *pb
 }
 
 // attachWorkspace adds to role the project's files that are outside the working directory, if there are any.
-func (p *jobPreparer) attachWorkspace(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, local *localProject) error {
+func (p *Preparer) attachWorkspace(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, local *localProject) error {
 	if local.Workspace == nil {
 		return nil
 	}
 	ref, err := p.uploadSnapshot(ctx, spec, local, local.Workspace)
-	if err == nil && !p.dryRun {
+	if err == nil && !p.DryRun {
 		role.Inputs = append(role.Inputs, &pb.InputSpec{Artifact: ref, Path: taskconventions.WorkspaceInput})
 	}
 	return err
 }
 
 // uploadSnapshot stores one of the project's snapshots in the job's queue.
-func (p *jobPreparer) uploadSnapshot(ctx context.Context, spec *pb.JobSpec, local *localProject, snapshot *project.Snapshot) (*pb.ArtifactRef, error) {
-	upload := snapshotUpload{snapshot, cmp.Or(spec.Queue, defaultQueueName)}
+func (p *Preparer) uploadSnapshot(ctx context.Context, spec *pb.JobSpec, local *localProject, snapshot *project.Snapshot) (*pb.ArtifactRef, error) {
+	upload := snapshotUpload{snapshot, cmp.Or(spec.Queue, DefaultQueueName)}
 	if ref, done := local.uploaded[upload]; done || local.TooLarge != nil {
 		return ref, local.TooLarge
 	}
 	for _, notice := range snapshot.Notices() {
-		p.notify("%s", notice)
+		p.Notify("%s", notice)
 	}
-	dir, what, name := local.dir, "the working directory", snapshotArtifactName(upload.queue, local.dir)
+	dir, what, name := local.dir, "the working directory", SnapshotArtifactName(upload.queue, local.dir)
 	if snapshot == local.Workspace {
 		const maxPathsShown = 5
 		dir, what, name = local.WorkspaceDir, "the project's files in", name+"-workspace"
@@ -85,35 +85,36 @@ func (p *jobPreparer) uploadSnapshot(ctx context.Context, spec *pb.JobSpec, loca
 		}
 	}
 	size := humanize.Plural(snapshot.Files, "file") + ", " + humanize.Bytes(snapshot.Bytes)
-	if p.dryRun {
+	if p.DryRun {
 		local.uploaded[upload] = nil
-		p.notify("llmos would upload %s %s (%s)", what, dir, size)
-		for _, line := range describeFiles(snapshot.Names(), p.listsAllFiles) {
-			p.notify("  %s", line)
+		p.Notify("llmos would upload %s %s (%s)", what, dir, size)
+		for _, line := range describeFiles(snapshot.Names(), p.ListsAllFiles) {
+			p.Notify("  %s", line)
 		}
 		return nil, nil
 	}
-	bar := p.a.newTransferProgressBar()
-	defer bar.clear()
-	files, err := snapshot.Hash(ctx, bar.readCounter())
+	transfer := p.Terminal.NewUpload()
+	defer transfer.ClearProgress()
+	files, err := snapshot.Hash(ctx, transfer.CountRead)
 	if err != nil {
 		return nil, clienttransfer.WrapPushError(dir, err)
 	}
 	req := &pb.PublishArtifactRequest{Name: name, AsQueue: upload.queue, Queue: upload.queue, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}
-	sent, err := sendLocalFiles(ctx, p.s, dir, files, req, bar)
+	sent, err := transfer.Send(ctx, dir, files, req)
 	if err != nil {
 		return nil, err
 	}
-	callCtx, cancel := context.WithTimeout(ctx, p.timeout)
+	callCtx, cancel := context.WithTimeout(ctx, p.Timeout)
 	defer cancel()
-	resp, err := p.s.PublishArtifact(callCtx, req)
+	resp, err := p.Cluster.PublishArtifact(callCtx, req)
 	if err != nil {
 		return nil, err
 	}
-	if bar.clear(); snapshot == local.Workspace {
+	transfer.ClearProgress()
+	if snapshot == local.Workspace {
 		what += " " + dir
 	}
-	p.notify("uploaded %s (%s; sent %s)", what, size, humanize.Bytes(sent))
+	p.Notify("uploaded %s (%s; sent %s)", what, size, humanize.Bytes(sent))
 	local.uploaded[upload] = &pb.ArtifactRef{Name: req.Name, Version: resp.Version, ManifestSha256: req.ManifestSha256}
 	return local.uploaded[upload], nil
 }
@@ -141,8 +142,8 @@ func describeFiles(names []string, all bool) (lines []string) {
 	return append(slices.Clip(lines[:min(len(lines), maxLines)]), "to list every file, add --files")
 }
 
-// snapshotArtifactName returns the artifact for the snapshots of one directory on this machine.
-func snapshotArtifactName(queue, dir string) string {
+// SnapshotArtifactName returns the artifact for the snapshots of one directory on this machine.
+func SnapshotArtifactName(queue, dir string) string {
 	const maxBaseBytes, hashBytes = 24, 4
 	host, _ := os.Hostname()
 	sum := sha256.Sum256([]byte(host + "\x00" + dir))

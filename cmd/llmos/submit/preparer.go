@@ -1,0 +1,93 @@
+package submit
+
+import (
+	"context"
+	"time"
+
+	"llmos/proto/client"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobinput"
+	"llmos/server/jobspec"
+	"llmos/transport/chunk"
+)
+
+// DefaultQueueName is the queue of a job that names none, unless the user has another default.
+const DefaultQueueName = "default"
+
+// Preparer turns the local projects of jobs into inputs.
+type Preparer struct {
+	Cluster  Cluster
+	Terminal Terminal
+	Sources  *Sources
+	Timeout  time.Duration // of one call
+	// DryRun only describes the decisions in Notes, and uploads nothing.
+	DryRun bool
+	// ListsAllFiles makes a dry run name every file, however many there are.
+	ListsAllFiles bool
+	// WaitForBuilds makes each job ready to start, instead of dependent on a build job.
+	WaitForBuilds bool
+
+	// Notes describes the decisions of PrepareJobs.
+	Notes []string
+
+	warnings  []string                              // already printed
+	inspected map[string]*pb.InspectWorkdirResponse // by request, without the probe
+	projects  map[string]*localProject              // by request
+
+	resolver            *jobinput.Resolver // see InputResolver
+	clearImportProgress func()
+
+	sharedGitStates map[string]gitState // by directory
+	roles           map[*pb.RoleSpec]preparedRole
+	searched        []*pb.RoleSpec // roles for which project.Open has chosen the dependency file
+}
+
+// Sources holds the settings of job files and flags that are not part of a job spec.
+type Sources struct {
+	Projects      map[*pb.RoleSpec]jobspec.Project
+	FileDirs      map[*pb.RoleSpec]string // the directory of each role's job file
+	Imports       []jobspec.Import
+	MaxCodeBytes  int64
+	FromFile      bool
+	NoEnvironment bool // do not apply the user's active Python environment
+}
+
+// Cluster is the connection of a Preparer.
+type Cluster struct {
+	*client.Client
+	// InTask is true if the CLI runs in a task and connects through the agent.
+	InTask bool
+	// ContextQueue returns the default queue of the user's context, or "".
+	ContextQueue func() string
+	// DefaultQueue returns the queue of a job that names none, or "" for DefaultQueueName.
+	DefaultQueue func(context.Context) (string, error)
+	// Diagnose adds a diagnosis to an error if the cluster is unavailable.
+	Diagnose func(error) error
+	// NewRequestID returns a new idempotency key.
+	NewRequestID func() string
+}
+
+// Terminal holds the user's environment variables and the operations that print output.
+type Terminal struct {
+	LookupEnv     func(name string) (string, bool)
+	PrintNotice   func(text string)
+	PrintWarnings func(warnings []string)
+	// FollowBuild prints the log of a build job, and returns the finished job.
+	FollowBuild       func(ctx context.Context, id string) (*pb.Job, error)
+	NewUpload         func() Upload
+	NewImportReporter func(printLine func(string)) (_ jobinput.Reporter, clearProgress func())
+}
+
+// Upload is one transfer of local files, with its progress bar.
+type Upload struct {
+	// CountRead adds to the shown number of bytes that were read from disk.
+	CountRead func(bytes int64)
+	// Send sends the files of dir to a node, and records the node and the manifest in req.
+	Send          func(ctx context.Context, dir string, files *chunk.LocalFiles, req *pb.PublishArtifactRequest) (sent int64, err error)
+	ClearProgress func()
+}
+
+func (p *Preparer) getenv(name string) string {
+	value, _ := p.Terminal.LookupEnv(name)
+	return value
+}
