@@ -40,6 +40,7 @@ var purePackages = []string{
 	"proto/rankaddr",
 	"proto/removal",
 	"proto/runmetrics",
+	"proto/shellword",
 	"proto/slurm",
 	"proto/subjobs",
 	"proto/taskconventions",

@@ -1,4 +1,4 @@
-// Package shellword quotes the arguments of suggested commands.
+// Package shellword quotes the arguments of shell commands.
 package shellword
 
 import (
@@ -18,5 +18,10 @@ func Quote(text string) string {
 	case runtime.GOOS == "windows": // cmd.exe has no single quotes
 		return `"` + text + `"`
 	}
+	return SingleQuote(text)
+}
+
+// SingleQuote returns text in single quotes, as one literal word for a POSIX shell.
+func SingleQuote(text string) string {
 	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/shellword"
 )
 
 const (
@@ -105,5 +106,5 @@ func shellWord(text string) string {
 	if text != "" && strings.Trim(text, safe) == "" {
 		return text
 	}
-	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
+	return shellword.SingleQuote(text)
 }

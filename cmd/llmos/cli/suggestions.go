@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"llmos/proto/shellword"
 	"llmos/proto/util/lazyregexp"
 )
 
@@ -141,7 +142,7 @@ func (a *app) missingClusterFlags(cmd *cobra.Command, args []string) (text strin
 	for _, f := range a.clusterFlags {
 		isForOtherCluster := f.name == "server" && has("context")
 		if cmd.Flags().Lookup(f.name) != nil && !has(f.name) && !isForOtherCluster && (!f.onlyLogin || cmd.Name() == "login") {
-			text += " --" + f.name + " " + quoteShellWord(f.value)
+			text += " --" + f.name + " " + shellword.Quote(f.value)
 		}
 	}
 	return text

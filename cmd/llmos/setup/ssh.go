@@ -14,6 +14,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/shellword"
 )
 
 // This file runs the scripts in the directory scripts on a host, through the system's ssh.
@@ -78,7 +79,7 @@ func quote(words ...string) string {
 	quoted := slices.Clone(words)
 	for i, word := range words {
 		if word == "" || strings.Trim(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789@%+=:,./_-") != "" {
-			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+			quoted[i] = shellword.SingleQuote(word)
 		}
 	}
 	return strings.Join(quoted, " ")

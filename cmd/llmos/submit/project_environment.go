@@ -17,6 +17,7 @@ import (
 	"llmos/cmd/llmos/project"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/shellword"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
@@ -276,8 +277,7 @@ func (p *Preparer) newBuildSpec(ctx context.Context, r *environmentRequest, arti
 	if err != nil {
 		return nil, err
 	}
-	quote := func(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
-	script := `exec "$LLMOS_PROGRAM" build-env ` + quote(r.project.Requirements) + " " + quote(r.setup)
+	script := `exec "$LLMOS_PROGRAM" build-env ` + shellword.SingleQuote(r.project.Requirements) + " " + shellword.SingleQuote(r.setup)
 	if r.options.NeedsCurrentAgent() || project.IsSetuptoolsProject(r.project.Requirements) {
 		script = `"$LLMOS_PROGRAM" build-env ` + CheckBuildOptionsArg + ` 2>/dev/null || { echo "llmos: node $LLMOS_NODE_NAME runs an earlier release, which cannot install ` +
 			`extras, workspaces or setup.py; ask an administrator to upgrade the agent" >&2; exit 1; }; ` + script

@@ -13,6 +13,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/shellword"
 )
 
 // This file gives SSH clients, including scp, rsync and editors, access to running tasks. An SSH
@@ -50,7 +51,7 @@ func quoteProxyWord(goos, word string) string {
 	if goos == "windows" {
 		return `"` + strings.ReplaceAll(word, `\`, "/") + `"`
 	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+	return shellword.SingleQuote(word)
 }
 
 // ServeSSH serves one SSH client over in and out, as if a rank of the job were an SSH host.
