@@ -51,6 +51,9 @@ func invalidf(format string, args ...any) *fault.Error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, format, args...)
 }
 
+// DefaultQueueName is the queue of a job that names none, unless the user has another default.
+const DefaultQueueName = state.DefaultQueue
+
 // DefaultQueue returns the caller's only queue, or "" for the queue "default". Inputs belong to a
 // queue, so a job needs its queue before its inputs are resolved.
 func DefaultQueue(ctx context.Context, conn grpc.ClientConnInterface) (string, error) {

@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
+	"llmos/server/jobinput"
 	"llmos/server/jobspec"
 )
 
@@ -128,7 +128,7 @@ func listQueuesToPrune(ctx context.Context, s *session, queues []*pb.Queue) ([]s
 	return gone, nil
 }
 
-const defaultQueueName = submit.DefaultQueueName
+const defaultQueueName = jobinput.DefaultQueueName
 
 func (a *app) queueListCommand() *cobra.Command {
 	var c connectionFlags

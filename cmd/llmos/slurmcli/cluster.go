@@ -13,9 +13,6 @@ import (
 	"llmos/proto/slurm"
 )
 
-// defaultQueue is the queue of a job that names none.
-const defaultQueue = "default"
-
 // This file maps partitions, features and GPU types to the queues and nodes of llmos.
 
 // partitionLabel is the node label whose values are partitions, in addition to the queues.

@@ -13,6 +13,7 @@ import (
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
+	"llmos/server/jobinput"
 )
 
 // job is a job, an array element, or the pending elements of an array, in Slurm's terms.
@@ -114,7 +115,7 @@ func (j *job) name() string {
 }
 
 func (j *job) partition() string {
-	return slurm.Partition(j.Spec.GetSlurm().GetOptions(), cmp.Or(j.Spec.GetQueue(), defaultQueue))
+	return slurm.Partition(j.Spec.GetSlurm().GetOptions(), cmp.Or(j.Spec.GetQueue(), jobinput.DefaultQueueName))
 }
 
 func (j *job) qos() string { return cmp.Or(j.option("qos"), "normal") }

@@ -13,6 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/rankaddr"
 	"llmos/proto/slurm"
+	"llmos/server/jobinput"
 )
 
 // nodeState returns the long and short names of a node's state.
@@ -171,7 +172,7 @@ func (c *command) describePartitions(ctx context.Context) ([]*pb.NodeView, []*pa
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	queue, err := c.cluster.DefaultQueue(ctx)
-	if p := findPartition(partitions, cmp.Or(queue, defaultQueue)); p != nil {
+	if p := findPartition(partitions, cmp.Or(queue, jobinput.DefaultQueueName)); p != nil {
 		p.isDefault = true
 	}
 	return nodes, partitions, err

@@ -21,6 +21,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
 	"llmos/proto/taskconventions"
+	"llmos/server/jobinput"
 	"llmos/server/jobspec"
 )
 
@@ -248,7 +249,7 @@ func (c *command) printPlan(ctx context.Context, spec *pb.JobSpec) error {
 	}
 	if plan.StartsNow {
 		c.notef("Job 0 to start at %s using %d processors on nodes %s in partition %s", c.now.Format(slurm.TimeLayout), totalShare(spec).CPUs, slurm.FoldHosts(hosts),
-			slurm.Partition(spec.Slurm.Options, cmp.Or(spec.Queue, "default")))
+			slurm.Partition(spec.Slurm.Options, cmp.Or(spec.Queue, jobinput.DefaultQueueName)))
 	} else {
 		c.notef("the job is valid, and would wait: %s", plan.Explanation.GetReason())
 	}

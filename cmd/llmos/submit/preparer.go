@@ -11,9 +11,6 @@ import (
 	"llmos/transport/chunk"
 )
 
-// DefaultQueueName is the queue of a job that names none, unless the user has another default.
-const DefaultQueueName = "default"
-
 // Preparer turns the local projects of jobs into inputs.
 type Preparer struct {
 	Cluster  Cluster
@@ -59,7 +56,7 @@ type Cluster struct {
 	InTask bool
 	// ContextQueue returns the default queue of the user's context, or "".
 	ContextQueue func() string
-	// DefaultQueue returns the queue of a job that names none, or "" for DefaultQueueName.
+	// DefaultQueue returns the queue of a job that names none, or "" for jobinput.DefaultQueueName.
 	DefaultQueue func(context.Context) (string, error)
 	// Diagnose adds a diagnosis to an error if the cluster is unavailable.
 	Diagnose func(error) error

@@ -14,6 +14,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
+	"llmos/server/jobinput"
 	"llmos/transport/clienttransfer"
 )
 
@@ -69,7 +70,7 @@ func (p *Preparer) attachWorkspace(ctx context.Context, spec *pb.JobSpec, role *
 
 // uploadSnapshot stores one of the project's snapshots in the job's queue.
 func (p *Preparer) uploadSnapshot(ctx context.Context, spec *pb.JobSpec, local *localProject, snapshot *project.Snapshot) (*pb.ArtifactRef, error) {
-	upload := snapshotUpload{snapshot, cmp.Or(spec.Queue, DefaultQueueName)}
+	upload := snapshotUpload{snapshot, cmp.Or(spec.Queue, jobinput.DefaultQueueName)}
 	if ref, done := local.uploaded[upload]; done || local.TooLarge != nil {
 		return ref, local.TooLarge
 	}

@@ -20,6 +20,7 @@ import (
 	"llmos/proto/shellword"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
+	"llmos/server/jobinput"
 	"llmos/server/jobspec"
 )
 
@@ -59,7 +60,7 @@ type environmentRequest struct {
 	options envspec.Options   // Versions is set on first use
 }
 
-func (r *environmentRequest) queue() string { return cmp.Or(r.spec.Queue, DefaultQueueName) }
+func (r *environmentRequest) queue() string { return cmp.Or(r.spec.Queue, jobinput.DefaultQueueName) }
 
 // attachEnvironment adds the environment of a project to a role's inputs. It starts a build if the
 // environment does not exist.
