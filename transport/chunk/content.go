@@ -32,8 +32,9 @@ type openContentState struct {
 	root      *os.Root // the content's directory; stays valid across renames
 	checksums checksumTable
 
-	syncFailed atomic.Bool
-	syncMu     sync.Mutex // held while chunks are synced to disk
+	syncFailed  atomic.Bool
+	syncMu      sync.Mutex   // held while chunks are synced to disk
+	unreadFiles map[int]bool // files that linkSharedFiles has linked; guarded by syncMu
 	// writeMu serializes the writes to each file. Linux does that too, but with a lock whose waiters
 	// spin. The length is prime, so that the large files of directories with the same layout rarely
 	// share a mutex.

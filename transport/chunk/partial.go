@@ -265,8 +265,8 @@ func (c *Content) syncProgress(wait bool) error {
 	return err
 }
 
-// resetFiles recreates files whose sync failed and marks their chunks as missing. Linux reports a
-// writeback error only once, so a second sync would succeed even though the data is lost.
+// resetFiles recreates files and marks their chunks as missing. A failed sync requires that, because
+// Linux reports a writeback error only once. c.syncMu must be held.
 func (c *Content) resetFiles(files map[int]bool) (err error) {
 	for i := range files {
 		c.clearChunks(c.manifest.chunksOf(i))
@@ -323,7 +323,7 @@ func (c *Content) markComplete() error {
 
 // verifyCompletedFiles runs when the last chunk has arrived. Version 1 files have no chunk hashes
 // and can be verified only at this point. In later versions, each chunk was verified when written,
-// so the files are recorded as verified unless the fetch was resumed.
+// so the written files are recorded as verified unless the fetch was resumed.
 func (c *Content) verifyCompletedFiles() (err error) {
 	for i, e := range c.manifest.Entries {
 		switch {
@@ -333,7 +333,7 @@ func (c *Content) verifyCompletedFiles() (err error) {
 				c.clearChunks(c.manifest.chunksOf(i))
 				err = errors.Join(err, fmt.Errorf("%s: %w", e.Path, cerr))
 			}
-		case !c.resumed:
+		case !c.resumed && !c.unreadFiles[i]:
 			if modified, err := backdateRecentMtime(c.root, i); err == nil {
 				c.store.recordVerification(c.object, i, len(c.manifest.Entries), fileVerification{time.Now(), modified})
 			}

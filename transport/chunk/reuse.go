@@ -23,7 +23,7 @@ func (c *Content) reuseLocalChunks(ctx context.Context, wanted FileSet, shared s
 		return nil
 	}
 	if c.newlyCreated { // a repair must not link a damaged file again
-		if err := c.linkSharedFiles(shared); err != nil {
+		if err := c.linkSharedFiles(ctx, shared); err != nil {
 			return fmt.Errorf("cannot link the files of other content: %w", err)
 		}
 	}

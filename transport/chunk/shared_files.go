@@ -1,10 +1,13 @@
 package chunk
 
-import "path/filepath"
+import (
+	"context"
+	"path/filepath"
+)
 
-// This file links the files that new content is known to share with other content. The files are not
-// verified, because every save would then read all earlier saves. The scrub, staging and the receivers of
-// a transfer verify them.
+// This file links the files that new content is known to share with other content. The files of a tree
+// are not verified, because every save would then read all earlier saves. The scrub, staging and the
+// receivers of a transfer verify them.
 
 // sharedFiles calls fn for the files of new content that other content in the store has, until fn has
 // returned true for the file.
@@ -60,13 +63,24 @@ func (f sharedFiles) find() (shared map[int]string, err error) {
 	return shared, err
 }
 
-func (c *Content) linkSharedFiles(shared sharedFiles) error {
+func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error {
 	var linked []int
+	rejected := map[int]bool{}
 	err := shared(func(file int, from *Content, fromFile int) bool {
-		if _, err := from.checkFileSize(fromFile); err != nil || c.HasChunk(c.manifest.chunksOf(file).From) ||
-			replaceWithHardLink(from.root, dataFileName(fromFile), c.root, dataFileName(file)) != nil {
+		if c.HasChunk(c.manifest.chunksOf(file).From) {
 			return false
 		}
+		if c.manifest.isSnapshot() && from.verifyFile(ctx, fromFile, c.store.snapshotTrustSince()) != nil {
+			rejected[file] = true
+			return true // earlier snapshots link the same file
+		}
+		if _, err := from.checkFileSize(fromFile); err != nil {
+			return false
+		}
+		if replaceWithHardLink(from.root, dataFileName(fromFile), c.root, dataFileName(file)) != nil {
+			return false
+		}
+		c.inheritVerification(file, from, fromFile)
 		// With the checksums, later reads of the file need not compute the chunks' hashes.
 		for r, other := c.manifest.chunksOf(file), from.manifest.chunksOf(fromFile).From; r.From < r.To; r.From, other = r.From+1, other+1 {
 			c.checksums.set(r.From, from.ChunkChecksum(other))
@@ -74,10 +88,27 @@ func (c *Content) linkSharedFiles(shared sharedFiles) error {
 		linked = append(linked, file)
 		return true
 	})
+	if err == nil {
+		c.syncMu.Lock()
+		err = c.resetFiles(rejected) // undoes linkSnapshotFiles
+		c.syncMu.Unlock()
+	}
 	for _, file := range linked {
 		for r := c.manifest.chunksOf(file); r.From < r.To && err == nil; r.From++ {
 			err = c.markPresent(r.From, c.manifest.Chunk(r.From), false) // complete content has been synced
 		}
 	}
 	return err
+}
+
+// inheritVerification gives a linked file the last verification of its source.
+func (c *Content) inheritVerification(file int, from *Content, fromFile int) {
+	c.syncMu.Lock()
+	defer c.syncMu.Unlock()
+	if c.unreadFiles == nil {
+		c.unreadFiles = map[int]bool{}
+	}
+	c.unreadFiles[file] = true
+	last := c.store.lastVerification(from.object, fromFile)
+	c.store.recordVerification(c.object, file, len(c.manifest.Entries), last)
 }

@@ -4,11 +4,15 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 )
 
 // SnapshotName is the name of a code snapshot's root. It is fixed, so that the digest depends only on
 // the files.
 const SnapshotName = "code"
+
+// snapshotTrustPeriod is how long new snapshots link a verified file without reading the file again.
+const snapshotTrustPeriod = 10 * time.Minute
 
 func (m *Manifest) isSnapshot() bool { return m.version == manifestV3 && m.Name() == SnapshotName }
 
@@ -16,11 +20,6 @@ func (m *Manifest) isSnapshot() bool { return m.version == manifestV3 && m.Name(
 // files are matched by hash, because a new pack renumbers the later packs.
 func (s *Store) sharedSnapshotFiles(m *Manifest, wanted FileSet) sharedFiles {
 	return func(fn func(int, *Content, int) bool) error {
-		// Other snapshots can link a damaged file too. Without verification, each new snapshot would
-		// inherit the damage.
-		if s.hasDamagedContent() {
-			return nil
-		}
 		missing := map[Sum]int{} // files by the hash of their first chunk
 		for file, e := range m.Entries {
 			if e.Size > 0 && wanted.Contains(file) {
@@ -86,13 +85,14 @@ func linkSnapshotFiles(dir string, m *Manifest, shared map[int]string) {
 	}
 }
 
-func (s *Store) hasDamagedContent() bool {
+// snapshotTrustSince returns the time of the oldest verification that lets a new snapshot link a file
+// without reading it. Damage invalidates all earlier verifications, because many snapshots link one file.
+func (s *Store) snapshotTrustSince() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, o := range s.objects {
-		if o.damage != nil {
-			return true
-		}
+	since := time.Now().Add(-snapshotTrustPeriod)
+	if s.damageFoundAt.After(since) {
+		return s.damageFoundAt
 	}
-	return false
+	return since
 }

@@ -44,8 +44,9 @@ type Store struct {
 	mu            sync.Mutex // never held while file data is read or written
 	objects       map[Digest]*contentRecord
 	updates       map[Digest]*pendingUpdate
-	reservedBytes int64 // size of the content that is being added
-	removalCount  int   // makes the temporary names of removed directories unique
+	damageFoundAt time.Time // when a read last found corruption
+	reservedBytes int64     // size of the content that is being added
+	removalCount  int       // makes the temporary names of removed directories unique
 }
 
 // contentRecord is the store's in-memory record of one content. The fields are guarded by Store.mu.

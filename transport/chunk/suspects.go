@@ -3,6 +3,7 @@ package chunk
 import (
 	"context"
 	"errors"
+	"time"
 )
 
 // MarkSuspect selects content for the next call to VerifySuspects. The store itself marks content
@@ -30,6 +31,7 @@ func (s *Store) Damage(d Digest) error {
 func (s *Store) recordDamage(o *contentRecord, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.damageFoundAt = time.Now()
 	if o.damage == nil {
 		o.damage = cause
 	}
