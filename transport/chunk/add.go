@@ -394,20 +394,20 @@ func (a *addOperation) commitToStore(ctx context.Context) error {
 // checkpoints.
 func (a *addOperation) deduplicateFiles(ctx context.Context, root *os.Root) error {
 	m := a.manifest
-	files := map[Sum]int{} // entry index by hash of the file's first chunk
+	files := map[uint64]int{} // entry index by hash prefix of the file's first chunk
 	for i, e := range m.Entries {
 		_, inEarlierTree := a.linked[i]
 		isLink := inEarlierTree || a.mayHardLink(i) || a.src.isStoredFile(e.Path)
 		if e.Size > 0 && !isLink {
-			files[m.sums[m.chunksOf(i).From]] = i
+			files[m.firstSumPrefix(i)] = i
 		}
 	}
-	return a.store.forEachOtherContent(m.digest, func(c *Content) error {
+	return searchOtherContent(a.store, m.digest, files, func(c *Content) error {
 		for i, e := range c.manifest.Entries {
 			if e.Size == 0 {
 				continue
 			}
-			first := c.manifest.sums[c.manifest.chunksOf(i).From]
+			first := c.manifest.firstSumPrefix(i)
 			if mine, there := files[first]; there && filesHaveSameSums(m, mine, c.manifest, i) && c.linkVerifiedFileTo(ctx, i, root, mine) {
 				delete(files, first)
 			}

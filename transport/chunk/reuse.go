@@ -2,8 +2,6 @@ package chunk
 
 import (
 	"context"
-	"encoding/binary"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -13,9 +11,6 @@ import (
 // reuseLocalChunks fills in the missing chunks of the wanted files that need no fetch: all-zero chunks,
 // chunks that were written but not recorded before a crash, and chunks that other content has. The
 // search for all files runs once while the content is open.
-//
-// The store keeps no index of hashes. The search reads the manifests of all other content, 32 MiB
-// per TiB, which takes a fraction of the time of a fetch.
 func (c *Content) reuseLocalChunks(ctx context.Context, wanted FileSet, shared sharedFiles) error {
 	c.reuseMu.Lock()
 	defer c.reuseMu.Unlock()
@@ -77,41 +72,10 @@ func (c *Content) recoverWrittenChunks(ctx context.Context, file int) error {
 
 // reuseFromOtherContent copies or links missing chunks from other content in the store.
 func (c *Content) reuseFromOtherContent(ctx context.Context, wanted FileSet) error {
-	var want *missingChunkIndex
-	return c.store.forEachOtherContent(c.manifest.digest, func(from *Content) error {
-		if want == nil {
-			want = newMissingChunkIndex(c, wanted)
-		}
-		if c.MissingChunksOf(wanted) == nil {
-			return nil
-		}
+	want := newMissingChunkIndex(c, wanted)
+	return searchOtherContent(c.store, c.manifest.digest, want.first, func(from *Content) error {
 		return want.copyMatchingChunks(ctx, c, from)
 	})
-}
-
-// forEachOtherContent calls fn for each complete content except exclude, stopping at the first
-// error. The calls do not affect the eviction order. Version 1 content is skipped because it has no
-// chunk hashes.
-func (s *Store) forEachOtherContent(exclude Digest, fn func(*Content) error) (first error) {
-	s.mu.Lock()
-	var open []*Content
-	for d, o := range s.objects {
-		if d != exclude && o.complete && !o.removed {
-			open = append(open, s.openLocked(o))
-		}
-	}
-	s.mu.Unlock()
-	for _, c := range open {
-		c, err := c.ensureLoaded()
-		if err != nil {
-			continue // ensureLoaded has closed the handle
-		}
-		if first == nil && c.manifest.version != manifestV1 {
-			first = fn(c)
-		}
-		first = errors.Join(first, c.Close())
-	}
-	return first
 }
 
 // missingChunkIndex looks up missing chunks by hash.
@@ -133,8 +97,6 @@ func newMissingChunkIndex(c *Content, wanted FileSet) *missingChunkIndex {
 	}
 	return w
 }
-
-func sumPrefix(sum *Sum) uint64 { return binary.LittleEndian.Uint64(sum[:]) }
 
 // copyMatchingChunks fills missing chunks of c from the content from. Identical files are
 // hard-linked, and other matching chunks are copied.

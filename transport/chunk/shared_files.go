@@ -3,6 +3,7 @@ package chunk
 import (
 	"context"
 	"path/filepath"
+	"slices"
 )
 
 // This file links the files that new content is known to share with other content. The files of a tree
@@ -19,17 +20,18 @@ func (s *Store) sharedTreeFiles(m *Manifest, wanted FileSet) sharedFiles {
 		if !m.IsTree() || m.version != manifestV3 {
 			return nil
 		}
-		done := map[int]bool{}
-		return s.forEachOtherContent(m.digest, func(from *Content) error {
+		missing := m.filesByFirstSum(wanted)
+		return searchOtherContent(s, m.digest, missing, func(from *Content) error {
 			if !from.manifest.IsTree() {
 				return nil
 			}
-			for i, e := range m.Entries {
-				if e.Size == 0 || done[i] || !wanted.Contains(i) {
-					continue
-				}
-				if other, found := from.manifest.FindFile(e.Path); found && filesHaveSameSums(m, i, from.manifest, other) {
-					done[i] = fn(i, from, other)
+			for prefix, files := range missing {
+				missing[prefix] = slices.DeleteFunc(files, func(file int) bool {
+					other, found := from.manifest.FindFile(m.Entries[file].Path)
+					return found && filesHaveSameSums(m, file, from.manifest, other) && fn(file, from, other)
+				})
+				if len(missing[prefix]) == 0 {
+					delete(missing, prefix)
 				}
 			}
 			return nil
@@ -37,10 +39,32 @@ func (s *Store) sharedTreeFiles(m *Manifest, wanted FileSet) sharedFiles {
 	}
 }
 
+// filesByFirstSum groups the wanted files that are not empty by the hash prefix of their first chunk.
+func (m *Manifest) filesByFirstSum(wanted FileSet) map[uint64][]int {
+	files := map[uint64][]int{}
+	for file, e := range m.Entries {
+		if e.Size > 0 && wanted.Contains(file) {
+			prefix := m.firstSumPrefix(file)
+			files[prefix] = append(files[prefix], file)
+		}
+	}
+	return files
+}
+
 // sharedPieceFiles returns the files of m, which is composed of pieces, whose content is in the store.
 func (s *Store) sharedPieceFiles(m *Manifest, pieces []Piece) sharedFiles {
 	return func(fn func(int, *Content, int) bool) error {
-		return s.forEachOtherContent(m.digest, func(from *Content) error {
+		isSource := map[Digest]bool{}
+		for _, p := range pieces {
+			if p.From != nil && p.From.digest != m.digest {
+				isSource[p.From.digest] = true
+			}
+		}
+		sources := s.listByLastUse(func(o *contentRecord) bool { return o.complete && isSource[o.digest] })
+		return searchChunks(s, sources, m.filesByFirstSum(nil), func(from *Content) error {
+			if !from.IsComplete() {
+				return nil
+			}
 			for _, p := range pieces {
 				if file, found := m.FindFile(p.Path); found && m.Entries[file].Size > 0 && p.From.digest == from.manifest.digest {
 					fn(file, from, p.File)

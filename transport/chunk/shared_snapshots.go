@@ -3,7 +3,6 @@ package chunk
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 )
 
@@ -20,58 +19,31 @@ func (m *Manifest) isSnapshot() bool { return m.version == manifestV3 && m.Name(
 // files are matched by hash, because a new pack renumbers the later packs.
 func (s *Store) sharedSnapshotFiles(m *Manifest, wanted FileSet) sharedFiles {
 	return func(fn func(int, *Content, int) bool) error {
-		missing := map[Sum]int{} // files by the hash of their first chunk
-		for file, e := range m.Entries {
-			if e.Size > 0 && wanted.Contains(file) {
-				missing[m.sums[m.chunksOf(file).From]] = file
-			}
-		}
-		// Loading a manifest is expensive, so the search ends with the previous version of the project.
-		// Deduplication finds any other files.
-		fewMissing := len(missing) / 4
-		for _, d := range s.completeContentByLastUse() {
-			if len(missing) <= fewMissing {
-				break
-			}
-			from, err := s.open(d, false)
-			if err != nil {
-				continue
-			}
-			if d != m.digest && from.manifest.isSnapshot() {
+		missing := m.filesByFirstSum(wanted)
+		return searchOtherContent(s, m.digest, missing, func(from *Content) error {
+			if from.manifest.isSnapshot() {
 				offerSnapshotFiles(m, from, missing, fn)
 			}
-			if err := from.Close(); err != nil {
-				return err
+			return nil
+		})
+	}
+}
+
+// offerSnapshotFiles calls fn for the missing files of m that from has. The search for a file ends at
+// the first file that starts with the same chunk, because deduplication finds any other match.
+func offerSnapshotFiles(m *Manifest, from *Content, missing map[uint64][]int, fn func(int, *Content, int) bool) {
+	for fromFile, e := range from.manifest.Entries {
+		if e.Size == 0 {
+			continue
+		}
+		prefix := from.manifest.firstSumPrefix(fromFile)
+		for _, file := range missing[prefix] {
+			if filesHaveSameSums(m, file, from.manifest, fromFile) {
+				fn(file, from, fromFile)
 			}
 		}
-		return nil
+		delete(missing, prefix)
 	}
-}
-
-// offerSnapshotFiles calls fn for the missing files of m that from has, and removes the accepted files
-// from missing.
-func offerSnapshotFiles(m *Manifest, from *Content, missing map[Sum]int, fn func(int, *Content, int) bool) {
-	for _, run := range from.manifest.runs {
-		sum := from.manifest.sums[run.firstChunk]
-		file, found := missing[sum]
-		if found && filesHaveSameSums(m, file, from.manifest, run.file) && fn(file, from, run.file) {
-			delete(missing, sum)
-		}
-	}
-}
-
-// completeContentByLastUse returns the digests of all complete content, most recently used first.
-func (s *Store) completeContentByLastUse() []Digest {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var digests []Digest
-	for d, o := range s.objects {
-		if o.complete {
-			digests = append(digests, d)
-		}
-	}
-	slices.SortFunc(digests, func(a, b Digest) int { return s.objects[b].lastUsed.Compare(s.objects[a].lastUsed) })
-	return digests
 }
 
 // linkSnapshotFiles links the shared files into the new directory of a snapshot, which saves creating

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"llmos/transport"
@@ -66,6 +67,9 @@ type contentRecord struct {
 	removed       bool               // removed while open; the last Close deletes the files
 	series        string             // see BeginUpdate
 	retiredAt     time.Time          // when a version of a series was removed; zero while it is in use
+
+	// sumPrefixes holds the sorted hash prefixes of the chunks. It is nil until indexSums has run.
+	sumPrefixes atomic.Pointer[[]uint64]
 }
 
 // OpenStore opens the store in dir, creating the directory if necessary. Leftovers of interrupted

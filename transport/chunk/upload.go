@@ -63,41 +63,31 @@ func (s *Store) BeginUpload(ctx context.Context, m *Manifest, by Uploader) (*Upl
 // markReadableChunks sets the bits of the chunks of m that are all zeros, or that also occur in the
 // store's copy of some readable content.
 func (s *Store) markReadableChunks(ctx context.Context, m *Manifest, readable map[Digest]bool, proved bitmap) error {
-	found := map[Sum]bool{} // has a key for each chunk that still needs a proof
-	for i, sum := range m.sums {
+	unproved := map[uint64][]int{} // chunks by hash prefix
+	for i := range m.sums {
 		if m.IsZeroChunk(i) {
 			proved.set(i)
 		} else if !proved.has(i) {
-			found[sum] = false
+			prefix := sumPrefix(&m.sums[i])
+			unproved[prefix] = append(unproved[prefix], i)
 		}
 	}
-	left := len(found)
-	for d := range readable {
-		if left == 0 || ctx.Err() != nil {
-			break
+	candidates := s.listByLastUse(func(o *contentRecord) bool { return readable[o.digest] })
+	return searchChunks(s, candidates, unproved, func(other *Content) error {
+		if other.manifest.version != m.version {
+			return nil
 		}
-		other, err := s.open(d, false)
-		if err != nil {
-			continue // the user sends these chunks instead
-		}
-		if other.manifest.version == m.version {
-			for _, sum := range other.manifest.sums {
-				if done, needed := found[sum]; needed && !done {
-					found[sum] = true
-					left--
+		for _, sum := range other.manifest.sums {
+			prefix := sumPrefix(&sum)
+			for _, i := range unproved[prefix] {
+				if m.sums[i] == sum { // a prefix is no proof
+					proved.set(i)
 				}
 			}
+			delete(unproved, prefix)
 		}
-		if err := other.Close(); err != nil {
-			return err
-		}
-	}
-	for i, sum := range m.sums {
-		if found[sum] {
-			proved.set(i)
-		}
-	}
-	return ctx.Err()
+		return ctx.Err()
+	})
 }
 
 // Manifest returns the manifest of the uploaded content.
