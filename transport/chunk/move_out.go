@@ -70,7 +70,7 @@ func (s *Store) moveOutPacked(d Digest, tmp, dst string) error {
 	}
 	dir := s.contentDir(d, true)
 	if err = os.Remove(filepath.Join(dir, manifestFile)); err == nil {
-		err = c.extractPacks(context.Background(), tmp, StageOptions{UID: -1, GID: -1}, func(file int) error { return os.Remove(filepath.Join(dir, dataFileName(file))) })
+		err = c.extractPacks(context.Background(), tmp, StageOptions{UID: -1, GID: -1}, nil, func(file int) error { return os.Remove(filepath.Join(dir, dataFileName(file))) })
 	}
 	if err = errors.Join(err, c.Close()); err == nil {
 		err = os.Rename(tmp, dst)

@@ -107,11 +107,16 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 		return err
 	}
 	if _, packed := o.content.manifest.packedFileCount(); packed {
+		recycled := o.Recycling.takePacks(o.content.manifest, o.dir)
+		need := o.content.manifest.SizeOf(o.Files)
+		for file := range recycled {
+			need -= o.content.manifest.Entries[file].Size
+		}
 		ensureSpace := func() error { return nil }
-		if err := o.content.store.allocateOutsideStore(o.content.manifest.SizeOf(o.Files), ensureSpace); err != nil {
+		if err := o.content.store.allocateOutsideStore(need, ensureSpace); err != nil {
 			return err
 		}
-		if err := o.content.extractPacks(ctx, o.dir, o.StageOptions, nil); err != nil {
+		if err := o.content.extractPacks(ctx, o.dir, o.StageOptions, recycled, nil); err != nil {
 			return err
 		}
 		return o.setModeAndOwner(o.dir, 0o755)
@@ -126,6 +131,9 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 		if err := os.Mkdir(o.entryPath(i), 0o700); err != nil {
 			return err
 		}
+	}
+	if err := o.Recycling.removeRest(); err != nil {
+		return err
 	}
 	// Links only verify their files, one file at a time on all cores.
 	isLargeCopy := func(file int) bool { return !o.link && o.Access != Shared && o.content.manifest.isLargeFile(file) }

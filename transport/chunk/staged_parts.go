@@ -60,6 +60,14 @@ func (r *Recycling) takeFile(m *Manifest, file int, dst string) bool {
 	return r.Offered[key] != nil && os.Rename(filepath.Join(r.Dir, name), dst) == nil
 }
 
+// removeRest deletes the files that takeFile has left, so that new copies can use their space.
+func (r *Recycling) removeRest() error {
+	if r == nil {
+		return nil
+	}
+	return os.RemoveAll(r.Dir)
+}
+
 func (r *Recycling) record(key PartKey, entries []PartEntry) {
 	if r.Staged == nil {
 		r.Staged = Parts{}

@@ -35,15 +35,14 @@ type openDir struct {
 	root *os.Root
 }
 
-// extractPacks extracts the packs that o selects into the existing directory dst. If done is not nil,
-// done is called after each pack.
-func (c *Content) extractPacks(ctx context.Context, dst string, o StageOptions, done func(file int) error) (err error) {
+// extractPacks extracts the packs that o selects into the existing directory dst. recycled is the
+// result of takePacks. If done is not nil, done is called after each pack.
+func (c *Content) extractPacks(ctx context.Context, dst string, o StageOptions, recycled map[int][]PartEntry, done func(file int) error) (err error) {
 	top, err := os.OpenRoot(dst)
 	if err != nil {
 		return err
 	}
 	defer top.Close()
-	recycled := o.Recycling.takePacks(c.manifest, dst)
 	u := &packExtractor{name: c.manifest.Name(), uid: o.UID, gid: o.GID, root: top, buf: make([]byte, MaxSize), hasRecycledDirs: recycled != nil}
 	if o.Recycling != nil {
 		u.recordBudget = maxPartsBytes
