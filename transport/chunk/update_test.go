@@ -82,6 +82,7 @@ func TestRestartedStoreKeepsOnlyIntactChunksOfUpdate(test *testing.T) {
 		t := newUpdateTest(test)
 		v := t.receive(randomBytes(1, 3<<20))
 		if !isIntact { // a power cut has left bytes of the retired version
+			t.must(os.Chmod(t.dataFile(v.digest), filePerm))
 			flipBitInFile(test, t.dataFile(v.digest), 1<<20)
 		}
 		restarted := newStore(t, t.store.dir)
