@@ -125,7 +125,7 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 	return err
 }
 
-// inheritVerification gives a linked file the last verification of its source.
+// inheritVerification copies the last verification of a source file to its link.
 func (c *Content) inheritVerification(file int, from *Content, fromFile int) {
 	c.syncMu.Lock()
 	defer c.syncMu.Unlock()

@@ -100,7 +100,7 @@ func isPrivateToSeries(f *os.File, series string) bool {
 }
 
 // isUnusedFile reports whether a file of the store can be overwritten with another version of a series.
-// The kernel grants a write lease only if nobody else has opened or mapped the file. A lease ignores
+// The kernel grants a write lease only if no other descriptor or mapping has the file open. A lease ignores
 // O_PATH descriptors, so a file that other tasks have linked could still reveal the new version to them.
 func isUnusedFile(path, series string) bool {
 	f, err := os.Open(path)

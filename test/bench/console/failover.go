@@ -52,6 +52,6 @@ func (e browserEnv) measureFailover(ctx context.Context, rounds int) error {
 			return err
 		}
 	}
-	fmt.Printf("leader killed to a page that goes on: median %v, at most %v, n=%d\n", stats.Median(took), slices.Max(took), len(took))
+	fmt.Printf("time from the leader kill until the page resumes: median %v, at most %v, n=%d\n", stats.Median(took), slices.Max(took), len(took))
 	return nil
 }

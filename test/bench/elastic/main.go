@@ -23,7 +23,7 @@ import (
 )
 
 func main() {
-	dir := flag.String("pollux", "traces/pollux", "folder with profiles and workloads")
+	dir := flag.String("pollux", "traces/pollux", "directory with profiles and workloads")
 	which := flag.String("loads", strings.Join(loads, ","), "loads to run, of "+strings.Join(loads, ", "))
 	flag.Parse()
 	if err := run(*dir, strings.Split(*which, ",")); err != nil {

@@ -36,7 +36,7 @@ type options struct {
 func main() {
 	var o options
 	var lists, seeds string
-	flag.StringVar(&o.dir, "openb", "traces/openb", "folder of the traces")
+	flag.StringVar(&o.dir, "openb", "traces/openb", "directory of the traces")
 	flag.StringVar(&lists, "lists", "", "lists of pods: NAME stands for openb_pod_list_NAME.csv; empty: "+defaultLists)
 	flag.StringVar(&seeds, "seeds", "10", "number of seeds, from 42 on")
 	flag.IntVar(&o.departures, "departures", defaultDepartureSeeds, "number of seeds with departures, from 42 on; 0: none")

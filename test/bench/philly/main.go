@@ -35,8 +35,8 @@ type options struct {
 
 func main() {
 	var o options
-	flag.StringVar(&o.bin, "bin", "bin", "folder of the built programs")
-	flag.StringVar(&o.philly, "philly", "traces/philly", "folder of philly_sia.csv; empty: the trace is left out")
+	flag.StringVar(&o.bin, "bin", "bin", "directory of the built programs")
+	flag.StringVar(&o.philly, "philly", "traces/philly", "directory of philly_sia.csv; an empty value omits the trace")
 	flag.StringVar(&o.only, "only", "", "only these policies, separated by commas")
 	flag.IntVar(&o.jobs, "jobs", 0, "only the first so many jobs; 0: all")
 	flag.IntVar(&o.product, "product", -1, "so many first jobs also run through the real state machine and control loop; -1: all")
