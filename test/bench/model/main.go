@@ -16,10 +16,10 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"syscall"
 	"time"
 
+	"llmos/test/bench/stats"
 	"llmos/test/harness/releases"
 	"llmos/test/harness/rig"
 )
@@ -69,7 +69,7 @@ func run(bin, where string, size int64) error {
 	if err != nil {
 		return err
 	}
-	baseBin, err := buildBase(ctx)
+	baseBin, err := rig.ReleaseBinDir(ctx, releases.FirstWithStateVersion(baseStateVersion))
 	if err != nil {
 		return err
 	}
@@ -121,19 +121,6 @@ func run(bin, where string, size int64) error {
 
 var operations = []string{"push", "pull"}
 
-// buildBase returns the directory of the earlier release's binary.
-func buildBase(ctx context.Context) (string, error) {
-	root, err := rig.Root()
-	if err != nil {
-		return "", err
-	}
-	commit, err := rig.FindCommit(ctx, root, releases.FirstWithStateVersion(baseStateVersion).Commit)
-	if err != nil {
-		return "", err
-	}
-	return commit.BinDir(ctx, rig.BuildConfig{Name: "model", Packages: []string{"./cmd/llmos"}})
-}
-
 // measure runs the method once in the new directory dir, and verifies the pulled files.
 func (m *method) measure(ctx context.Context, snapshot, dir string) error {
 	if err := os.Mkdir(dir, 0o755); err != nil {
@@ -163,9 +150,7 @@ func (m *method) summary(op string) sample {
 		cpu = append(cpu, s.cpu)
 		peak = max(peak, s.peakMiB)
 	}
-	slices.Sort(took)
-	slices.Sort(cpu)
-	return sample{took: took[runs/2], cpu: cpu[runs/2], peakMiB: peak}
+	return sample{took: stats.Median(took), cpu: stats.Median(cpu), peakMiB: peak}
 }
 
 func printTable(methods []*method) {
