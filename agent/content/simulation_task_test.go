@@ -4,6 +4,7 @@ package content_test
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -151,7 +152,9 @@ func (n *simNode) saveNextStep(t *simTask) {
 	key := checkpoint.Key{Job: t.Assignment.Task.JobId, Epoch: t.Assignment.Task.Epoch, Step: t.step, Revision: t.revision, Rank: rank}
 	root := n.writeSourceDir(n.w.checkpointData(key))
 	defer root.Close()
-	_, err := n.manager.AddFinishedSave(n.ctx, checkpoint.Source{Root: root, Path: sourceName, Owner: -1, TaskExited: true, WorldSize: int32(len(saves))}, key, spec.MemoryEveryMs > 0)
+	source := checkpoint.Source{Root: root, Path: sourceName, Owner: -1, TaskExited: true, WorldSize: int32(len(saves)),
+		Proof: hex.EncodeToString(t.Assignment.CheckpointProof)}
+	_, err := n.manager.AddFinishedSave(n.ctx, source, key, spec.MemoryEveryMs > 0)
 	n.w.FailOnError(err)
 	n.w.oracle.saves[key.Job] = append(n.w.oracle.saves[key.Job], key)
 	n.w.Logf("save %s, attempt %d, on %s", key, key.Epoch, n.id)
