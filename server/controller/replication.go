@@ -250,13 +250,17 @@ func (c *Controller) addTreeRetention(j *pb.Job, steps []state.SavedStep, gang [
 
 // isAwaitingAdoption reports whether a restored cluster must keep all steps of a job. The nodes report
 // their copies one after another, so an older step may be replicated although the state does not
-// show that yet.
+// show that yet. For the same reason, a step may be complete although the state lacks some ranks.
 func (c *Controller) isAwaitingAdoption(steps []state.SavedStep, wanted int) bool {
 	if !c.st.Cluster().GetPaused() {
 		return false
 	}
 	newest := state.NewestUsableStep(steps)
-	return newest == nil || newest.PeakReplicas(wanted) < wanted
+	if newest == nil || newest.PeakReplicas(wanted) < wanted {
+		return true
+	}
+	incomplete := slices.IndexFunc(steps, func(s state.SavedStep) bool { return s.Usable })
+	return incomplete > state.RetainedPartialSteps
 }
 
 // replicationNodes lists the nodes that can currently take part in replication, sorted by ID.
