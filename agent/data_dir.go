@@ -15,6 +15,7 @@ import (
 	"llmos/agent/serverconn"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport"
 	"llmos/transport/advertise"
 	"llmos/transport/datadir"
@@ -97,7 +98,7 @@ func (d *dataDir) createSubdirs() error {
 		}
 	}
 	// A synced file survives a power loss only if the entries of its directories are synced too.
-	if err := transport.SyncDir(d.Path()); err != nil {
+	if err := atomicfile.SyncDir(d.Path()); err != nil {
 		return datadir.UnusableError(d.Path(), err)
 	}
 	datadir.SpreadSubdirs(d.Path(tasksDirName))

@@ -9,7 +9,7 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/datadir"
 )
 
@@ -47,7 +47,7 @@ func saveProbeStatus(dir string, status probe.Status) error {
 	if err != nil {
 		return err
 	}
-	return transport.WriteFileAtomic(filepath.Join(dir, probeStatusFile), data, 0o600)
+	return atomicfile.Write(filepath.Join(dir, probeStatusFile), data, 0o600)
 }
 
 // loadProbeStatus returns the probe status saved by a previous agent process.

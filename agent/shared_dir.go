@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"llmos/agent/mountwatch"
+	"llmos/proto/util/atomicfile"
 	"llmos/proto/util/ctxtime"
-	"llmos/transport"
 )
 
 // jobDirsRecordedFile exists in the data directory once the jobs of earlier releases are recorded in
@@ -31,7 +31,7 @@ func resolveSharedDir(dir, file string, resolve func(string) string) func() stri
 		defer finish()
 		real = resolve(dir)
 		if real != saved {
-			_ = transport.WriteFileAtomic(file, []byte(dir+"\n"+real), 0o600) // the next start tries again
+			_ = atomicfile.Write(file, []byte(dir+"\n"+real), 0o600) // the next start tries again
 		}
 	}()
 	return func() string {

@@ -14,6 +14,7 @@ import (
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/atomicfile"
 	"llmos/server/consensus"
 	"llmos/server/keyring"
 	"llmos/transport"
@@ -178,7 +179,7 @@ func (d *serverDir) writeAdminClientConfig(dir, addr string) error {
 	if err != nil {
 		return fmt.Errorf("cannot encode %s: %w", path, err)
 	}
-	return transport.WriteFileAtomic(path, append(text, '\n'), 0o600)
+	return atomicfile.Write(path, append(text, '\n'), 0o600)
 }
 
 func (d *serverDir) issueAdminCredentials(dir string) error {

@@ -10,6 +10,7 @@ import (
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/atomicfile"
 	"llmos/server/consensus"
 	"llmos/server/keyring"
 	"llmos/transport"
@@ -105,7 +106,7 @@ func (d *serverDir) readFirstStartMode() (string, error) {
 func (d *serverDir) clearFirstStartMode() error {
 	err := os.Remove(d.Path(firstStartFile))
 	if err == nil {
-		err = transport.SyncDir(d.Path())
+		err = atomicfile.SyncDir(d.Path())
 	}
 	if err != nil {
 		return datadir.UnusableError(d.Path(), err)

@@ -10,6 +10,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"llmos/proto/util/atomicfile"
 )
 
 // Save writes CertificateFile, KeyFile and CAFile to dir, creating dir if necessary. Each file is
@@ -35,7 +37,7 @@ func (c *Credentials) Save(dir string) error {
 	if replaced {
 		later = current.pairs
 	}
-	if err := WriteFileAtomic(filepath.Join(dir, KeyFile), block("PRIVATE KEY", keyDER), 0o600); err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, KeyFile), block("PRIVATE KEY", keyDER), 0o600); err != nil {
 		return err
 	}
 	if len(later) > 0 {
@@ -43,14 +45,14 @@ func (c *Credentials) Save(dir string) error {
 		for _, p := range later {
 			text = append(append(text, block("CERTIFICATE", p.cert.Leaf.Raw)...), block("CERTIFICATE", p.ca.Raw)...)
 		}
-		if err := WriteFileAtomic(filepath.Join(dir, nextCertificateFile), text, 0o644); err != nil {
+		if err := atomicfile.Write(filepath.Join(dir, nextCertificateFile), text, 0o644); err != nil {
 			return err
 		}
 	}
-	if err := WriteFileAtomic(filepath.Join(dir, CAFile), authority, 0o644); err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, CAFile), authority, 0o644); err != nil {
 		return err
 	}
-	if err := WriteFileAtomic(filepath.Join(dir, CertificateFile), block("CERTIFICATE", first.cert.Leaf.Raw), 0o644); err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, CertificateFile), block("CERTIFICATE", first.cert.Leaf.Raw), 0o644); err != nil {
 		return err
 	}
 	if len(current.pairs) > 1 {

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"sync"
 
-	"llmos/transport/chunk"
+	"llmos/proto/util/atomicfile"
 )
 
 const quarantineDirName = "quarantine" // subdirectory of the store with one file per QuarantinedRef
@@ -57,7 +57,7 @@ func (q *Quarantine) Add(r QuarantinedRef) error {
 	if err := q.store.Pin(r.Digest); err != nil {
 		return err
 	}
-	if err := chunk.WriteSynced(path, data); err != nil {
+	if err := atomicfile.Write(path, data, 0o600); err != nil {
 		q.store.Unpin(r.Digest)
 		return err
 	}

@@ -15,7 +15,7 @@ import (
 	"sync"
 
 	"llmos/proto/limits"
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/chunk"
 )
 
@@ -59,7 +59,7 @@ func OpenStore(dir string) (*Store, error) {
 // Refs that are corrupt or whose content is missing. A file that cannot be read is left in place.
 func (s *Store) loadRefs(subdir string, add func(storedRef)) error {
 	dir := filepath.Join(s.dir, subdir)
-	if err := transport.MkdirAllSynced(dir, 0o700); err != nil {
+	if err := atomicfile.MkdirAllSynced(dir, 0o700); err != nil {
 		return err
 	}
 	files, err := os.ReadDir(dir)
@@ -200,7 +200,7 @@ func (s *Store) PutRef(r Ref) error {
 	if err := s.Pin(r.Digest); err != nil {
 		return fmt.Errorf("cannot store %s: %w", r.Key, err)
 	}
-	if err := chunk.WriteSynced(s.refPath(r.Key), data); err != nil {
+	if err := atomicfile.Write(s.refPath(r.Key), data, 0o600); err != nil {
 		s.Unpin(r.Digest)
 		return fmt.Errorf("cannot store %s: %w", r.Key, err)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"llmos/agent/exec"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/atomicfile"
 )
 
 // indexFile is the file in a task directory that lists the installed files. The task cannot write it.
@@ -134,10 +135,7 @@ func writeGob(name string, value any) error {
 	if err := gob.NewEncoder(&encoded).Encode(value); err != nil {
 		return err
 	}
-	if err := os.WriteFile(name+".new", encoded.Bytes(), 0o600); err != nil {
-		return err
-	}
-	return os.Rename(name+".new", name)
+	return atomicfile.WriteUnsynced(name, encoded.Bytes(), 0o600)
 }
 
 // MarkInteractive records that the working directory of a shell or notebook is complete. Hidden

@@ -17,6 +17,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/chunk"
 	"llmos/transport/savetree"
 )
@@ -75,7 +76,7 @@ func (mgr *Manager) saveTracker(taskID string, t *checkpoint.TreeTracker) error 
 	if err := t.Save(&state); err != nil {
 		return err
 	}
-	return chunk.WriteSynced(mgr.trackerPath(taskID), state.Bytes())
+	return atomicfile.Write(mgr.trackerPath(taskID), state.Bytes(), 0o600)
 }
 
 // reportFallback tells the user that a task stores single entries instead of its directory.

@@ -13,6 +13,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"llmos/proto/util/atomicfile"
 )
 
 // Names in the agent's data directory.
@@ -69,16 +71,7 @@ func writeJSON(dir, name string, v any) error {
 	if err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(dir, "."+name+".*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Chmod(0o644), f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), filepath.Join(dir, name))
+	return atomicfile.WriteUnsynced(filepath.Join(dir, name), data, 0o644)
 }
 
 // readJSON decodes dir/name. It returns the zero value if the file is missing or invalid.

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/procfs"
+	"llmos/proto/util/atomicfile"
 )
 
 // syncMode selects the durability of a write. Data that must survive a power loss needs syncAll.
@@ -24,28 +25,11 @@ const (
 
 // writeAtomic atomically replaces dir/name with data.
 func writeAtomic(dir, name string, data []byte, sync syncMode) error {
-	f, err := os.CreateTemp(dir, "."+name+".*")
-	if err != nil {
-		return fmt.Errorf("write %s: %w", name, err)
+	path := filepath.Join(dir, name)
+	if sync == syncAll {
+		return atomicfile.Write(path, data, 0o600)
 	}
-	_, err = f.Write(data)
-	if err == nil && sync == syncAll {
-		err = f.Sync()
-	}
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), filepath.Join(dir, name))
-	}
-	if err == nil && sync == syncAll {
-		err = syncPath(dir)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-		return fmt.Errorf("write %s: %w", name, err)
-	}
-	return nil
+	return atomicfile.WriteUnsynced(path, data, 0o600)
 }
 
 func writeJSON(dir, name string, v any, sync syncMode) error {

@@ -22,7 +22,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/datadir"
 )
 
@@ -73,7 +73,7 @@ func OpenChecked(dir string, confirmTorn func(kept []*pb.Assignment) error) (*Jo
 		err = j.file.Sync()
 	}
 	if err == nil {
-		err = transport.SyncDir(dir)
+		err = atomicfile.SyncDir(dir)
 	}
 	if err != nil {
 		return nil, errors.Join(datadir.UnusableError(dir, err), j.file.Close())
@@ -182,7 +182,7 @@ func (j *Journal) compactIfNeeded() error {
 		return nil
 	}
 	buf = encodeFrame(buf, int64(frameHeaderBytes+len(buf))) // the file appears only after its sync
-	if err := transport.WriteFileAtomic(j.path, buf, 0o600); err != nil {
+	if err := atomicfile.Write(j.path, buf, 0o600); err != nil {
 		return fmt.Errorf("compact the journal: %w", err)
 	}
 	f, err := os.OpenFile(j.path, os.O_RDWR, 0o600)

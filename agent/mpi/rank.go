@@ -8,6 +8,8 @@ import (
 	"os/signal"
 	"path/filepath"
 	"syscall"
+
+	"llmos/proto/util/atomicfile"
 )
 
 // rankState is the status that a rank passes to its task through a file.
@@ -38,11 +40,7 @@ func (s rankState) writeFile(path string) error {
 	if err != nil {
 		return err
 	}
-	partial := path + ".new"
-	if err := os.WriteFile(partial, b, 0o644); err != nil {
-		return err
-	}
-	return os.Rename(partial, path)
+	return atomicfile.WriteUnsynced(path, b, 0o644)
 }
 
 // runRank runs a rank's program on behalf of mpirun or an Open MPI daemon. It sends the output to

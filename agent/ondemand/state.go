@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"llmos/agent/exec"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/chunk"
 )
 
@@ -75,7 +76,7 @@ func (m Mount) saveSpec(spec *Spec) error {
 	if err := gob.NewEncoder(&data).Encode(spec); err != nil {
 		return err
 	}
-	return chunk.WriteSynced(m.path(specName), data.Bytes())
+	return atomicfile.Write(m.path(specName), data.Bytes(), 0o600)
 }
 
 // RecordFailure records f, unless an earlier failure is recorded.
@@ -87,7 +88,7 @@ func (m Mount) RecordFailure(f Failure) error {
 	if err != nil {
 		return err
 	}
-	return chunk.WriteSynced(m.path(failureName), data)
+	return atomicfile.Write(m.path(failureName), data, 0o600)
 }
 
 // Failure returns the recorded failure, or nil.

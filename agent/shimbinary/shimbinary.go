@@ -21,7 +21,7 @@ import (
 	"runtime"
 	"time"
 
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 )
 
 //go:embed program
@@ -62,7 +62,7 @@ func installCompressed(ctx context.Context, dir string, compressed []byte) (stri
 		return "", fmt.Errorf("cannot extract the task shim binary: %w", err)
 	}
 	// Stream the binary, because a copy in memory would double the agent's peak memory.
-	err = transport.WriteFileAtomicFunc(path, 0o700, func(w io.Writer) error {
+	err = atomicfile.WriteFunc(path, 0o700, func(w io.Writer) error {
 		_, err := io.Copy(w, io.LimitReader(r, maxBinaryBytes))
 		return err
 	})

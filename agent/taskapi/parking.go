@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"llmos/agent/exec"
+	"llmos/proto/util/atomicfile"
 )
 
 // This file implements the protocol between the agent and a program whose process is parked when
@@ -246,10 +247,7 @@ func (s *ParkingSlot) WriteNextAttemptEnv(env []string) error {
 		return err
 	}
 	path := filepath.Join(s.recordDir, nextAttemptEnvFile)
-	if err := os.WriteFile(path+".new", text, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
+	return atomicfile.WriteUnsynced(path, text, 0o600)
 }
 
 func (s *ParkingSlot) hasNextAttemptEnv() bool {

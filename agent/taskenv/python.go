@@ -1,7 +1,6 @@
 package taskenv
 
 import (
-	"crypto/rand"
 	_ "embed"
 	"fmt"
 	"hash/crc32"
@@ -15,6 +14,7 @@ import (
 	"llmos/agent/sdk"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/atomicfile"
 )
 
 // siteCustomizeSource is the module that a task's Python imports at startup. The file explains its
@@ -87,16 +87,7 @@ func installPythonFiles(dir string) error {
 		if os.Chtimes(path, time.Now(), time.Time{}) == nil {
 			return nil
 		}
-		// Write and rename, so that Python never imports a partial file.
-		partial := path + "." + rand.Text()
-		defer os.Remove(partial)
-		if err := os.WriteFile(partial, content, 0o644); err != nil {
-			return err
-		}
-		if err := os.Chmod(partial, 0o644); err != nil {
-			return err
-		}
-		return os.Rename(partial, path)
+		return atomicfile.WriteUnsynced(path, content, 0o644) // Python must never import a partial file
 	})
 }
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strconv"
 
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/datadir"
 )
 
@@ -102,5 +102,5 @@ func (d Dir) save(name string, value any) error {
 	if err != nil {
 		return err
 	}
-	return transport.WriteFileAtomic(filepath.Join(d.Private(), name), data, 0o600)
+	return atomicfile.Write(filepath.Join(d.Private(), name), data, 0o600)
 }

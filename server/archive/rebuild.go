@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 )
 
 const rebuildBatchBytes = 4 << 20 // bytes of blocks written per transaction
@@ -67,7 +67,7 @@ func (a *Archive) rebuild(received []blockRef, cause error) error {
 		}
 		a.report(fmt.Errorf("%w; the archive was rebuilt with %d jobs, and %s; the corrupt file was saved as %s", cause, after.Jobs, outcome, a.path+corruptSuffix))
 	}
-	return transport.SyncDir(filepath.Dir(a.path))
+	return atomicfile.SyncDir(filepath.Dir(a.path))
 }
 
 // salvage returns the blocks of a file in their original order. The header is nil if it is damaged.

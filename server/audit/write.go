@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+
+	"llmos/proto/util/atomicfile"
 )
 
 // writeLoop writes queued items until Close is called.
@@ -150,10 +152,7 @@ func (l *Log) syncToDisk(it queueItem) {
 	name := filepath.Join(l.cfg.Dir, flushedIndexFile)
 	err := errors.Join(l.changes.sync(), l.calls.sync(), l.auth.sync(), os.MkdirAll(l.cfg.Dir, 0o700))
 	if err == nil {
-		err = os.WriteFile(name+".new", strconv.AppendUint(nil, it.index, 10), 0o600)
-	}
-	if err == nil {
-		err = os.Rename(name+".new", name)
+		err = atomicfile.WriteUnsynced(name, strconv.AppendUint(nil, it.index, 10), 0o600)
 	}
 	if err != nil {
 		l.cfg.Log.Warn("failed to sync the audit log to disk; the latest entries could be lost in a crash", "dir", l.cfg.Dir, "err", err)

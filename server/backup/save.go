@@ -9,7 +9,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 )
 
 // SaveAndVerify writes a backup to a temporary file, verifies the file by reading it back and
@@ -39,5 +39,5 @@ func SaveAndVerify(path string, force bool, write func(io.Writer) error) (*File,
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot write the backup %s: %w", path, err)
 	}
 	saved.path = path
-	return saved, transport.SyncDir(filepath.Dir(path))
+	return saved, atomicfile.SyncDir(filepath.Dir(path))
 }

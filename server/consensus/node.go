@@ -16,11 +16,11 @@ import (
 
 	"llmos/fsm"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/atomicfile"
 	"llmos/server/archive"
 	"llmos/server/autopilot"
 	"llmos/server/raftrecovery"
 	"llmos/server/raftstore"
-	"llmos/transport"
 	"llmos/transport/datadir"
 )
 
@@ -135,7 +135,7 @@ func (n *Node) startRaft(c Config, logger hclog.Logger, stable *raftstore.Stable
 		}
 	}
 	if c.FirstStart != "" {
-		if err := errors.Join(transport.SyncDir(filepath.Join(c.DataDir, "raft")), transport.SyncDir(c.DataDir)); err != nil {
+		if err := errors.Join(atomicfile.SyncDir(filepath.Join(c.DataDir, "raft")), atomicfile.SyncDir(c.DataDir)); err != nil {
 			return raftstore.DiskWriteError(c.DataDir, "syncing the Raft directory", err)
 		}
 		if err := c.OnInitialized(); err != nil {

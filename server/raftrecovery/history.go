@@ -18,9 +18,9 @@ import (
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/atomicfile"
 	"llmos/server/archive"
 	"llmos/server/raftstore"
-	"llmos/transport"
 	"llmos/transport/datadir"
 )
 
@@ -158,7 +158,7 @@ func UndoInterruptedRecovery(dataDir string, now compat.Generation) error {
 	}
 	for _, g := range []compat.Generation{now, {Number: now.Number - 1}} {
 		if err := os.Rename(oldRaftDirPath(dataDir, g), filepath.Join(dataDir, raftDir)); err == nil {
-			return transport.SyncDir(dataDir)
+			return atomicfile.SyncDir(dataDir)
 		}
 	}
 	return nil
@@ -191,7 +191,7 @@ func ReplaceRaftDir(dataDir string, s *state.State, term uint64, self SoleServer
 	if err := os.Rename(fresh, dir); err != nil {
 		return raftstore.DiskWriteError(dataDir, "activating the new Raft directory", err)
 	}
-	return transport.SyncDir(dataDir)
+	return atomicfile.SyncDir(dataDir)
 }
 
 func createRaftDir(dataDir, dir string, s *state.State, term uint64, self raft.Server) (err error) {

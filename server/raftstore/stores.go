@@ -19,7 +19,7 @@ import (
 	"llmos/fsm"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/datadir"
 )
 
@@ -310,7 +310,7 @@ func OpenSnapshots(dir string, p *WriteGuard, log hclog.Logger, check func(io.Re
 	if err != nil {
 		return nil, DiskWriteError(p.dir, "opening the snapshot directory", err)
 	}
-	if err := transport.SyncDir(dir); err != nil {
+	if err := atomicfile.SyncDir(dir); err != nil {
 		return nil, DiskWriteError(p.dir, "syncing the Raft directory", err)
 	}
 	list, err := files.List()

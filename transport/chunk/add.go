@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/codec"
 )
 
@@ -351,7 +352,7 @@ func (a *addOperation) commitToStore(ctx context.Context) error {
 	}
 	err = syncFiles(root, files)
 	if err == nil {
-		err = WriteSynced(filepath.Join(a.dir, manifestFile), m.Encode())
+		err = atomicfile.Write(filepath.Join(a.dir, manifestFile), m.Encode(), 0o600)
 	}
 	if err != nil {
 		return err
@@ -379,7 +380,7 @@ func (a *addOperation) commitToStore(ctx context.Context) error {
 	complete := o.complete
 	s.mu.Unlock()
 	if complete {
-		err = syncDir(filepath.Join(s.dir, objectsDir))
+		err = atomicfile.SyncDir(filepath.Join(s.dir, objectsDir))
 	} else {
 		err = a.completePartialContent(ctx, root)
 	}

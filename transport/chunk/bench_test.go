@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/codec"
 )
 
@@ -134,7 +135,7 @@ func BenchmarkBeginBesideTiB(b *testing.B) {
 	if err := createContentFiles(dir, large, func(f *os.File, file int) error { return f.Truncate(large.Entries[file].Size) }); err != nil {
 		b.Fatal(err)
 	}
-	if err := WriteSynced(filepath.Join(dir, manifestFile), large.Encode()); err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, manifestFile), large.Encode(), 0o600); err != nil {
 		b.Fatal(err)
 	}
 	s = newStore(b, s.dir)

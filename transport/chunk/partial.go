@@ -10,6 +10,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"llmos/proto/util/atomicfile"
 )
 
 const (
@@ -132,13 +134,13 @@ func (s *Store) createPartialDir(m *Manifest, shared map[int]string, needsSpace 
 	if err := recycled.moveTo(tmp); err != nil {
 		return err
 	}
-	if err := WriteSynced(filepath.Join(tmp, manifestFile), m.Encode()); err != nil {
+	if err := atomicfile.Write(filepath.Join(tmp, manifestFile), m.Encode(), 0o600); err != nil {
 		return err
 	}
 	if err := os.Rename(tmp, s.contentDir(m.digest, false)); err != nil {
 		return err
 	}
-	return syncDir(filepath.Join(s.dir, partialDir))
+	return atomicfile.SyncDir(filepath.Join(s.dir, partialDir))
 }
 
 // createContentFiles creates the missing data files of m in dir and calls resize on each new file.
@@ -250,9 +252,9 @@ func (c *Content) syncProgress(wait bool) error {
 		return c.markComplete()
 	}
 	dir := c.store.contentDir(c.object.digest, false)
-	err := syncDir(dir) // the bitmap can include files that were just linked from other content
+	err := atomicfile.SyncDir(dir) // the bitmap can include files that were just linked from other content
 	if err == nil {
-		err = WriteSynced(filepath.Join(dir, bitmapFile), have.encode())
+		err = atomicfile.Write(filepath.Join(dir, bitmapFile), have.encode(), 0o600)
 	}
 	if err != nil {
 		c.mu.Lock()
@@ -304,7 +306,7 @@ func (c *Content) markComplete() error {
 	}
 	d := c.object.digest
 	from, to := c.store.contentDir(d, false), c.store.contentDir(d, true)
-	if err := syncDir(from); err != nil {
+	if err := atomicfile.SyncDir(from); err != nil {
 		return err
 	}
 	if err := c.store.renameContentDir(c.object, from, to, true); err != nil {
@@ -357,7 +359,7 @@ func (s *Store) renameContentDir(o *contentRecord, from, to string, complete boo
 	if err != nil {
 		return err
 	}
-	return errors.Join(syncDir(filepath.Join(s.dir, objectsDir)), syncDir(filepath.Join(s.dir, partialDir)))
+	return errors.Join(atomicfile.SyncDir(filepath.Join(s.dir, objectsDir)), atomicfile.SyncDir(filepath.Join(s.dir, partialDir)))
 }
 
 // handleCorruption marks the chunks r of a corrupt file as missing. All chunks of the file are
@@ -385,7 +387,7 @@ func (c *Content) persistMissingChunks(r Range) error {
 	have := slices.Clone(c.present)
 	c.mu.Unlock()
 	d := c.object.digest
-	err := WriteSynced(filepath.Join(c.store.contentDir(d, was), bitmapFile), have.encode())
+	err := atomicfile.Write(filepath.Join(c.store.contentDir(d, was), bitmapFile), have.encode(), 0o600)
 	if !was {
 		return err
 	}

@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"llmos/proto/util/atomicfile"
 )
 
 // This file gives the files of an unused version of a series to the next version. An overwrite reuses the
@@ -34,7 +36,7 @@ func (s *Store) recycleFiles(series string, m *Manifest, needsSpace func(file in
 			continue
 		}
 		// A power cut must not bring the evicted content back with the bytes of the new version.
-		if err := syncDir(filepath.Join(s.dir, objectsDir)); err != nil {
+		if err := atomicfile.SyncDir(filepath.Join(s.dir, objectsDir)); err != nil {
 			return recycledFiles{dir: dir}, err
 		}
 		// A task could link a file until the content was detached, so only this second result is final.

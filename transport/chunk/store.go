@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 )
 
 // Directory and file names in a store.
@@ -82,7 +82,7 @@ func OpenStore(dir string, limits Limits) (*Store, error) {
 		return nil, fmt.Errorf("open the content store: %w", err)
 	}
 	for _, name := range []string{objectsDir, partialDir} {
-		if err := transport.MkdirAllSynced(filepath.Join(dir, name), 0o700); err != nil {
+		if err := atomicfile.MkdirAllSynced(filepath.Join(dir, name), 0o700); err != nil {
 			return nil, fmt.Errorf("open the content store: %w", err)
 		}
 		if err := s.loadObjects(name); err != nil {
@@ -248,27 +248,6 @@ func (s *Store) Usage() (u Usage) {
 		}
 	}
 	return u
-}
-
-// WriteSynced replaces the file at path atomically and durably. After a crash, the file holds
-// either the old or the new data.
-func WriteSynced(path string, data []byte) error {
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
 }
 
 func removeAll(path string) error {

@@ -51,11 +51,3 @@ func allocatedBytes(info fs.FileInfo) int64 {
 	}
 	return info.Size()
 }
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}

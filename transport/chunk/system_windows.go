@@ -64,6 +64,3 @@ func (s *Store) diskSpace() (free, all int64) {
 }
 
 func allocatedBytes(info fs.FileInfo) int64 { return info.Size() }
-
-// syncDir does nothing, because Windows cannot flush a directory.
-func syncDir(string) error { return nil }

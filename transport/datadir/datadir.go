@@ -20,7 +20,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 )
 
 // Names of the entries in a member's data directory.
@@ -53,10 +53,10 @@ type Dir struct {
 // Open locks the data directory at path, creating the directory with the given mode if necessary.
 // Missing parents get parentMode.
 func Open(path string, mode fs.FileMode) (*Dir, error) {
-	if err := transport.MkdirAllSynced(filepath.Dir(filepath.Clean(path)), parentMode); err != nil {
+	if err := atomicfile.MkdirAllSynced(filepath.Dir(filepath.Clean(path)), parentMode); err != nil {
 		return nil, UnusableError(path, err)
 	}
-	if err := transport.MkdirAllSynced(path, mode); err != nil {
+	if err := atomicfile.MkdirAllSynced(path, mode); err != nil {
 		return nil, UnusableError(path, err)
 	}
 	path, err := filepath.Abs(path)
@@ -122,7 +122,7 @@ func (d *Dir) Path(names ...string) string {
 
 // WriteFile atomically replaces the named file with mode 0600.
 func (d *Dir) WriteFile(name string, data []byte) error {
-	if err := transport.WriteFileAtomic(d.Path(name), data, 0o600); err != nil {
+	if err := atomicfile.Write(d.Path(name), data, 0o600); err != nil {
 		return UnusableError(d.path, err)
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport"
 )
 
@@ -62,7 +63,7 @@ func (c *ClientConfig) Write(dir string) error {
 	if err != nil {
 		return err
 	}
-	return transport.WriteFileAtomic(filepath.Join(dir, clientConfigFile), append(raw, '\n'), 0o600)
+	return atomicfile.Write(filepath.Join(dir, clientConfigFile), append(raw, '\n'), 0o600)
 }
 
 // Load reads the configuration and credentials from a client directory.

@@ -12,7 +12,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 )
 
 // This file manages the named logins (contexts) of a client directory:
@@ -200,7 +200,7 @@ func numbered(name string, n int) string {
 func (cs *Contexts) Use(dir string) error {
 	path := filepath.Join(cs.Root, currentContextFile)
 	if dir != cs.Root {
-		return transport.WriteFileAtomic(path, []byte(filepath.Base(dir)+"\n"), 0o600)
+		return atomicfile.Write(path, []byte(filepath.Base(dir)+"\n"), 0o600)
 	}
 	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -260,7 +260,7 @@ func (c contextSettings) write(dir string) error {
 	if err != nil {
 		return err
 	}
-	return transport.WriteFileAtomic(filepath.Join(dir, contextNameFile), append(raw, '\n'), 0o600)
+	return atomicfile.Write(filepath.Join(dir, contextNameFile), append(raw, '\n'), 0o600)
 }
 
 // CheckContextName returns an error unless name is a valid name for a context.

@@ -14,7 +14,7 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
+	"llmos/proto/util/atomicfile"
 	"llmos/transport/datadir"
 )
 
@@ -42,7 +42,7 @@ func (c *cluster) submitNewJobFiles(ctx context.Context) error {
 				return err
 			}
 			text, _ := json.MarshalIndent(submitted, "", "  ") // a map of strings always encodes
-			if err := transport.WriteFileAtomic(record, text, 0o600); err != nil {
+			if err := atomicfile.Write(record, text, 0o600); err != nil {
 				return err
 			}
 			c.cli.Eprintf("submitted %s as job %s\n", file, submitted[path])

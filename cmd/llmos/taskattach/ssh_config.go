@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"llmos/proto/util/atomicfile"
 )
 
 // SSHConfigFileName is the name of the file in ~/.ssh that holds the llmos host entry.
@@ -29,8 +31,6 @@ func InstallSSHConfig(dir, text string) (file string, err error) {
 	if err != nil && !errors.Is(err, os.ErrNotExist) || strings.Contains("\n"+strings.ReplaceAll(string(before), "\r\n", "\n"), "\n"+line) {
 		return file, err
 	}
-	if err := os.WriteFile(config+".new", append([]byte(line), before...), 0o600); err != nil { // prepend, or the Include would be part of a Host block
-		return file, err
-	}
-	return file, os.Rename(config+".new", config)
+	// The line comes first, or the Include would be part of a Host block.
+	return file, atomicfile.Write(config, append([]byte(line), before...), 0o600)
 }

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"llmos/proto/util/atomicfile"
 	"llmos/server/gateway/openai"
-	"llmos/transport"
 )
 
 // The storage directory contains storeIDFile and these files:
@@ -33,7 +33,7 @@ func (s *Server) loadRecords() error {
 	storeID, err := os.ReadFile(s.path(storeIDFile))
 	if errors.Is(err, os.ErrNotExist) {
 		storeID = []byte(newStoreID())
-		err = transport.WriteFileAtomic(s.path(storeIDFile), storeID, 0o600)
+		err = atomicfile.Write(s.path(storeIDFile), storeID, 0o600)
 	}
 	if err != nil {
 		return err
@@ -84,7 +84,7 @@ func (s *Server) saveRecord(id string, r *objectRecord) error {
 	if err != nil {
 		return err
 	}
-	return transport.WriteFileAtomic(s.path(id+recordSuffix), b, 0o600)
+	return atomicfile.Write(s.path(id+recordSuffix), b, 0o600)
 }
 
 // removeRecord deletes a record and its data files. s.mu must be held.

@@ -10,10 +10,10 @@ import (
 	"slices"
 	"time"
 
+	"llmos/proto/util/atomicfile"
 	"llmos/server/archive"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
-	"llmos/transport"
 )
 
 // This file injects power cuts and bit flips.
@@ -73,7 +73,7 @@ func (in *injector) flipBitInJournal(p *rig.Process) (func() error, error) {
 			in.addViolation("%s did not reject a damaged journal (exited: %t, code %d), want a nonzero exit and an unchanged journal; log: %s", p.Name, exited, code, p.LogTail())
 		}
 		p.Kill()
-		return errors.Join(transport.WriteFileAtomic(path, intact, 0o600), p.Start())
+		return errors.Join(atomicfile.Write(path, intact, 0o600), p.Start())
 	}, nil
 }
 

@@ -15,8 +15,8 @@ import (
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/atomicfile"
 	"llmos/proto/util/textfile/open"
-	"llmos/transport"
 )
 
 // This file locates the settings file of a server or an agent, and saves the flags of the first
@@ -130,7 +130,7 @@ func (f *SettingsFile) PersistFlags(save bool, log *slog.Logger) {
 	}
 	text, err := daemonconfig.MarshalFile(savedSettingsHeader, daemonconfig.MergeEntries(f.entries, given))
 	if err == nil {
-		err = transport.WriteFileAtomic(f.savedPath, text, 0o600)
+		err = atomicfile.Write(f.savedPath, text, 0o600)
 	}
 	if err != nil {
 		log.Warn("failed to save flags to the settings file", "settings", f.savedPath, "error", err)

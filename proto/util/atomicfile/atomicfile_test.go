@@ -1,4 +1,4 @@
-package transport
+package atomicfile
 
 import (
 	"errors"
@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -13,14 +14,14 @@ import (
 	"llmos/test/harness/synctrace"
 )
 
-func TestWriteFileAtomicSyncsBeforeAndAfterRename(t *testing.T) {
+func TestWriteSyncsBeforeAndAfterRename(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(path, []byte("old"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	write := func() error { return WriteFileAtomic(path, []byte("new"), 0o600) }
+	write := func() error { return Write(path, []byte("new"), 0o600) }
 	if err := synctrace.Run(t, write, func(string) unix.Errno { return unix.EIO }); !errors.Is(err, unix.EIO) {
-		t.Errorf("WriteFileAtomic() with a failing sync returned %v, want EIO", err)
+		t.Errorf("Write() with a failing sync returned %v, want EIO", err)
 	}
 	var syncs []string
 	err := synctrace.Run(t, write, func(synced string) unix.Errno {
@@ -31,7 +32,7 @@ func TestWriteFileAtomicSyncsBeforeAndAfterRename(t *testing.T) {
 	})
 	want := []string{`synced "new" while the file held "old"`, `synced "" while the file held "new"`}
 	if syncs = slices.Compact(syncs); err != nil || !slices.Equal(syncs, want) {
-		t.Errorf("WriteFileAtomic() made the syncs %q with error %v, want %q", syncs, err, want)
+		t.Errorf("Write() made the syncs %q with error %v, want %q", syncs, err, want)
 	}
 }
 
@@ -44,5 +45,20 @@ func TestCreatingDirectoriesSyncsEachParent(t *testing.T) {
 	})
 	if syncs = slices.Compact(syncs); err != nil || !slices.Equal(syncs, []string{"a", filepath.Base(root)}) {
 		t.Errorf("MkdirAllSynced() synced %q with error %v, want the parent of each new directory", syncs, err)
+	}
+}
+
+func TestWriteUnsyncedSetsModeAndAcceptsLongestName(t *testing.T) {
+	path := filepath.Join(t.TempDir(), strings.Repeat("n", 255))
+	write := func() error { return WriteUnsynced(path, []byte("new"), 0o644) }
+	if err := synctrace.Run(t, write, func(string) unix.Errno { return unix.EIO }); err != nil {
+		t.Fatalf("WriteUnsynced() with a failing sync returned %v, want no error", err)
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info.Mode() != 0o644 || info.Size() != 3 {
+		t.Errorf("WriteUnsynced() wrote %d bytes with mode %v, want 3 bytes with mode 0644", info.Size(), info.Mode())
 	}
 }
