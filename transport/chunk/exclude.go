@@ -11,6 +11,10 @@ import (
 // NewExcludeFilter returns a function that reports whether patterns exclude a path. The patterns
 // use .gitignore syntax: the last matching pattern wins, and a leading "!" includes a path again.
 // The function is nil if there are no patterns.
+//
+// The matcher in cmd/llmos/project follows git exactly, and cannot replace this one. Here, ? matches
+// a character instead of a byte, a leading # starts no comment, and !dir/ includes the files in dir.
+// Released commands with --exclude depend on those rules.
 func NewExcludeFilter(patterns []string) (skip func(path string, dir bool) bool, err error) {
 	if len(patterns) == 0 {
 		return nil, nil

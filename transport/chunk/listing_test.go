@@ -116,3 +116,22 @@ func TestExcludeFilterUsesGitignorePatterns(t *testing.T) {
 		}
 	}
 }
+
+func TestExcludeFilterKeepsReleasedDifferencesFromGit(t *testing.T) {
+	for _, c := range []struct {
+		patterns, path string
+		want           bool
+	}{
+		{"caf?", "café", true},
+		{"#*#", "#draft#", true},
+		{"* !src/", "src/main.py", false},
+	} {
+		skip, err := NewExcludeFilter(strings.Fields(c.patterns))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := skip(c.path, false); got != c.want {
+			t.Errorf("the patterns %q exclude %q = %t, want %t", c.patterns, c.path, got, c.want)
+		}
+	}
+}
