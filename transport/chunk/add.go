@@ -159,7 +159,7 @@ func (a *addOperation) reserveSpace() (err error) {
 	}
 	s.spaceMu.Lock()
 	defer s.spaceMu.Unlock()
-	s.evictStalePartials()
+	s.evictExpired()
 	if err := s.evictUntilFits(size, need); err != nil {
 		return err
 	}

@@ -20,7 +20,7 @@ const (
 // ensureSpace evicts content until size more bytes fit within the store's limit and disk more bytes
 // fit on the disk. The caller must hold s.spaceMu until the space is allocated.
 func (s *Store) ensureSpace(size, disk int64) error {
-	s.evictStalePartials()
+	s.evictExpired()
 	return s.evictUntilFits(size, disk)
 }
 
@@ -29,7 +29,7 @@ func (s *Store) ensureSpace(size, disk int64) error {
 func (s *Store) EvictIfDiskLow() {
 	s.spaceMu.Lock()
 	defer s.spaceMu.Unlock()
-	s.evictStalePartials()
+	s.evictExpired()
 	s.RemoveUnusedCopies()
 	for {
 		free, all := s.diskSpace()
@@ -117,9 +117,9 @@ func (s *Store) oldestIdleLocked(match func(*contentRecord) bool) (oldest *conte
 	return oldest
 }
 
-// evictStalePartials removes incomplete content that has been unused for partialRetention, and the
+// evictExpired removes incomplete content that has been unused for partialRetention, and the
 // retired versions that no update has reused.
-func (s *Store) evictStalePartials() {
+func (s *Store) evictExpired() {
 	s.evictMatching(func(o *contentRecord) bool {
 		if !o.retiredAt.IsZero() {
 			return time.Since(o.retiredAt) > retiredRetention
