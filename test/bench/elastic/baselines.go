@@ -79,7 +79,7 @@ func (f *fifo) decide(_ int, active []*job) [][]int {
 // queue.
 const tiresiasThresholdGPUs = 57_600
 
-// tiresias implements least attained service with two queues (POLLUX.md 7).
+// tiresias implements least attained service with two queues.
 type tiresias struct {
 	fixedBatch
 	queues   [2][]*job

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// Time constants of the simulation (POLLUX.md 3).
+// Time constants of the simulation.
 const (
 	tickS    = 60      // time step and scheduling interval, in seconds
 	rescaleS = 30      // seconds without progress after each new placement
@@ -143,7 +143,7 @@ func runLengths(nodes []int) []int {
 	return out
 }
 
-// advance runs a placed job for s seconds, starting at now (POLLUX.md 5).
+// advance runs a placed job for s seconds, starting at now.
 func (j *job) advance(now, s int) {
 	all := s
 	d := min(j.rescale, s)

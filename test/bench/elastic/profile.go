@@ -8,7 +8,7 @@ import (
 	"slices"
 )
 
-// Limits of the measured placements (POLLUX.md 1 and 4.2).
+// Limits of the measured placements.
 const (
 	maxExactNodes = 4  // every placement on up to this many nodes was measured individually
 	nodeGPUs      = 4  // GPUs per node
@@ -249,7 +249,7 @@ type split struct{ local, accumulate int }
 
 func (s split) batch(gpus int) int { return gpus * s.local * (s.accumulate + 1) }
 
-// splitBatch returns the split of a fixed total batch size over gpus (POLLUX.md 4.1).
+// splitBatch returns the split of a fixed total batch size over gpus.
 func (a *application) splitBatch(total, gpus int) split {
 	const slack = 1e-8
 	ceil := func(x float64) int { return int(math.Ceil(x - slack)) }

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// checkVectors compares the simulator with values from a reimplementation of the Pollux artifact
-// (POLLUX.md 9). It checks splits, step times, gradients, progress, and the exact duration of
+// checkVectors compares the simulator with values from a reimplementation of the Pollux artifact.
+// It checks splits, step times, gradients, progress, and the exact duration of
 // isolated runs.
 func checkVectors(apps map[string]*application) error {
 	if err := checkSplits(apps); err != nil {

@@ -24,7 +24,7 @@ var published = map[string]map[string]float64{
 	"multigpu50":  {"random": 81.28, "dotprod": 94.73, "clustering": 95.69, "packing": 96.06, "bestfit": 95.62, "fgd": 97.09},
 }
 
-// prototype holds the mean results of the prototype of the llmos policy (PACKING.md), which are the
+// prototype holds the mean results of the prototype of the llmos policy, which are the
 // target for llmos.
 var prototype = map[string]float64{"default": 96.21, "cpu100": 96.22, "gpushare40": 94.81, "gpushare100": 88.21,
 	"gpuspec33": 94.98, "multigpu20": 96.68}
