@@ -31,7 +31,7 @@ var wantAnswerWords = []string{"Tokyo", "Paris"}
 func TestRealModelAnswersOpenAIClients(t *testing.T) {
 	requireEngines(t)
 	s := startCluster(t)
-	s.mustRunCLI(strings.Fields(s.documentedCommand("bin/llmos serve"))[1:]...)
+	s.mustRunCLI(strings.Fields(s.documentedCommand("llmos serve"))[1:]...)
 	v := s.WaitForJob("smollm2", "ready replicas", hasReadyReplicas(2))
 	t.Logf("%s serves %s", v.GetJob().GetId(), v.GetJob().GetSpec().GetService())
 
@@ -66,10 +66,11 @@ func TestRealModelAnswersOpenAIClients(t *testing.T) {
 	t.Logf("%q; similarity of related texts: %.2f, of unrelated texts: %.2f", byPython.Answers, byPython.Alike, byPython.Unlike)
 }
 
-// documentedCommand returns the command in the README that starts with begin.
+// documentedCommand returns the command in the serving guide that starts with begin.
 func (s *servingCluster) documentedCommand(begin string) string {
 	s.T.Helper()
-	src, err := os.ReadFile(filepath.Join(s.root, "README.md"))
+	const page = "docs/serving/deploy.md"
+	src, err := os.ReadFile(filepath.Join(s.root, page))
 	if err != nil {
 		s.T.Fatal(err)
 	}
@@ -78,7 +79,7 @@ func (s *servingCluster) documentedCommand(begin string) string {
 			return line
 		}
 	}
-	s.T.Fatalf("README.md has no smollm2 command that begins with %q, want one", begin)
+	s.T.Fatalf("%s has no smollm2 command that begins with %q, want one", page, begin)
 	return ""
 }
 
