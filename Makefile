@@ -212,7 +212,7 @@ copies: programs ## test servers with copied or rolled-back data directories: RU
 	go test -count=1 -timeout 20m ./server/raftrecovery -rejoin.runs=10000 -rejoin.seed=0
 
 mutants: ## apply known faults with go test -overlay and fail unless the unit tests detect each fault; needs root (ONLY=NAME)
-	@RAPID_SEED=$(SEED) go run ./test/faults/mutants -only "$(ONLY)"
+	@GOGC=400 RAPID_SEED=$(SEED) go run ./test/faults/mutants -only "$(ONLY)"
 
 bench: ## run the Go benchmarks of every package
 	go test -run '^$$' -bench . -benchmem ./...

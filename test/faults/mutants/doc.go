@@ -15,6 +15,6 @@
 // The command compiles the test with `go test -overlay`, so the source tree does not change. A
 // mutant is caught if the test passes without the mutation and fails with the mutation. A compile
 // error or a skipped test does not count. A hang counts only if the mutant has a header such as
-// "hang: 10s", which sets the test's timeout. With a header such as "search: 2m", a simulation must
-// find the mutant from random seeds within that time.
+// "hang: 10s", which sets the test's timeout. With a header such as "seeds: 100", a simulation must
+// find the mutant within that many seeds.
 package main

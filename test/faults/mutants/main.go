@@ -33,9 +33,10 @@ func checkMutants(only string) error {
 		return fmt.Errorf("no mutant name contains %q; the names are the file names in %s", only, mutantDir)
 	}
 	caught := 0
+	passing := map[string]bool{}
 	for _, m := range all {
 		start := time.Now()
-		if err := m.check(root); err != nil {
+		if err := m.check(root, passing); err != nil {
 			fmt.Printf("NOT CAUGHT  %s  %s %s\n%s\n%v\n", m.name, m.pkg, m.test, m.fault, err)
 			continue
 		}

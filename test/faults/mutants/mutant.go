@@ -18,7 +18,7 @@ type mutant struct {
 	file             string // relative to the repository root
 	oldText, newText string
 	pkg, test        string
-	search           string        // how long a simulation tries random seeds; empty for other tests
+	seeds            string        // number of seeds that a simulation may try; empty for other tests
 	hang             time.Duration // timeout of a test that detects the fault by hanging; otherwise 0
 }
 
@@ -50,7 +50,7 @@ func parseMutant(name, text string) (m mutant, err error) {
 		return m, errors.New(`the file needs a line "-- old --" and then a line "-- new --"`)
 	}
 	m = mutant{name: name, oldText: oldText, newText: strings.TrimSuffix(newText, "\n")}
-	fields := map[string]*string{"fault": &m.fault, "file": &m.file, "package": &m.pkg, "test": &m.test, "search": &m.search}
+	fields := map[string]*string{"fault": &m.fault, "file": &m.file, "package": &m.pkg, "test": &m.test, "seeds": &m.seeds}
 	for line := range strings.SplitSeq(header, "\n") {
 		switch key, value, _ := strings.Cut(line, ": "); {
 		case fields[key] != nil:

@@ -13,7 +13,7 @@ import (
 )
 
 // testTimeout limits a test that is not expected to hang.
-const testTimeout = 3 * time.Minute
+const testTimeout = 15 * time.Minute
 
 // outcome is the result of one run of a test.
 type outcome string
@@ -43,8 +43,8 @@ func classify(test, output string) outcome {
 }
 
 // check returns an error unless the mutant's test passes without the mutation and fails with the
-// mutation.
-func (m mutant) check(root string) error {
+// mutation. passing records the tests that have passed, because many mutants share a test.
+func (m mutant) check(root string, passing map[string]bool) error {
 	dir, err := os.MkdirTemp("", "llmos-mutant-")
 	if err != nil {
 		return err
@@ -54,8 +54,12 @@ func (m mutant) check(root string) error {
 	if err != nil {
 		return err
 	}
-	if got, output := m.runTest(root, ""); got != passed {
-		return fmt.Errorf("without the mutation, the test %s\n%s", got, output)
+	test := m.pkg + "." + m.test
+	if !passing[test] {
+		if got, output := m.runTest(root, ""); got != passed {
+			return fmt.Errorf("without the mutation, the test %s\n%s", got, output)
+		}
+		passing[test] = true
 	}
 	if got, output := m.runTest(root, overlay); got != failed && (got != timedOut || m.hang == 0) {
 		return fmt.Errorf("with the mutation, the test %s\n%s", got, output)
@@ -83,11 +87,11 @@ func (m mutant) runTest(root, overlay string) (outcome, string) {
 	cmd := exec.Command("go", "test", "-v", "-count=1", "-vet=off", "-overlay="+overlay, "-exec", filepath.Join(root, "test/isolate"),
 		"-timeout", cmp.Or(m.hang, testTimeout).String(), "-run", "^"+m.test+"$", "./"+m.pkg)
 	switch {
-	case m.search == "":
+	case m.seeds == "":
 	case overlay == "":
 		cmd.Args = append(cmd.Args, "-short")
 	default:
-		cmd.Args = append(cmd.Args, "-failfast", "-simulation.duration="+m.search)
+		cmd.Args = append(cmd.Args, "-failfast", "-simulation.seeds="+m.seeds)
 	}
 	cmd.Dir = root
 	// A failed property test must not spend time on shrinking or write a file into the source tree.

@@ -22,6 +22,7 @@ import (
 
 var (
 	onlySeed       = flag.Int64("simulation.seed", -1, "run only this seed, and print its trace")
+	seedCount      = flag.Int64("simulation.seeds", 0, "run this many seeds, starting at 0")
 	randomDuration = flag.Duration("simulation.duration", 0, "run random seeds for this long")
 )
 
@@ -58,6 +59,8 @@ func (s Suite) RunSeeds(t *testing.T) map[string]int {
 	case *randomDuration > 0:
 		first = rand.Int64N(1e9)
 		continues = func(int64) bool { return time.Since(start) < *randomDuration }
+	case *seedCount > 0:
+		continues = func(seed int64) bool { return seed < *seedCount }
 	case testing.Short():
 		continues = func(seed int64) bool { return seed < shortSeeds }
 	}
