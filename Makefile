@@ -36,6 +36,9 @@ $(CONSOLE)/dist/index.html: $(wildcard $(CONSOLE)/src/*) $(CONSOLE)/package-lock
 # With up to four cores, one process per core keeps all cores busy, and more threads only add overhead.
 FEW_CORES  := $(filter 2 3 4,$(shell nproc 2>/dev/null))
 FAST_BUILD := GOGC=400 GOMEMLIMIT=1GiB $(if $(FEW_CORES),GOMAXPROCS=1 GOFLAGS="$$GOFLAGS -p=$(FEW_CORES)")
+# UNDO_FAST_BUILD runs a command with the caller's own settings of the Go runtime.
+GO_RUNTIME      := GOGC GOMEMLIMIT GOMAXPROCS
+UNDO_FAST_BUILD := env $(addprefix -u ,$(GO_RUNTIME)) $(foreach name,$(GO_RUNTIME),$(if $($(name)),$(name)=$($(name))))
 
 build: $(CONSOLE)/dist/index.html ## build bin/llmos and the example jobs' programs
 	@echo "Building the task shim"
@@ -56,7 +59,7 @@ $(ZIG)/ziglang/zig:
 
 release: $(ZIG)/ziglang/zig $(CONSOLE)/dist/index.html ## build x86-64 and arm64 binaries for glibc 2.17 and later into bin/release (ARCHES=amd64 for one architecture)
 	@test -e $(CONSOLE)/dist/index.html || { echo "a release includes the web console; install npm to build it"; exit 1; }
-	@set -e; for arch in $(ARCHES); do ZIG=$< deploy/packages/release $$arch $(BIN)/release/linux-$$arch; done
+	@set -e; for arch in $(ARCHES); do $(FAST_BUILD) ZIG=$< deploy/packages/release $$arch $(BIN)/release/linux-$$arch; done
 
 image-tools:
 	@set -e; for arch in $(IMAGES); do deploy/packages/image $$arch --check; done
@@ -100,7 +103,7 @@ $(LLMOS_TEST_UV)/bin/uv:
 # Targets whose tests download packages must not use GO_TEST. `make test-all` and `make check` run vet.
 # TEST_WRAPPER is an optional command that runs each test binary inside those namespaces.
 GO_TEST = MAKEFLAGS= LLMOS_TEST_BIN=$(CURDIR)/$(BIN) RAPID_SEED=$(SEED) \
-  go test -count=1 -timeout 25m -vet=off -exec '$(CURDIR)/test/isolate $(TEST_WRAPPER)'
+  $(FAST_BUILD) go test -count=1 -timeout 25m -vet=off -exec '$(UNDO_FAST_BUILD) $(CURDIR)/test/isolate $(TEST_WRAPPER)'
 
 # A test that takes more than a few seconds skips itself when testing.Short() is true.
 # test/e2e is listed first so that it starts first: it is the longest package.
@@ -117,7 +120,7 @@ MOSTLY_IDLE := $(addprefix llmos/test/,cluster faults/copies e2e/notify e2e/serv
 TEST_GROUPS := --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-mostly-idle
 
 test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv ## run vet and all tests, including the slow tests and a short chaos run
-	go vet ./...
+	$(FAST_BUILD) go vet ./...
 	@$(MAKE) $(TEST_GROUPS)
 
 # Other CI steps run every test of these packages. `make check` runs llmos/test, and `make e2e-frameworks` runs llmos/agent/sdk.
@@ -160,12 +163,15 @@ check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, st
 	$(RUFF)/bin/ruff check --no-cache
 	$(CONSOLE)/build --check
 	test/lint/run $(MYPY)
-	$(FAST_BUILD) go vet ./...
-	GOGC=400 GOMEMLIMIT=3GiB go tool staticcheck ./...
-	test/lint/golangci $(CACHE)
+	@$(MAKE) --no-print-directory lint-go
 	@test -z "$$(gofmt -l $$(git ls-files '*.go' | grep -v '\.pb\.go$$'))" || { echo "not formatted:"; gofmt -l .; exit 1; }
 	go test -count=1 -vet=off ./test/crossbuild
 	go test -count=1 -vet=off ./test
+
+lint-go:
+	$(FAST_BUILD) go vet ./...
+	GOGC=400 GOMEMLIMIT=3GiB go tool staticcheck ./...
+	GOGC=400 GOMEMLIMIT=3GiB test/lint/golangci $(CACHE)
 
 # These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
 BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/faults/chaos %/test/e2e/tenants %/test/crossbuild %/test/gpu %/test/e2e/laptop %/test/e2e/sbatch %/test/e2e/pools %/test/e2e/checkpoints
@@ -179,9 +185,15 @@ SEQUENTIAL += llmos/test/bench/week/cluster
 # These packages check the sources and the manual.
 STATIC_CHECKS := llmos/test llmos/test/manual llmos/test/manual/reference
 
+RACE_PACKAGES = $(filter-out $(BLACK_BOX) $(SEQUENTIAL) $(STATIC_CHECKS),$(PACKAGES))
+
 # atexit_sleep_ms=0 removes the race detector's one-second sleep at process exit, which slows tests that start many processes.
 race: programs ## run the tests under the race detector (SHORT=1 for only the fast tests)
-	@GORACE=atexit_sleep_ms=0 $(GO_TEST) -race $(if $(SHORT),-short) -p 3 $(filter-out $(BLACK_BOX) $(SEQUENTIAL) $(STATIC_CHECKS),$(PACKAGES))
+	@GORACE=atexit_sleep_ms=0 $(GO_TEST) -race $(if $(SHORT),-short) -p 3 $(RACE_PACKAGES)
+
+# compile-race fills the build cache for `make race`.
+compile-race:
+	@$(FAST_BUILD) go list -race -test -export $(RACE_PACKAGES) >/dev/null
 
 fuzz: ## run every fuzz target for FUZZTIME each
 	@set -e; for file in $$(git grep -l '^func Fuzz' -- '*_test.go'); do \
@@ -265,4 +277,4 @@ clean: ## remove bin/
 	rm -rf $(BIN)
 
 # Every target with a help line is phony.
-.PHONY: help run test-notebook image-tools programs test-remaining test-e2e-1 test-e2e-2 test-others test-mostly-idle $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
+.PHONY: help run lint-go compile-race test-notebook image-tools programs test-remaining test-e2e-1 test-e2e-2 test-others test-mostly-idle $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))

@@ -120,7 +120,8 @@ func Build(ctx context.Context, tree, dir string, r BuildConfig) error {
 		"-overlay", list.Name(), "-o", dir + "/"}, r.Packages...)
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = tree
-	cmd.Env = append(cmd.Environ(), r.Env...)
+	cmd.Env = append(cmd.Environ(), "GOGC=400", "GOMEMLIMIT=1GiB") // see FAST_BUILD in the Makefile
+	cmd.Env = append(cmd.Env, r.Env...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the programs of %s: %w: %s", tree, err, out)
 	}
