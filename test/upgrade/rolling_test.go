@@ -2,9 +2,11 @@ package upgrade
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -88,13 +90,29 @@ func (r *rollingUpgrade) upgradeAllProcesses() {
 			left--
 			r.killLeader()
 		}
-		r.c.MustRun("key", "create", "--quiet", "--name", fmt.Sprintf("after-%s", p.Name))
+		r.createKey("after-" + p.Name)
 		r.submitArrayJob(p.Name)
 		if left > 0 && needsStateVersionRaise(r.base) {
 			r.checkUpgradeFinishIsRejected("upgrade") // the error names every server, or just one if the leader is upgraded
 		}
 		r.checkStateVersion(r.base.StateVersion)
 	}
+}
+
+// createKey creates an API key. An election can leave the outcome of the request unknown, and the CLI
+// does not repeat such a request. createKey then tries another name.
+func (r *rollingUpgrade) createKey(prefix string) {
+	r.t.Helper()
+	const exitUnavailable = 5
+	var err error
+	for attempt := range 3 {
+		_, err = r.c.Run(r.ctx, "key", "create", "--quiet", "--name", fmt.Sprintf("%s-%d", prefix, attempt))
+		exit, failed := errors.AsType[*exec.ExitError](err)
+		if !failed || exit.ExitCode() != exitUnavailable {
+			break
+		}
+	}
+	r.c.Must(err)
 }
 
 // restartWithBinary installs another binary for a process and restarts it, sometimes with SIGKILL.
