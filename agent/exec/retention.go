@@ -1,9 +1,12 @@
 package exec
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // WorkdirRetention is how long a finished task's working directory is kept if the task's results
@@ -19,9 +22,32 @@ const unstoredMarkerFile = "unstored"
 // ShippedFile lists the nodes that have the whole log of a finished task.
 const ShippedFile = "shipped"
 
+// writeMarker creates a marker file in the task directory dir. A full disk can prevent that.
+// writeMarker then sets the directory's sticky bit, which needs no space and counts as RetainWorkdir.
+func writeMarker(dir, name, content string) error {
+	writeErr := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600)
+	if writeErr == nil {
+		return nil
+	}
+	info, err := os.Stat(dir)
+	if err != nil {
+		return err
+	}
+	if err := os.Chmod(dir, info.Mode()|os.ModeSticky); err != nil {
+		return errors.Join(writeErr, err)
+	}
+	return nil
+}
+
+// hasFallbackMarker reports whether writeMarker has set the sticky bit of dir.
+func hasFallbackMarker(dir string) bool {
+	var st unix.Stat_t
+	return unix.Stat(dir, &st) == nil && st.Mode&unix.S_ISVTX != 0
+}
+
 // MarkUnstoredFiles records that some written files of the task in dir exist only in that directory.
 func MarkUnstoredFiles(dir string) error {
-	return os.WriteFile(filepath.Join(dir, unstoredMarkerFile), nil, 0o600)
+	return writeMarker(dir, unstoredMarkerFile, "")
 }
 
 // HasUnstoredFiles reports whether the retained task in dir had a call of RetainWorkdir or
@@ -31,19 +57,22 @@ func HasUnstoredFiles(dir string) bool {
 		return true
 	}
 	_, err := os.Stat(filepath.Join(dir, unstoredMarkerFile))
-	return err == nil
+	return err == nil || hasFallbackMarker(dir)
 }
 
 // RetainWorkdir marks the working directory of the task in dir to be kept for WorkdirRetention
 // after the task exits.
 func RetainWorkdir(dir string) error {
-	return os.WriteFile(filepath.Join(dir, retainMarkerFile), nil, 0o600)
+	return writeMarker(dir, retainMarkerFile, "")
 }
 
 // IsWorkdirRetained reports whether the working directory of the task in dir must still be kept. If
 // the exit record is unreadable, the retention period starts at the time of RetainWorkdir.
 func IsWorkdirRetained(dir string, now time.Time) bool {
 	info, err := os.Stat(filepath.Join(dir, retainMarkerFile))
+	if err != nil && hasFallbackMarker(dir) {
+		info, err = os.Stat(dir)
+	}
 	if err != nil {
 		return false
 	}
@@ -70,7 +99,7 @@ func RetainWrittenFiles(dir string, scratch bool) error {
 	if scratch {
 		mark = scratchFilesMark
 	}
-	return os.WriteFile(filepath.Join(dir, retainMarkerFile), []byte(mark), 0o600)
+	return writeMarker(dir, retainMarkerFile, mark)
 }
 
 // ReleaseScratchFiles undoes a RetainWrittenFiles for scratch files, and reports whether it did so.
