@@ -37,5 +37,8 @@ func (a *applier) adoptLoadedWeights(replica *pb.Job, reported *pb.WeightVersion
 	status.Serial = v.Serial
 	status.Next = v
 	status.Source = state.ContentIdentity(v.Number, v.Content.ManifestSha256)
-	return cmp.Or(a.acceptNextWeights(service), a.txn.PutJob(service))
+	if f := a.acceptNextWeights(service); f != nil {
+		return f
+	}
+	return a.txn.PutJob(service)
 }

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 
@@ -63,7 +62,10 @@ func (a *applier) endEvictedAttempt(attempt *pb.Attempt, text string, e *pb.Evic
 	if task.GetJobId() != attempt.JobId || task.GetEpoch() != attempt.Epoch {
 		return a.beginEndingAttempt(attempt, why)
 	}
-	return cmp.Or(a.beginEndingAttempt(attempt, why.withTask(task)), a.avoidNode(task.JobId, task.NodeId, task.Epoch))
+	if f := a.beginEndingAttempt(attempt, why.withTask(task)); f != nil {
+		return f
+	}
+	return a.avoidNode(task.JobId, task.NodeId, task.Epoch)
 }
 
 // requeueEvicted returns an evicted job to its original queue position without consuming a retry.

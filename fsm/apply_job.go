@@ -306,7 +306,13 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why 
 	a.recordInputUse(job)
 	a.recordWrittenFilesUse(job)
 	a.deleteUnusedWeights(job)
-	if f := cmp.Or(a.stopSpares(job), a.stopOwnedServices(job), a.releaseEvaluatedCheckpoint(job)); f != nil {
+	if f := a.stopSpares(job); f != nil {
+		return f
+	}
+	if f := a.stopOwnedServices(job); f != nil {
+		return f
+	}
+	if f := a.releaseEvaluatedCheckpoint(job); f != nil {
 		return f
 	}
 	switch owner := state.JobOwner(job); owner.Relation {

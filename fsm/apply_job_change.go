@@ -109,7 +109,10 @@ func (jc *jobChanger) applyToJob(job *pb.Job) *pb.Fault {
 	next := state.CopyJob(job)
 	ticket.SetSpec(next)
 	if job.Spec.Array != nil {
-		return cmp.Or(jc.putJob(job, next, nil), jc.changeArrayTasks(next))
+		if f := jc.putJob(job, next, nil); f != nil {
+			return f
+		}
+		return jc.changeArrayTasks(next)
 	}
 	return jc.putJob(job, next, jc.blocked)
 }

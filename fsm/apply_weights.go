@@ -186,15 +186,17 @@ func (a *applier) deleteUnusedWeights(service *pb.Job) {
 
 // setNextWeights replaces the next version with v, which can be nil. A replica that was draining for the
 // replaced version gets requests again.
-func (a *applier) setNextWeights(service *pb.Job, v *pb.WeightVersion) (f *pb.Fault) {
+func (a *applier) setNextWeights(service *pb.Job, v *pb.WeightVersion) *pb.Fault {
 	status := service.Serving.Weights
 	status.Next, status.Trials, status.NextRevision, status.ChangedMs = v, 0, 0, a.txn.TimeMS()
 	for _, r := range a.txn.Replicas(service.Id) {
 		if r.Replica.Weights.GetDrainIndex() > 0 && !state.IsLoadingWeights(r) && !state.HasOldWeights(service, r) {
-			f = cmp.Or(f, a.changeReplicaWeights(r, func(w *pb.ReplicaWeights) { w.DrainIndex, w.DrainMs = 0, 0 }))
+			if f := a.changeReplicaWeights(r, func(w *pb.ReplicaWeights) { w.DrainIndex, w.DrainMs = 0, 0 }); f != nil {
+				return f
+			}
 		}
 	}
-	return f
+	return nil
 }
 
 func (a *applier) acceptNextWeights(service *pb.Job) *pb.Fault {
@@ -294,7 +296,10 @@ func (a *applier) applyWeightsReport(task *pb.Task, report *pb.WeightsReport) *p
 	if f != nil {
 		return f
 	}
-	return cmp.Or(a.putWeights(service), a.refreshReplicaReadiness(replica.Id))
+	if f := a.putWeights(service); f != nil {
+		return f
+	}
+	return a.refreshReplicaReadiness(replica.Id)
 }
 
 // cancelWeightsTrial forgets the trial of a replica that is being stopped or preempted, because its exit

@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"cmp"
-
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
@@ -93,7 +91,10 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 	case a.refusesRestart(job, attempt):
 		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, why)
 	case attempt.Preempted:
-		return cmp.Or(a.requeueEvicted(job, attempt), a.stopSpares(job))
+		if f := a.requeueEvicted(job, attempt); f != nil {
+			return f
+		}
+		return a.stopSpares(job)
 	case (attempt.Lost || attempt.Blameless && a.txn.Supports(stateversion.DurableContent)) && a.hasLostResumeCheckpoint(job):
 		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, why)
 	case attempt.Lost || attempt.Blameless:

@@ -150,7 +150,10 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 	if rejection != nil {
 		text := a.addCronSkippedEvent(job, c.DueMs, rejection.Message)
 		a.notifyCronRejection(job, text)
-		return cmp.Or(a.txn.PutJob(next), a.recordRejection(job.Id, "llmos "+text))
+		if f := a.txn.PutJob(next); f != nil {
+			return f
+		}
+		return a.recordRejection(job.Id, "llmos "+text)
 	}
 	created := a.newChildJob(job, ticket, a.nextChildNumber(job), replaced)
 	created.Number = a.nextJobNumbers(1)

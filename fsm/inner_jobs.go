@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -68,7 +67,10 @@ func (a *applier) passInputsToServices(owner *pb.Job) *pb.Fault {
 		if service.Serving.Previous != nil { // the revisions of an owned service differ only in their weights
 			service.Serving.Previous = service.Spec
 		}
-		if f := cmp.Or(a.syncWeights(service, old.Spec), a.txn.PutJob(service)); f != nil {
+		if f := a.syncWeights(service, old.Spec); f != nil {
+			return f
+		}
+		if f := a.txn.PutJob(service); f != nil {
 			return f
 		}
 		for _, replica := range a.txn.Replicas(service.Id) {
@@ -84,7 +86,7 @@ func (a *applier) passInputsToServices(owner *pb.Job) *pb.Fault {
 
 // passPriorityToInnerJobs copies the admitted priority of a job to the job's services and their
 // replicas, and to the evaluations that had the job's old priority.
-func (a *applier) passPriorityToInnerJobs(owner *pb.Job, oldPriority int32) (f *pb.Fault) {
+func (a *applier) passPriorityToInnerJobs(owner *pb.Job, oldPriority int32) *pb.Fault {
 	var jobs []*pb.Job
 	for _, service := range a.unfinishedServices(owner) {
 		jobs = append(jobs, a.txn.Replicas(service.Id)...)
@@ -108,8 +110,10 @@ func (a *applier) passPriorityToInnerJobs(owner *pb.Job, oldPriority int32) (f *
 				next.Serving = state.CopyServiceStatus(job.Serving)
 				next.Serving.Previous = next.Spec
 			}
-			f = cmp.Or(f, a.txn.PutJob(next))
+			if f := a.txn.PutJob(next); f != nil {
+				return f
+			}
 		}
 	}
-	return f
+	return nil
 }

@@ -86,11 +86,13 @@ func (a *applier) unfinishedServices(owner *pb.Job) []*pb.Job {
 }
 
 // stopOwnedServices stops the services of a finished job.
-func (a *applier) stopOwnedServices(owner *pb.Job) (f *pb.Fault) {
+func (a *applier) stopOwnedServices(owner *pb.Job) *pb.Fault {
 	for _, service := range a.unfinishedServices(owner) {
-		f = cmp.Or(f, a.requestStop(service, newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, "job "+owner.Id+" has finished")))
+		if f := a.requestStop(service, newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, "job "+owner.Id+" has finished")); f != nil {
+			return f
+		}
 	}
-	return f
+	return nil
 }
 
 // placeRun places a gang and the replicas that must start with it, and installs the API key of the

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"slices"
 
 	"llmos/fsm/state"
@@ -98,7 +97,10 @@ func (a *applier) expireClaims(c *pb.LapseClaims) *pb.Fault {
 		if job.GetClaim() == nil || job.Claim.UntilMs > a.txn.TimeMS() {
 			continue
 		}
-		if f := cmp.Or(a.putClaim(job, nil), a.stopSpares(job)); f != nil {
+		if f := a.putClaim(job, nil); f != nil {
+			return f
+		}
+		if f := a.stopSpares(job); f != nil {
 			return f
 		}
 		a.addEvent("job.claim_lapsed", id, "", "", "the capacity reserved for %s was released", formatTaskCount(len(job.Claim.Slots)))

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"slices"
 
 	"llmos/fsm/admission"
@@ -52,7 +51,7 @@ func (a *applier) createMissingSpares(gang *pb.Job) *pb.Fault {
 // promoteSpares assigns the resources of running spares to the lost ranks of a requeued gang. If
 // ranks are still missing afterwards, the remaining spares are stopped, because they occupy
 // capacity that the gang needs.
-func (a *applier) promoteSpares(gang *pb.Job, ended *pb.Attempt) (f *pb.Fault) {
+func (a *applier) promoteSpares(gang *pb.Job, ended *pb.Attempt) *pb.Fault {
 	if gang.Claim.GetKind() != pb.ClaimKind_CLAIM_KIND_REPAIR || gang.RetryMs > 0 || gang.Standby == nil {
 		return a.stopSpares(gang)
 	}
@@ -71,22 +70,29 @@ func (a *applier) promoteSpares(gang *pb.Job, ended *pb.Attempt) (f *pb.Fault) {
 			gang.Claim = claim
 			gang.RetryMs = a.txn.TimeMS() + spareHandoverTimeoutMS
 			why := newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, a.txn.Textf("the spare replaced a rank of job %s", gang.Id))
-			f = cmp.Or(f, a.txn.PutJob(gang), a.requestStop(spare, why))
+			if f := a.txn.PutJob(gang); f != nil {
+				return f
+			}
+			if f := a.requestStop(spare, why); f != nil {
+				return f
+			}
 		}
 	}
-	if f == nil && slotless > 0 {
+	if slotless > 0 {
 		return a.stopSpares(gang)
 	}
-	return f
+	return nil
 }
 
 // stopSpares stops all unfinished spares of a gang.
-func (a *applier) stopSpares(gang *pb.Job) (f *pb.Fault) {
+func (a *applier) stopSpares(gang *pb.Job) *pb.Fault {
 	for _, spare := range a.unfinishedSpares(gang) {
 		why := newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, a.txn.Textf("job %s no longer needs this spare", gang.Id))
-		f = cmp.Or(f, a.requestStop(spare, why))
+		if f := a.requestStop(spare, why); f != nil {
+			return f
+		}
 	}
-	return f
+	return nil
 }
 
 // handleSpareEnd makes a gang that waits for the resources of its promoted spares schedulable when

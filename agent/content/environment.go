@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -69,8 +68,23 @@ func (mgr *Manager) installEnvironment(ctx context.Context, a *pb.Assignment, in
 func (mgr *Manager) prepareOverlay(ctx context.Context, in *pb.AssignedInput, dir string, owner envbuild.Owner) (m exec.EnvironmentMount, err error) {
 	m = exec.EnvironmentMount{Dir: filepath.Join(dir, "upper"), Work: filepath.Join(dir, "work")}
 	d, err := checkpoint.ParseDigest(in.GetContent().GetCheckpoint().GetManifestSha256())
+	if err != nil {
+		return m, err
+	}
+	if err := os.RemoveAll(dir); err != nil {
+		return m, err
+	}
 	// The task may change the upper layer only through the overlay, so dir stays private.
-	if err = errors.Join(err, os.RemoveAll(dir), os.Mkdir(dir, 0o700), os.Mkdir(m.Work, 0o700), os.Mkdir(m.Dir, 0o755), os.Lchown(m.Dir, owner.UID, owner.GID)); err != nil {
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return m, err
+	}
+	if err := os.Mkdir(m.Work, 0o700); err != nil {
+		return m, err
+	}
+	if err := os.Mkdir(m.Dir, 0o755); err != nil {
+		return m, err
+	}
+	if err := os.Lchown(m.Dir, owner.UID, owner.GID); err != nil {
 		return m, err
 	}
 	m.Base, err = mgr.environments.acquire(ctx, fmt.Sprintf("%x-%d.%d", d[:], owner.UID, owner.GID), dir, func(root string) (copyRecord, error) {

@@ -233,7 +233,10 @@ func (s *sources) keepGeneratedFiles(packages []string, log *buildLog) error {
 		}
 		return err
 	})
-	if err == nil && size > maxGeneratedBytes {
+	if err != nil {
+		return err
+	}
+	if size > maxGeneratedBytes {
 		log.printf("tasks do not get the files that the build has added to the project, because %s exceed the limit of %s; delete temporary files in the setup script",
 			humanize.Bytes(size), humanize.Bytes(maxGeneratedBytes))
 		return nil
@@ -247,7 +250,7 @@ func (s *sources) keepGeneratedFiles(packages []string, log *buildLog) error {
 			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // removeAllWritable is like os.RemoveAll, and also removes read-only directories, such as Go's module cache.

@@ -84,14 +84,14 @@ func (r *rotatingFile) reopenAt(name string, end int64) error {
 		return err
 	}
 	f, err := os.OpenFile(name, os.O_WRONLY, 0o600)
-	if err == nil {
-		err = f.Truncate(end)
-		if err == nil {
-			err = seekTo(f, end)
-		}
-	}
 	if err != nil {
 		return err
+	}
+	if err := f.Truncate(end); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	if err := seekTo(f, end); err != nil {
+		return errors.Join(err, f.Close())
 	}
 	r.file, r.size, r.day = f, end, unixDay(info.ModTime())
 	return nil
