@@ -79,6 +79,8 @@ func startLab(t *testing.T) *lab {
 			return nil
 		})
 		l.sh(`pid=$(./host pid "$1"); for b in public private; do ip link add $b$2 type veth peer name $b netns $pid; ip link set $b$2 master $b up; done`, dir, fmt.Sprint(n))
+		// The kernel removes the interfaces of a stopped host later, so the next test could still see them.
+		t.Cleanup(func() { l.sh("ip link del public$1; ip link del private$1", fmt.Sprint(n)) })
 		key := l.on(name, `ip addr add 192.0.2.$2/24 dev public; ip addr add 10.77.0.$2/24 dev private; ip link set public up; ip link set private up
 			ip route add default dev public; useradd -m ann
 			for home in ~root ~ann; do mkdir -p $home/.ssh; echo "$3" >$home/.ssh/authorized_keys; done
