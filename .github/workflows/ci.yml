@@ -52,6 +52,12 @@ jobs:
           git config --system safe.directory '*'
           apt-get update -qq
           apt-get install -y -qq --no-install-recommends bzip2 iproute2 nftables python3-pip python3-venv
+      - name: Install the programs of the nightly suites
+        if: matrix.command != '.ci/run'
+        run: >
+          apt-get install -y -qq --no-install-recommends
+          busybox-static chromium debootstrap default-jre-headless docker.io libopenmpi-dev maven mmdebstrap
+          munge podman qemu-system-x86 runc slurm-client slurmctld slurmd wine wine64
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
