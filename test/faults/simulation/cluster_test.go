@@ -44,7 +44,8 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 		return
 	}
 	kinds := []string{"restored", "continued", "resumed-run", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
-		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task"}
+		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
+		"stop-replica"}
 	for _, fault := range faultKinds {
 		kinds = append(kinds, fault.name)
 	}
@@ -122,6 +123,9 @@ func runCluster(w *World, applied map[string]bool) {
 	c.promises.checkRest()
 	c.cloud.checkRest()
 	c.checkNewLeaderHasNothingToDo()
+	if c.Seed%2 == 1 {
+		c.checkReplacementPassesWaitingGang()
+	}
 }
 
 func (c *cluster) tick() {
