@@ -66,6 +66,9 @@ spec:
             tcpSocket: {port: cluster}
             periodSeconds: 5
             timeoutSeconds: 5
+            # The node registers shortly after the port opens. If a rollout or an eviction stopped the
+            # next agent before that, the next agent might have no node to which it can copy its data.
+            successThreshold: 4
           resources:
             requests: {{ toJson $agent.requests }}
             limits:

@@ -80,6 +80,7 @@ func install(t *testing.T) *release {
 			for _, args := range [][]string{{"get", "pods,events", "-o", "wide"}, {"logs", "-l", "app.kubernetes.io/name=llmos", "--all-containers", "--prefix", "--tail=40"}} {
 				t.Log(r.kubectl.run(args...))
 			}
+			t.Log(r.llmos.run("nodes", "-o", "json"))
 		}
 		cluster.must(t, "down")
 	})
