@@ -36,7 +36,10 @@ def main() -> None:
         Path("training").touch()
     if dist.get_rank() == 0:
         torch.save({"model": model.state_dict(), "step": step}, "state.pt")
-        subprocess.run(["scontrol", "requeue", os.environ["SLURM_JOB_ID"]], check=True)
+        job = os.environ["SLURM_JOB_ID"]
+        # With the lowered limit, the next attempt would get its warning before it has a handler.
+        subprocess.run(["scontrol", "update", f"JobId={job}", "TimeLimit=60"], check=True)
+        subprocess.run(["scontrol", "requeue", job], check=True)
     signal.pause()
 
 
