@@ -67,6 +67,8 @@ checkpoint: {path: out}`)
 		}
 		return nil
 	})
+	// The table lists both nodes as soon as each node has its own shard.
+	c.WaitForOutput("protected step: 1 ", "checkpoints", job)
 	c.loseNodeOfRank(job, 1)
 	c.waitForLog(job, "restored [['shard-0', 'shard-1'], ['shard-0', 'shard-1']]")
 	c.waitForEnd(job, pb.JobState_JOB_STATE_SUCCEEDED)
@@ -126,9 +128,8 @@ func checkDashboard(c *testCluster, job, log string) {
 			return nil
 		})
 	}
-	if status := c.MustRun("exec", job, "--", "ray", "status"); !strings.Contains(status, "/2.0 GPU") {
-		c.T.Errorf("ray status printed %q, want a cluster with 2 GPUs", status)
-	}
+	// Ray refreshes this status only every few seconds.
+	c.WaitForStdout("/2.0 GPU", "exec", job, "--", "ray", "status")
 }
 
 func TestExampleJobRuns(t *testing.T) {
