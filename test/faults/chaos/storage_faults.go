@@ -73,7 +73,10 @@ func (in *injector) flipBitInJournal(p *rig.Process) (func() error, error) {
 			in.addViolation("%s did not reject a damaged journal (exited: %t, code %d), want a nonzero exit and an unchanged journal; log: %s", p.Name, exited, code, p.LogTail())
 		}
 		p.Kill()
-		return errors.Join(atomicfile.Write(path, intact, 0o600), p.Start())
+		if err := atomicfile.Write(path, intact, 0o600); err != nil {
+			return err
+		}
+		return p.Start()
 	}, nil
 }
 
