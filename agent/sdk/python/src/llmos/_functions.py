@@ -49,8 +49,9 @@ def submit(
         job = llmos.submit(train, "data.csv", lr=0.1, gpus=1, memory="16Gi")
         print(job.result())
 
-    This function requires the `cloudpickle` package. The remote call uses your current Python environment, which must
-    exist at the same path on the node. The call runs in your current directory if the node has that directory.
+    This function requires the `cloudpickle` package. If the nodes share your working directory, the call uses your
+    current Python environment, which must exist at the same path on the node. Otherwise, the SDK uploads the directory,
+    and llmos installs its dependencies.
 
     The arguments `gpus`, `cpu`, `memory`, `name`, `queue` and `time_limit` configure the job, like the flags of
     `llmos run`. The job gets 1 CPU core by default. Your function never receives these six arguments. If your function
