@@ -117,7 +117,9 @@ test-unprivileged: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## like make t
 E2E_HALF := '^Test[A-K]'
 # These packages also mostly wait. They take the place of the half that finishes first.
 MOSTLY_IDLE := $(addprefix llmos/test/,cluster faults/copies e2e/notify e2e/serve upgrade e2e/usage)
-TEST_GROUPS := --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-mostly-idle
+# These packages take the place of the other half, so that all groups finish at about the same time.
+LONGEST     := llmos/test/e2e/laptop llmos/test/e2e/tenants
+TEST_GROUPS := --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-mostly-idle test-longest
 
 test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv ## run vet and all tests, including the slow tests and a short chaos run
 	$(FAST_BUILD) go vet ./...
@@ -138,10 +140,13 @@ test-e2e-2:
 	@$(GO_TEST) -skip $(E2E_HALF) ./test/e2e
 
 test-others:
-	@$(GO_TEST) $(filter-out %/test/e2e %/test/crossbuild $(MOSTLY_IDLE) $(OMITTED_PACKAGES),$(PACKAGES))
+	@$(GO_TEST) $(filter-out %/test/e2e %/test/crossbuild $(MOSTLY_IDLE) $(LONGEST) $(OMITTED_PACKAGES),$(PACKAGES))
 
 test-mostly-idle:
 	@$(GO_TEST) -p 1 $(MOSTLY_IDLE)
+
+test-longest:
+	@$(GO_TEST) -p 1 $(LONGEST)
 
 test-docs: ## run the examples of the manual with the binaries in bin (PAGES=docs/jobs selects pages by prefix)
 	@LLMOS_TEST_PAGES=$(PAGES) $(GO_TEST) -v -run TestUserManualExamplesRunSuccessfully ./test/e2e
@@ -191,9 +196,20 @@ RACE_PACKAGES = $(filter-out $(BLACK_BOX) $(SEQUENTIAL) $(STATIC_CHECKS),$(PACKA
 race: programs ## run the tests under the race detector (SHORT=1 for only the fast tests)
 	@GORACE=atexit_sleep_ms=0 $(GO_TEST) -race $(if $(SHORT),-short) -p 3 $(RACE_PACKAGES)
 
-# compile-race fills the build cache for `make race`.
+# The compile targets only fill the build cache. .ci/run runs them in the background.
+compile-tests:
+	@$(FAST_BUILD) go list -test -export ./... >/dev/null
+
 compile-race:
 	@$(FAST_BUILD) go list -race -test -export $(RACE_PACKAGES) >/dev/null
+
+compile-latest-release:
+	@set -e; tree=$$(mktemp -d); trap 'rm -rf "$$tree"' EXIT; \
+	  git archive $(LATEST_RELEASE) | tar -x -C "$$tree"; \
+	  $(FAST_BUILD) go -C "$$tree" list -export ./cmd/llmos >/dev/null
+
+compile-nfpm:
+	@$(FAST_BUILD) $(NFPM) --version >/dev/null
 
 fuzz: ## run every fuzz target for FUZZTIME each
 	@set -e; for file in $$(git grep -l '^func Fuzz' -- '*_test.go'); do \
@@ -277,4 +293,5 @@ clean: ## remove bin/
 	rm -rf $(BIN)
 
 # Every target with a help line is phony.
-.PHONY: help run lint-go compile-race test-notebook image-tools programs test-remaining test-e2e-1 test-e2e-2 test-others test-mostly-idle $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
+.PHONY: compile-tests compile-race compile-latest-release compile-nfpm
+.PHONY: help run lint-go test-notebook image-tools programs test-remaining test-e2e-1 test-e2e-2 test-others test-mostly-idle test-longest $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
