@@ -31,10 +31,8 @@ func (a *applier) savingWorldSize(job *pb.Job, c *pb.Checkpoint) int32 {
 	if attempt := a.txn.Attempt(job.Id, c.Epoch); attempt != nil {
 		return attempt.WorldSize
 	}
-	for _, step := range a.txn.SavedSteps(job.Id) {
-		if step.Epoch == c.Epoch {
-			return step.Ranks[0].WorldSize
-		}
+	if other := a.txn.FirstCheckpoint(job.Id, c.Epoch, func(*pb.Checkpoint) bool { return true }); other != nil {
+		return other.WorldSize
 	}
 	var full int32
 	for _, role := range job.Spec.GetRoles() {

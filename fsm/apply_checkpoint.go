@@ -123,14 +123,24 @@ func checkCheckpoint(c *pb.Checkpoint) *pb.Fault {
 // storeCheckpoint stores a new checkpoint, replacing any older record for the same step, revision
 // and rank.
 func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoint, inMemory bool) *pb.Fault {
-	if a.txn.CheckpointCount(job.Id, maxCheckpointsPerJob) >= maxCheckpointsPerJob {
+	if a.txn.CheckpointCount(job.Id) >= maxCheckpointsPerJob {
 		if f := a.pruneJobCheckpoints(job, nil); f != nil {
 			return f
 		}
-		if a.txn.CheckpointCount(job.Id, maxCheckpointsPerJob) >= maxCheckpointsPerJob {
+		if a.txn.CheckpointCount(job.Id) >= maxCheckpointsPerJob {
 			return limitError("lower checkpoint.keep to store fewer checkpoints", "job %s has reached the limit of %d checkpoint shards", job.Id, maxCheckpointsPerJob)
 		}
 	}
+	next := a.newCheckpointRecord(job, nodeID, input, inMemory)
+	if next.Tree != nil {
+		return a.refreshSavedStep(job.Id, a.storeTreePart(job, next)...)
+	}
+	a.txn.PutCheckpoint(next)
+	return a.refreshSavedStep(job.Id, next.Rank)
+}
+
+// newCheckpointRecord returns the record for a node's first report of a checkpoint.
+func (a *applier) newCheckpointRecord(job *pb.Job, nodeID string, input *pb.Checkpoint, inMemory bool) *pb.Checkpoint {
 	next := state.CopyCheckpoint(input)
 	next.NodeIds, next.MemoryNodeIds, next.RegisteredMs, next.Fault, next.Origin = nil, nil, a.txn.TimeMS(), "", ""
 	next.Provenance, next.Proof, next.PeakCopies = nil, nil, 0
@@ -146,11 +156,31 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 		next.Tree.Members = nil
 		next.Tree.SourceFinishedMs = 0
 	}
-	a.txn.PutCheckpoint(state.WithCheckpointHolder(next, nodeID, inMemory))
-	if next.Tree != nil {
-		return a.refreshSavedStep(job.Id, a.linkTreePart(job, next)...)
+	return state.WithCheckpointHolder(next, nodeID, inMemory)
+}
+
+func isSavingRank(job *pb.Job, rank int32) bool {
+	_, isSaving := slices.BinarySearch(job.SavingRanks, rank)
+	return isSaving
+}
+
+// withSavingRanks returns the union of a job's SavingRanks and ranks, in ascending order. It copies
+// SavingRanks only if a rank is new.
+func withSavingRanks(job *pb.Job, ranks []int32) []int32 {
+	added := slices.DeleteFunc(slices.Clone(ranks), func(rank int32) bool { return isSavingRank(job, rank) })
+	if len(added) == 0 {
+		return job.SavingRanks
 	}
-	return a.refreshSavedStep(job.Id, next.Rank)
+	slices.Sort(added)
+	rest := job.SavingRanks
+	all := make([]int32, 0, len(rest)+len(added))
+	for _, rank := range slices.Compact(added) {
+		at, _ := slices.BinarySearch(rest, rank)
+		all = append(all, rest[:at]...)
+		all = append(all, rank)
+		rest = rest[at:]
+	}
+	return append(all, rest...)
 }
 
 // refreshSavedStep updates a job's SavedStep and SavedMs from its checkpoint records. ranks lists
@@ -158,11 +188,7 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 func (a *applier) refreshSavedStep(jobID string, ranks ...int32) *pb.Fault {
 	job := a.txn.Job(jobID)
 	next := state.CopyJob(job)
-	for _, rank := range ranks {
-		if at, known := slices.BinarySearch(next.SavingRanks, rank); !known {
-			next.SavingRanks = slices.Insert(slices.Clone(next.SavingRanks), at, rank)
-		}
-	}
+	next.SavingRanks = withSavingRanks(job, ranks)
 	// Store first: SavingRanks determines which steps are usable.
 	if len(next.SavingRanks) != len(job.SavingRanks) {
 		if f := a.txn.PutJob(next); f != nil {
@@ -170,15 +196,12 @@ func (a *applier) refreshSavedStep(jobID string, ranks ...int32) *pb.Fault {
 		}
 		next = state.CopyJob(next)
 	}
-	next.SavedMs, next.SavedStep = 0, 0
-	good := state.NewestUsableStep(a.txn.SavedSteps(jobID))
-	if good != nil {
-		next.SavedMs, next.SavedStep = good.RegisteredMS(), good.Step
-	}
+	good, savedMS := a.txn.NewestSave(next)
+	next.SavedMs, next.SavedStep = savedMS, good.GetStep()
 	if next.SavedMs == job.SavedMs && next.SavedStep == job.SavedStep {
 		// A final model can arrive in the same millisecond as the last numbered save.
 		if good != nil && next.SavedMs == a.txn.TimeMS() && a.txn.Supports(stateversion.SavedModels) {
-			return a.evaluateCheckpoint(next, good)
+			return a.evaluateCheckpoint(next)
 		}
 		return nil
 	}
@@ -189,7 +212,7 @@ func (a *applier) refreshSavedStep(jobID string, ranks ...int32) *pb.Fault {
 		a.txn.ReplaceEvent(&pb.Event{Kind: "checkpoint.saved", JobId: jobID, Message: a.txn.Textf("checkpoint saved at step %d", good.Step)})
 	}
 	if good != nil && next.SavedMs >= job.SavedMs {
-		return a.evaluateCheckpoint(next, good)
+		return a.evaluateCheckpoint(next)
 	}
 	return nil
 }

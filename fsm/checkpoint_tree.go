@@ -75,94 +75,144 @@ func (a *applier) chooseKeeperRanks(job *pb.Job, attempt *pb.Attempt, stored *pb
 	return slices.Compact(ranks)
 }
 
-// treeMatcher holds the tree parts of one attempt.
+// treeMatcher matches the tree parts of one attempt with the attempt's recovery points.
 type treeMatcher struct {
+	txn     *state.Txn
 	job     *pb.Job
-	byRank  map[int32][]*pb.Checkpoint // newest first
-	covered map[int32]bool
-	leader  int32 // -1 if no rank has finished a save
+	epoch   uint64
+	all     []*pb.Checkpoint // see Txn.TreeParts; nil until most ranks are needed
+	leader  int32            // -1 if no rank has finished a save
 	world   int32
-	resumed *state.SavedStep // the recovery point of the same ranks that the attempt started from, or nil
-	keepers []int32          // see Attempt.keeper_ranks
+	resumed *pb.Checkpoint // leads the recovery point of the same ranks that the attempt started from; may be nil
+	keepers []int32        // see Attempt.keeper_ranks
 	// The ranks below this number must save each step, because the job says so.
 	trainingTasks int32
 }
 
-func newTreeMatcher(job *pb.Job, parts []*pb.Checkpoint) *treeMatcher {
-	m := &treeMatcher{job: job, byRank: map[int32][]*pb.Checkpoint{}, covered: map[int32]bool{}, leader: -1, world: parts[0].WorldSize}
+// newTreeMatcher returns the matcher for an attempt that has at least one tree part.
+func newTreeMatcher(txn *state.Txn, job *pb.Job, epoch uint64) *treeMatcher {
+	first := txn.FirstCheckpoint(job.Id, epoch, func(c *pb.Checkpoint) bool { return c.Tree != nil })
+	attempt := txn.Attempt(job.Id, epoch)
+	m := &treeMatcher{txn: txn, job: job, epoch: epoch, leader: -1, world: first.WorldSize, keepers: attempt.GetKeeperRanks()}
 	if m.ranks() == pb.CheckpointRanks_CHECKPOINT_RANKS_EACH {
-		m.trainingTasks = cmp.Or(parts[0].TrainingTasks, m.world)
+		m.trainingTasks = cmp.Or(first.TrainingTasks, m.world)
 	}
-	slices.SortFunc(parts, func(a, b *pb.Checkpoint) int {
-		return cmp.Or(cmp.Compare(a.Rank, b.Rank), cmp.Compare(b.Revision, a.Revision))
-	})
-	var level uint32
-	for _, c := range parts {
-		m.byRank[c.Rank] = append(m.byRank[c.Rank], c)
-		for _, rank := range c.Tree.CoveredRanks {
-			m.covered[rank] = true
-		}
-		mayLead := c.Rank == 0 || m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST
-		if mayLead && c.Tree.State == pb.TreeState_TREE_STATE_FINISHED && (m.leader < 0 || c.FallbackLevel < level) {
-			m.leader = c.Rank
-			level = c.FallbackLevel
-		}
+	if txn.HasRepeatedRevisions(job.Id) {
+		m.loadAllParts()
+	}
+	if m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST {
+		m.leader = txn.FirstFinishedRank(job.Id, epoch)
+	} else if slices.ContainsFunc(m.partsOf(0), isFinishedPart) {
+		m.leader = 0
+	}
+	resumed := txn.MainCheckpoint(job.Id, attempt.GetResume())
+	if isLeadingPart(resumed) && resumed.Epoch > 0 && resumed.WorldSize == m.world {
+		m.resumed = resumed
 	}
 	return m
 }
 
+func isFinishedPart(c *pb.Checkpoint) bool { return c.Tree.State == pb.TreeState_TREE_STATE_FINISHED }
+
+func isLeadingPart(c *pb.Checkpoint) bool { return len(c.GetTree().GetMembers()) > 0 }
+
 func (m *treeMatcher) ranks() pb.CheckpointRanks { return m.job.Spec.GetCheckpoint().GetRanks() }
 
-// linkTreePart updates the recovery points of an attempt after a new part was stored. It returns the
-// ranks that are now known to write every save.
-func (a *applier) linkTreePart(job *pb.Job, added *pb.Checkpoint) (savingRanks []int32) {
-	parts := a.txn.TreeParts(job.Id, added.Epoch)
-	m := newTreeMatcher(job, parts)
-	attempt := a.txn.Attempt(job.Id, added.Epoch)
-	m.keepers = attempt.GetKeeperRanks()
-	if step := a.txn.SavedStep(job.Id, attempt.GetResume()); step != nil && step.Epoch > 0 && step.Leader.GetWorldSize() == m.world {
-		m.resumed = step
+func (m *treeMatcher) loadAllParts() {
+	if m.all == nil {
+		m.all = m.txn.TreeParts(m.job.Id, m.epoch)
 	}
-	var previous *pb.Checkpoint
-	for _, c := range slices.Backward(parts) { // each rank's oldest part first
-		var members []*pb.TreeMember
-		switch {
-		case c.Rank != m.leader || c.Tree.State != pb.TreeState_TREE_STATE_FINISHED:
-		case len(c.Tree.Members) == 0 || len(added.Tree.CoveredRanks) > 0 && added.Rank != m.leader:
-			members = m.matchAll(c, previous)
-		case added.Rank == m.leader:
-			members = c.Tree.Members
-		default:
-			members = withMember(c.Tree.Members, added.Rank, m.matchRank(c, previous, added.Rank))
-		}
-		if !slices.EqualFunc(members, c.Tree.Members, isSameMember) {
-			c = state.CopyCheckpoint(c)
-			c.Tree = state.CopyCheckpointTree(c.Tree)
-			c.Tree.Members = members
-			a.txn.PutCheckpoint(c)
-		}
-		if len(members) > 0 {
-			previous = c
-		}
-	}
-	return m.partners(previous, added.Rank)
 }
 
-func isSameMember(a, b *pb.TreeMember) bool {
-	return a.Rank == b.Rank && a.Revision == b.Revision && a.Required == b.Required
-}
-
-// withMember returns members with the member of a rank replaced. A nil member removes the rank.
-func withMember(members []*pb.TreeMember, rank int32, member *pb.TreeMember) []*pb.TreeMember {
-	members = slices.DeleteFunc(slices.Clone(members), func(m *pb.TreeMember) bool { return m.Rank == rank })
-	if member == nil {
-		return members
+// partsOf returns the parts of a rank, newest first. The members of the parts can be out of date.
+func (m *treeMatcher) partsOf(rank int32) []*pb.Checkpoint {
+	if m.all == nil {
+		return m.txn.RankParts(m.job.Id, m.epoch, rank)
 	}
-	at, _ := slices.BinarySearchFunc(members, rank, func(m *pb.TreeMember, rank int32) int { return cmp.Compare(m.Rank, rank) })
-	return slices.Insert(members, at, member)
+	start, _ := slices.BinarySearchFunc(m.all, rank, func(c *pb.Checkpoint, rank int32) int { return cmp.Compare(c.Rank, rank) })
+	end := start
+	for end < len(m.all) && m.all[end].Rank == rank {
+		end++
+	}
+	return m.all[start:end]
 }
 
-func (m *treeMatcher) matchAll(leader, previous *pb.Checkpoint) (members []*pb.TreeMember) {
+// storeTreePart stores a new part and updates the recovery points of its attempt. It returns the ranks that
+// are now known to write every save.
+//
+// A new recovery point is matched with all ranks. A part of another rank changes only that rank's members,
+// unless the part covers other ranks. Such a part brings all members up to date, and state.MatchProgress
+// limits that work to the ranks whose members can have changed.
+func (a *applier) storeTreePart(job *pb.Job, added *pb.Checkpoint) (savingRanks []int32) {
+	progress := a.txn.MatchProgress(job.Id)
+	isCurrent := progress != nil && progress.Spec == job.Spec && progress.Epoch == added.Epoch && a.txn.Checkpoint(added) == nil
+	a.txn.PutCheckpoint(added)
+	m := newTreeMatcher(a.txn, job, added.Epoch)
+	canTrack := added.Rank != m.leader && !a.txn.HasRepeatedRevisions(job.Id)
+	isCurrent = isCurrent && canTrack
+
+	var changed, stale []int32
+	matchesAll := false
+	switch {
+	case added.Rank == m.leader:
+	case len(added.Tree.CoveredRanks) == 0:
+		changed = []int32{added.Rank}
+		if isCurrent {
+			stale = progress.StaleRanks
+		}
+	case isCurrent:
+		changed = slices.Concat(progress.StaleRanks, added.Tree.CoveredRanks, []int32{added.Rank})
+	default:
+		matchesAll = true
+		isCurrent = canTrack
+	}
+	newest, isExact := m.updateRecoveryPoints(changed, matchesAll)
+	if isCurrent && isExact {
+		// The rank can become a saving rank, which affects its next match.
+		stale = append(slices.Clip(stale), added.Rank)
+		a.txn.PutMatchProgress(job.Id, &state.MatchProgress{Spec: job.Spec, Epoch: added.Epoch, StaleRanks: stale})
+	}
+	return m.partners(newest, added.Rank)
+}
+
+// updateRecoveryPoints makes the finished parts of the leading rank the only recovery points of the attempt.
+// In an existing recovery point, it matches the changed ranks again, or all ranks if matchesAll is true. It
+// returns the newest leading part, or nil. isExact is false if a member keeps an outdated step.
+func (m *treeMatcher) updateRecoveryPoints(changed []int32, matchesAll bool) (newest *pb.Checkpoint, isExact bool) {
+	for _, c := range m.txn.LeadingParts(m.job.Id, m.epoch) {
+		if c.Rank != m.leader || !isFinishedPart(c) {
+			m.putMembers(c, nil)
+		}
+	}
+	isExact = true
+	for _, c := range slices.Backward(m.partsOf(m.leader)) {
+		if !isFinishedPart(c) {
+			continue
+		}
+		var isUpToDate bool
+		if matchesAll || !isLeadingPart(c) {
+			newest, isUpToDate = m.rematchAll(c, newest)
+		} else {
+			newest, isUpToDate = m.rematchRanks(c, newest, changed)
+		}
+		isExact = isExact && isUpToDate
+	}
+	return newest, isExact
+}
+
+func (m *treeMatcher) putMembers(c *pb.Checkpoint, members []*pb.TreeMember) *pb.Checkpoint {
+	c = state.CopyCheckpoint(c)
+	c.Tree = state.CopyCheckpointTree(c.Tree)
+	c.Tree.Members = members
+	m.txn.PutCheckpoint(c)
+	return c
+}
+
+// rematchAll matches every rank with the recovery point that leader leads, and returns the stored part. It
+// stores nothing if only the steps of members differ, and then returns false.
+func (m *treeMatcher) rematchAll(leader, previous *pb.Checkpoint) (stored *pb.Checkpoint, isUpToDate bool) {
+	m.loadAllParts()
+	var members []*pb.TreeMember
 	for rank := range m.world {
 		if rank == leader.Rank {
 			members = append(members, &pb.TreeMember{Rank: rank, Step: leader.Step, Revision: leader.Revision, Required: true})
@@ -170,17 +220,59 @@ func (m *treeMatcher) matchAll(leader, previous *pb.Checkpoint) (members []*pb.T
 			members = append(members, member)
 		}
 	}
-	return members
+	if slices.EqualFunc(members, leader.Tree.Members, isSameMember) {
+		return leader, slices.EqualFunc(members, leader.Tree.Members, hasSameStep)
+	}
+	return m.putMembers(leader, members), true
 }
+
+// rematchRanks is rematchAll for some ranks.
+func (m *treeMatcher) rematchRanks(leader, previous *pb.Checkpoint, ranks []int32) (stored *pb.Checkpoint, isUpToDate bool) {
+	type change struct {
+		rank   int32
+		member *pb.TreeMember
+	}
+	var changes []change
+	onlyStepsDiffer := true
+	for _, rank := range ranks {
+		if rank == leader.Rank || rank < 0 || rank >= m.world {
+			continue
+		}
+		old := state.FindTreeMember(leader.Tree.Members, rank)
+		member := m.matchRank(leader, previous, rank)
+		if !isSameMember(old, member) || !hasSameStep(old, member) {
+			changes = append(changes, change{rank, member})
+			onlyStepsDiffer = onlyStepsDiffer && isSameMember(old, member)
+		}
+	}
+	if onlyStepsDiffer {
+		return leader, len(changes) == 0
+	}
+	for _, c := range changes {
+		leader = m.txn.SetTreeMember(leader, c.rank, c.member)
+	}
+	return leader, true
+}
+
+// isSameMember reports whether two members name the same part in the same role. A member may be nil.
+func isSameMember(a, b *pb.TreeMember) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a.Rank == b.Rank && a.Revision == b.Revision && a.Required == b.Required
+}
+
+func hasSameStep(a, b *pb.TreeMember) bool { return a.GetStep() == b.GetStep() }
 
 // matchRank returns a rank's member of the recovery point that leader leads, or nil if the rank has
 // nothing to add. previous is the preceding part of the leading rank, and may be nil.
 func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb.TreeMember {
-	parts := m.byRank[rank]
-	shared := slices.DeleteFunc(slices.Clone(leader.Tree.Saves), func(save *pb.TreeSave) bool {
+	parts := m.partsOf(rank)
+	shared := append(make([]*pb.TreeSave, 0, maxTreeSaves), leader.Tree.Saves...)
+	shared = slices.DeleteFunc(shared, func(save *pb.TreeSave) bool {
 		return !slices.ContainsFunc(parts, func(c *pb.Checkpoint) bool { return saveOfSeries(c, save.Series) != nil })
 	})
-	everySave := m.writesEverySave(leader, previous, rank, len(shared) > 0)
+	everySave := m.writesEverySave(leader, previous, rank, parts, len(shared) > 0)
 	required := (len(shared) > 0 || everySave) && m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST
 	matches := func(c *pb.Checkpoint) bool {
 		if slices.ContainsFunc(shared, func(save *pb.TreeSave) bool { return !isSameSave(save, saveOfSeries(c, save.Series)) }) {
@@ -207,16 +299,16 @@ func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision}
 		}
 	}
-	return m.keeperMember(rank)
+	return m.keeperMember(rank, parts)
 }
 
 // keeperMember returns the member of a keeper that has no part from the time of a save, or nil for any
 // other rank. The recovery point is unusable until the keeper has stored the restored files.
-func (m *treeMatcher) keeperMember(rank int32) *pb.TreeMember {
+func (m *treeMatcher) keeperMember(rank int32, parts []*pb.Checkpoint) *pb.TreeMember {
 	if _, isKeeper := slices.BinarySearch(m.keepers, rank); !isKeeper {
 		return nil
 	}
-	for _, c := range slices.Backward(m.byRank[rank]) {
+	for _, c := range slices.Backward(parts) {
 		if c.Tree.State != pb.TreeState_TREE_STATE_WRITING {
 			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision}
 		}
@@ -226,8 +318,7 @@ func (m *treeMatcher) keeperMember(rank int32) *pb.TreeMember {
 
 // writesEverySave reports whether a rank must have the leading rank's primary save, even if its own
 // entry belongs to another series, as rank-1-step-10 and step-10 do.
-func (m *treeMatcher) writesEverySave(leader, previous *pb.Checkpoint, rank int32, sharesSeries bool) bool {
-	parts := m.byRank[rank]
+func (m *treeMatcher) writesEverySave(leader, previous *pb.Checkpoint, rank int32, parts []*pb.Checkpoint, sharesSeries bool) bool {
 	hasStepOf := func(of *pb.Checkpoint) bool {
 		return len(of.GetTree().GetSaves()) > 0 && of.Tree.Saves[0].Step >= 0 &&
 			slices.ContainsFunc(parts, func(c *pb.Checkpoint) bool {
@@ -237,26 +328,36 @@ func (m *treeMatcher) writesEverySave(leader, previous *pb.Checkpoint, rank int3
 	wasRequired := func(of *pb.Checkpoint) bool {
 		return state.FindTreeMember(of.GetTree().GetMembers(), rank).GetRequired()
 	}
-	_, saved := slices.BinarySearch(m.job.SavingRanks, rank)
-	saved = saved || m.wroteResumedSave(leader, rank)
+	hasSaved := func() bool { return isSavingRank(m.job, rank) || m.wroteResumedSave(leader, rank) }
 	switch {
 	case len(parts) == 0:
-		return !m.covered[rank] && (rank < m.trainingTasks || saved || wasRequired(leader) || wasRequired(previous))
+		isExpected := rank < m.trainingTasks || wasRequired(leader) || wasRequired(previous) || hasSaved()
+		return isExpected && !m.txn.IsRankCovered(m.job.Id, m.epoch, rank)
 	case rank < m.trainingTasks:
 		return true
 	}
-	return !sharesSeries && (saved || hasStepOf(leader) || hasStepOf(previous))
+	return !sharesSeries && (hasSaved() || hasStepOf(leader) || hasStepOf(previous))
 }
 
 // wroteResumedSave reports whether a rank had a share in the save that the attempt started from, and
 // the leading rank is continuing a series of that save.
 func (m *treeMatcher) wroteResumedSave(leader *pb.Checkpoint, rank int32) bool {
-	if m.resumed == nil || len(leader.Tree.Saves) == 0 || !state.FindTreeMember(m.resumed.Leader.Tree.Members, rank).GetRequired() {
+	members := m.resumed.GetTree().GetMembers()
+	if len(leader.Tree.Saves) == 0 || !state.FindTreeMember(members, rank).GetRequired() {
 		return false
 	}
-	own, other := m.resumed.PartOfRank(leader.Rank), m.resumed.PartOfRank(rank)
+	own, other := m.resumedPart(leader.Rank), m.resumedPart(rank)
 	return own != nil && other != nil && saveOfSeries(own, leader.Tree.Saves[0].Series) != nil &&
-		(other == m.resumed.Leader || hasPrimarySave(other, m.resumed.Leader))
+		(other == m.resumed || hasPrimarySave(other, m.resumed))
+}
+
+// resumedPart returns a rank's part of the recovery point that the attempt started from, or nil.
+func (m *treeMatcher) resumedPart(rank int32) *pb.Checkpoint {
+	member := state.FindTreeMember(m.resumed.Tree.Members, rank)
+	if member == nil {
+		return nil
+	}
+	return m.txn.MemberPart(m.resumed, member)
 }
 
 func saveOfSeries(c *pb.Checkpoint, series uint64) *pb.TreeSave {
@@ -294,11 +395,15 @@ func (m *treeMatcher) partners(leader *pb.Checkpoint, changed int32) (ranks []in
 	if leader == nil {
 		return nil
 	}
-	for _, member := range leader.Tree.Members {
-		if member.Rank == leader.Rank || !member.Required || changed != leader.Rank && changed != member.Rank {
+	members := leader.Tree.Members
+	if changed != leader.Rank {
+		members = []*pb.TreeMember{state.FindTreeMember(members, changed)}
+	}
+	for _, member := range members {
+		if !member.GetRequired() || member.Rank == leader.Rank {
 			continue
 		}
-		if slices.ContainsFunc(m.byRank[member.Rank], func(c *pb.Checkpoint) bool {
+		if slices.ContainsFunc(m.partsOf(member.Rank), func(c *pb.Checkpoint) bool {
 			if c.Revision != member.Revision || !hasPrimarySave(c, leader) {
 				return false
 			}

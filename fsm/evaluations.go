@@ -64,9 +64,13 @@ func (a *applier) resolveEvaluation(spec *pb.JobSpec, who actor) (*pb.JobSpec, *
 }
 
 // evaluateCheckpoint submits the evaluation of a job's new checkpoint. A rejection does not affect the
-// checkpoint, and is recorded as an event.
-func (a *applier) evaluateCheckpoint(job *pb.Job, step *state.SavedStep) *pb.Fault {
-	if job.Spec.EachCheckpoint == nil || !a.txn.Supports(stateversion.Evaluations) || step.Epoch == 0 || bytes.Equal(job.Evaluated, step.Identity()) {
+// checkpoint, and is recorded as an event. The job must have a usable step.
+func (a *applier) evaluateCheckpoint(job *pb.Job) *pb.Fault {
+	if job.Spec.EachCheckpoint == nil || !a.txn.Supports(stateversion.Evaluations) {
+		return nil
+	}
+	step := state.NewestUsableStep(a.txn.SavedSteps(job.Id))
+	if step.Epoch == 0 || bytes.Equal(job.Evaluated, step.Identity()) {
 		return nil
 	}
 	// After a restore, a job can get a checkpoint while it waits for the job that writes its inputs.

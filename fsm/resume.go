@@ -50,13 +50,23 @@ func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.StoredVer
 // earlier releases name no nodes, and also report a failed resume after a timeout.
 func (a *applier) markResumeStepBroken(task *pb.Task, reason string, badCopyNodes []string) *pb.Fault {
 	attempt := a.txn.Attempt(task.JobId, task.Epoch)
-	step := a.txn.SavedStep(task.JobId, attempt.GetResume())
-	if step == nil || step.FailureReason() != "" || a.txn.Supports(stateversion.RetryBackoff) && !step.IsReachable(a.txn.Node) {
+	if main := a.txn.MainCheckpoint(task.JobId, attempt.GetResume()); main == nil || main.Fault != "" {
 		return nil
 	}
 	mayBeIntact := func(holder string) bool { return !slices.Contains(badCopyNodes, holder) }
-	parts := append(step.OtherPartsForRank(a.txn.Job(task.JobId).GetSpec().GetCheckpoint(), task.Rank, attempt.WorldSize), step.CheckpointForRank(task.Rank))
 	hasNoIntactCopy := func(c *pb.Checkpoint) bool { return !slices.ContainsFunc(c.NodeIds, mayBeIntact) }
+	holdsBrokenPart := func(nodeID string) bool {
+		return slices.ContainsFunc(a.txn.NodeCheckpoints(nodeID), hasNoIntactCopy)
+	}
+	// Every rank of a gang can send this report, so read the whole step only if a part may be broken.
+	if a.txn.Supports(stateversion.DurableContent) && !slices.ContainsFunc(badCopyNodes, holdsBrokenPart) {
+		return nil
+	}
+	step := a.txn.SavedStep(task.JobId, attempt.GetResume())
+	if a.txn.Supports(stateversion.RetryBackoff) && !step.IsReachable(a.txn.Node) {
+		return nil
+	}
+	parts := append(step.OtherPartsForRank(a.txn.Job(task.JobId).GetSpec().GetCheckpoint(), task.Rank, attempt.WorldSize), step.CheckpointForRank(task.Rank))
 	if a.txn.Supports(stateversion.DurableContent) && !slices.ContainsFunc(parts, hasNoIntactCopy) {
 		return nil
 	}
@@ -103,7 +113,7 @@ func (a *applier) rejectStepWithUnknownShards(attempt *pb.Attempt) *pb.Fault {
 		a.txn.TimeMS() >= step.RegisteredMS()+shardWaitMS {
 		return nil
 	}
-	task := a.findInterruptedTask(job, attempt, func(rank int32) bool { return slices.Contains(job.SavingRanks, rank) })
+	task := a.findInterruptedTask(job, attempt, func(rank int32) bool { return isSavingRank(job, rank) })
 	if task == nil {
 		return nil
 	}
@@ -181,6 +191,7 @@ func (a *applier) inheritCheckpoint(job *pb.Job, parts []*pb.Checkpoint) *pb.Fau
 		next.Origin = fmt.Sprintf("%s@%d", c.JobId, c.Step)
 		if c.Tree != nil {
 			next.Tree = state.CopyCheckpointTree(c.Tree)
+			next.Tree.Members = slices.Clone(c.Tree.Members) // see Txn.SetTreeMember
 			next.Tree.SourceFinishedMs = a.txn.Job(c.JobId).GetFinishedMs()
 			next.RegisteredMs = a.txn.TimeMS() // the job's files are newer
 		} else {

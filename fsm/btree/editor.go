@@ -6,6 +6,9 @@ type Journal struct{ undo []func() }
 // Mark returns the current position in the journal, for use with Undo.
 func (j *Journal) Mark() int { return len(j.undo) }
 
+// Record adds the function that reverts a write outside the trees.
+func (j *Journal) Record(undo func()) { j.undo = append(j.undo, undo) }
+
 // Undo reverts all writes made after mark, newest first.
 func (j *Journal) Undo(mark int) {
 	for i := len(j.undo) - 1; i >= mark; i-- {
@@ -38,7 +41,7 @@ func (e *Editor[V]) Len() int {
 }
 
 // Get returns the value for key and whether the key exists.
-func (e *Editor[V]) Get(key []byte) (V, bool) { return e.Root().get(key) }
+func (e *Editor[V]) Get(key []byte) (V, bool) { return e.Root().Get(key) }
 
 // Root returns the current root node for iteration. The editor must not be written to during the
 // iteration.

@@ -40,7 +40,7 @@ func New[V any]() *Tree[V] { return &Tree[V]{root: &Node[V]{}} }
 func (t *Tree[V]) Len() int { return t.size }
 
 // Get returns the value for key and whether the key exists.
-func (t *Tree[V]) Get(key []byte) (V, bool) { return t.root.get(key) }
+func (t *Tree[V]) Get(key []byte) (V, bool) { return t.root.Get(key) }
 
 // Root returns the root node for iteration.
 func (t *Tree[V]) Root() *Node[V] { return t.root }
@@ -72,7 +72,8 @@ func (n *Node[V]) childIndex(key []byte) int {
 	return low - 1
 }
 
-func (n *Node[V]) get(key []byte) (v V, ok bool) {
+// Get returns the value for key in the subtree n, and whether the key exists.
+func (n *Node[V]) Get(key []byte) (v V, ok bool) {
 	for n.children != nil {
 		n = n.children[n.childIndex(key)]
 	}
@@ -167,7 +168,7 @@ func NewTxn[V any](t *Tree[V]) *Txn[V] {
 func (t *Txn[V]) Commit() *Tree[V] { return &Tree[V]{root: t.root, size: t.size} }
 
 // Get returns the value for key and whether the key exists.
-func (t *Txn[V]) Get(key []byte) (V, bool) { return t.root.get(key) }
+func (t *Txn[V]) Get(key []byte) (V, bool) { return t.root.Get(key) }
 
 // writableNode returns n if the transaction owns n, and otherwise an owned copy of n.
 func (t *Txn[V]) writableNode(n *Node[V]) *Node[V] {
@@ -260,7 +261,7 @@ func (t *Txn[V]) splitIfFull(n *Node[V], i int) (into, right *Node[V], at int) {
 
 // Delete removes key, and returns its value and whether the key existed.
 func (t *Txn[V]) Delete(key []byte) (old V, existed bool) {
-	if old, existed = t.root.get(key); !existed {
+	if old, existed = t.root.Get(key); !existed {
 		return old, false
 	}
 	t.root = t.writableNode(t.root)

@@ -53,16 +53,18 @@ func (s *SavedStep) CheckpointForRank(rank int32) *pb.Checkpoint {
 	if s.Leader != nil {
 		return s.entryPart(rank)
 	}
-	lowest := s.Ranks[0]
-	for _, c := range s.RequiredCheckpoints() {
-		if c.Rank == rank {
-			return c
-		}
-		if c.Rank == s.RequiredRanks[0] {
-			lowest = c
-		}
+	if own := s.PartOfRank(rank); own != nil && s.isRequiredRank(rank) {
+		return own
 	}
-	return lowest
+	if len(s.RequiredRanks) == 0 {
+		return s.Ranks[0]
+	}
+	return cmp.Or(s.PartOfRank(s.RequiredRanks[0]), s.Ranks[0])
+}
+
+func (s *SavedStep) isRequiredRank(rank int32) bool {
+	_, isRequired := slices.BinarySearch(s.RequiredRanks, rank)
+	return isRequired
 }
 
 // PartsByRank returns the part that has the files of each rank of the attempt that saved the step.
@@ -90,7 +92,7 @@ func (s *SavedStep) PartsByRank() []*pb.Checkpoint {
 // RequiredCheckpoints returns the checkpoints that the required ranks have saved so far.
 func (s *SavedStep) RequiredCheckpoints() (out []*pb.Checkpoint) {
 	for _, c := range s.Ranks {
-		if _, needed := slices.BinarySearch(s.RequiredRanks, c.Rank); needed {
+		if s.isRequiredRank(c.Rank) {
 			out = append(out, c)
 		}
 	}
@@ -127,28 +129,22 @@ func (s *State) SameCheckpoints(o *State) bool { return s.checkpoints == o.check
 
 // SavedSteps returns the steps that a job has saved, newest first.
 func (s *State) SavedSteps(jobID string) []SavedStep {
-	return groupBySavedStep(s.Job(jobID), s.checkpoints.recordsWithPrefix(nulTerminatedKey(jobID)))
+	return s.checkpointView().savedSteps(jobID, s.Job(jobID))
 }
 
 // SavedStep returns the saved step of a job at a resume point, or nil.
 func (s *State) SavedStep(jobID string, at *pb.ResumePoint) *SavedStep {
-	return findStep(s.SavedSteps(jobID), at)
+	return s.checkpointView().savedStep(jobID, s.Job(jobID), at)
 }
 
 // SavedSteps returns the steps that a job has saved, newest first.
 func (t *Txn) SavedSteps(jobID string) []SavedStep {
-	return groupBySavedStep(t.Job(jobID), func(yield func(*pb.Checkpoint) bool) {
-		for r := range valuesWithPrefix(t.checkpoints.Root(), nulTerminatedKey(jobID)) {
-			if !yield(r.rec) {
-				return
-			}
-		}
-	})
+	return t.checkpointView().savedSteps(jobID, t.Job(jobID))
 }
 
 // SavedStep returns the saved step of a job at a resume point, or nil.
 func (t *Txn) SavedStep(jobID string, at *pb.ResumePoint) *SavedStep {
-	return findStep(t.SavedSteps(jobID), at)
+	return t.checkpointView().savedStep(jobID, t.Job(jobID), at)
 }
 
 func findStep(steps []SavedStep, at *pb.ResumePoint) *SavedStep {
@@ -169,45 +165,61 @@ func NewestUsableStep(steps []SavedStep) *SavedStep {
 	return nil
 }
 
-// groupBySavedStep groups checkpoints by epoch, step and revision, and returns the steps newest
-// first. A step counts as older than every step with a lower fallback level. The checkpoints must
-// be in key order.
-func groupBySavedStep(j *pb.Job, all iter.Seq[*pb.Checkpoint]) (steps []SavedStep) {
-	var trees []*pb.Checkpoint
-	for c := range all {
-		if c.Tree != nil {
-			trees = append(trees, c)
-			continue
-		}
-		if n := len(steps); n == 0 || steps[n-1].Epoch != c.Epoch || steps[n-1].Step != c.Step || steps[n-1].Revision != c.Revision {
-			steps = append(steps, SavedStep{Epoch: c.Epoch, Step: c.Step, Revision: c.Revision})
-		}
-		last := &steps[len(steps)-1]
-		last.Ranks = append(last.Ranks, c)
+// savedSteps groups the checkpoints of the job j by epoch, step and revision, and returns the steps newest
+// first. A step counts as older than every step with a lower fallback level. The result is computed from
+// the records, not from the step summaries.
+func (v checkpointView) savedSteps(jobID string, j *pb.Job) (steps []SavedStep) {
+	totals := v.jobTotals(jobID)
+	if totals.records == 0 {
+		return nil
 	}
-	for i := range steps {
-		s := &steps[i]
-		s.RequiredRanks = requiredRanks(j, s.Ranks[0].WorldSize, s.Ranks[0].TrainingTasks)
-		s.Usable = s.FailureReason() == "" && s.hasRequiredRanks()
+	trees := make([]*pb.Checkpoint, 0, totals.trees)
+	entries := make([]*pb.Checkpoint, 0, totals.records-totals.trees)
+	for _, r := range v.records.WithPrefix(nulTerminatedKey(jobID)) {
+		if r.rec.Tree != nil {
+			trees = append(trees, r.rec)
+		} else {
+			entries = append(entries, r.rec)
+		}
 	}
-	slices.Reverse(steps)
+	for end := len(entries); end > 0; {
+		start := end - 1
+		for start > 0 && isSameStep(entries[start-1], entries[start]) {
+			start--
+		}
+		steps = append(steps, stepOfEntries(j, entries[start:end:end]))
+		end = start
+	}
 	if len(trees) > 0 {
 		// A task stores single entries only after it has given up on trees.
 		steps = append(steps, groupTrees(trees)...)
 		slices.SortStableFunc(steps, func(a, b SavedStep) int { return cmp.Compare(b.Epoch, a.Epoch) })
 	}
-	sortByFallbackLevel(steps)
+	sortByFallbackLevel(steps, func(s SavedStep) *pb.Checkpoint { return s.Main() })
 	return steps
+}
+
+func isSameStep(a, b *pb.Checkpoint) bool {
+	return a.Epoch == b.Epoch && a.Step == b.Step && a.Revision == b.Revision
+}
+
+// stepOfEntries returns the step that consists of the given single entries, which must be sorted by rank.
+func stepOfEntries(j *pb.Job, entries []*pb.Checkpoint) SavedStep {
+	first := entries[0]
+	s := SavedStep{Epoch: first.Epoch, Step: first.Step, Revision: first.Revision, Ranks: entries}
+	s.RequiredRanks = requiredRanks(j, first.WorldSize, first.TrainingTasks)
+	s.Usable = s.FailureReason() == "" && s.hasRequiredRanks()
+	return s
 }
 
 // sortByFallbackLevel moves steps with higher fallback levels to the end, and otherwise keeps the
 // order. A step that was inherited from another job stays last. All trees count as the best level that
-// any has, so that only time orders them.
-func sortByFallbackLevel(steps []SavedStep) {
+// any has, so that only time orders them. main returns the main checkpoint of a step.
+func sortByFallbackLevel[Step any](steps []Step, main func(Step) *pb.Checkpoint) {
 	var lowest uint32
 	treeLevel := uint32(math.MaxUint32)
-	for i := range steps {
-		c := steps[i].Main()
+	for _, s := range steps {
+		c := main(s)
 		if c.FallbackLevel > 0 && (lowest == 0 || c.FallbackLevel < lowest) {
 			lowest = c.FallbackLevel
 		}
@@ -218,9 +230,9 @@ func sortByFallbackLevel(steps []SavedStep) {
 	if lowest == 0 {
 		return
 	}
-	level := func(s SavedStep) uint32 {
-		switch c := s.Ranks[0]; {
-		case s.Epoch == 0:
+	level := func(s Step) uint32 {
+		switch c := main(s); {
+		case c.Epoch == 0:
 			return math.MaxUint32
 		case c.Tree != nil:
 			return treeLevel
@@ -230,7 +242,7 @@ func sortByFallbackLevel(steps []SavedStep) {
 			return c.FallbackLevel
 		}
 	}
-	slices.SortStableFunc(steps, func(a, b SavedStep) int { return cmp.Compare(level(a), level(b)) })
+	slices.SortStableFunc(steps, func(a, b Step) int { return cmp.Compare(level(a), level(b)) })
 }
 
 // hasRequiredRanks reports whether every required rank has saved the step.
@@ -251,23 +263,33 @@ func (s *SavedStep) hasRequiredRanks() bool {
 // with world tasks. If training is positive, only that many tasks train, and an auxiliary task is
 // required only after it has saved a checkpoint.
 func requiredRanks(j *pb.Job, world, training int32) []int32 {
+	first, others := splitRequiredRanks(j, world, training)
+	if first == 0 {
+		return others
+	}
+	all := make([]int32, first, int(first)+len(others))
+	for i := range all {
+		all[i] = int32(i)
+	}
+	return append(all, others...)
+}
+
+// splitRequiredRanks returns requiredRanks without copying: the ranks below first, followed by others.
+func splitRequiredRanks(j *pb.Job, world, training int32) (first int32, others []int32) {
 	saving := j.GetSavingRanks()
 	n, _ := slices.BinarySearch(saving, world) // exclude ranks beyond this attempt's world size
 	switch j.GetSpec().GetCheckpoint().GetRanks() {
 	case pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST:
-		return []int32{0}
+		return 1, nil
 	case pb.CheckpointRanks_CHECKPOINT_RANKS_EACH:
-		all := make([]int32, cmp.Or(min(training, world), world))
-		for i := range all {
-			all[i] = int32(i)
-		}
-		firstAuxiliary, _ := slices.BinarySearch(saving[:n], int32(len(all)))
-		return append(all, saving[firstAuxiliary:n]...)
+		first = cmp.Or(min(training, world), world)
+		firstAuxiliary, _ := slices.BinarySearch(saving[:n], first)
+		return first, saving[firstAuxiliary:n]
 	}
 	if n == 0 {
-		return []int32{0}
+		return 1, nil
 	}
-	return saving[:n]
+	return 0, saving[:n]
 }
 
 // CheckpointWithContent returns the stored checkpoint that has the same job, epoch, step, rank and
@@ -305,11 +327,6 @@ func (t *Txn) Checkpoint(c *pb.Checkpoint) *pb.Checkpoint {
 	return t.checkpoints.record(checkpointKey(c))
 }
 
-// CheckpointCount returns the number of checkpoint records of a job, capped at limit.
-func (t *Txn) CheckpointCount(jobID string, limit int) int {
-	return len(t.checkpoints.ValuesWithPrefix(nulTerminatedKey(jobID), limit))
-}
-
 // NodeCheckpoints returns the checkpoints that a node holds.
 func (t *Txn) NodeCheckpoints(nodeID string) []*pb.Checkpoint {
 	return t.nodeCheckpoints.ValuesWithPrefix(nulTerminatedKey(nodeID), -1)
@@ -318,25 +335,19 @@ func (t *Txn) NodeCheckpoints(nodeID string) []*pb.Checkpoint {
 // PutCheckpoint creates or updates a checkpoint record.
 func (t *Txn) PutCheckpoint(c *pb.Checkpoint) {
 	key := checkpointKey(c)
-	for _, id := range t.checkpoints.record(key).GetNodeIds() {
-		if !slices.Contains(c.NodeIds, id) {
-			t.nodeCheckpoints.Remove(nodeCheckpointKey(id, key))
-		}
-	}
-	for _, id := range c.NodeIds {
-		t.nodeCheckpoints.Put(nodeCheckpointKey(id, key), c)
-	}
+	old := t.checkpoints.record(key)
 	t.checkpoints.putRecord(key, c)
+	t.indexCheckpoint(key, old, c)
 	t.markJobChanged(c.JobId)
 }
 
 // DeleteCheckpoint deletes a checkpoint record.
 func (t *Txn) DeleteCheckpoint(c *pb.Checkpoint) {
 	key := checkpointKey(c)
-	for _, id := range t.checkpoints.record(key).GetNodeIds() {
-		t.nodeCheckpoints.Remove(nodeCheckpointKey(id, key))
+	if old := t.checkpoints.record(key); old != nil {
+		t.checkpoints.removeRecord(key)
+		t.indexCheckpoint(key, old, nil)
 	}
-	t.checkpoints.removeRecord(key)
 	t.markJobChanged(c.JobId)
 }
 
@@ -355,9 +366,7 @@ func (r *Restorer) addCheckpoint(c *pb.Checkpoint) error {
 	if err := loadRecord(r, &r.txn.checkpoints, key, c); err != nil {
 		return err
 	}
-	for _, id := range c.NodeIds {
-		r.txn.nodeCheckpoints.Put(nodeCheckpointKey(id, key), c)
-	}
+	r.txn.indexCheckpoint(key, nil, c)
 	return nil
 }
 

@@ -140,19 +140,21 @@ func NeededResumePoint(r ResumeReader, job *pb.Job, steps []SavedStep) *pb.Resum
 	if resumed == nil || resumed.Leader == nil || !r.Supports(stateversion.KeeperRanks) || StepInUse(attempt, steps) != nil {
 		return attempt.GetResume()
 	}
+	selector := resumed.PartSelector(job.Spec.GetCheckpoint(), attempt.WorldSize)
+	hasAllParts := map[string]bool{} // by node ID
 	for rank := range attempt.WorldSize {
 		task := r.Task(TaskID(job.Id, job.Epoch, rank))
 		if task.GetState() == pb.TaskState_TASK_STATE_ASSIGNED {
 			return attempt.Resume
 		}
-		if r.Node(task.GetNodeId()).GetRestoreSupport() != pb.RestoreSupport_RESTORE_SUPPORT_ON_DEMAND {
+		if hasAllParts[task.GetNodeId()] || r.Node(task.GetNodeId()).GetRestoreSupport() != pb.RestoreSupport_RESTORE_SUPPORT_ON_DEMAND {
 			continue
 		}
 		isRemote := func(part *pb.Checkpoint) bool { return !slices.Contains(part.NodeIds, task.NodeId) }
-		others := resumed.OtherPartsForRank(job.Spec.GetCheckpoint(), rank, attempt.WorldSize)
-		if isRemote(resumed.CheckpointForRank(rank)) || slices.ContainsFunc(others, isRemote) {
+		if isRemote(resumed.CheckpointForRank(rank)) || slices.ContainsFunc(selector.OtherParts(rank), isRemote) {
 			return attempt.Resume
 		}
+		hasAllParts[task.NodeId] = selector.RestoresAllParts()
 	}
 	return nil
 }
@@ -216,17 +218,28 @@ func (t *Txn) DescribeIncompleteStep(job *pb.Job, steps []SavedStep) string {
 
 // PartsOnlyIn returns the checkpoints of the steps in prunable that no other step in steps shares.
 func PartsOnlyIn(prunable, steps []SavedStep) (parts []*pb.Checkpoint) {
-	needed := map[*pb.Checkpoint]bool{}
+	if len(prunable) == 0 {
+		return nil
+	}
+	unneeded := make(map[*pb.Checkpoint]bool, len(prunable[0].Ranks))
+	for _, s := range prunable {
+		for _, c := range s.Ranks {
+			unneeded[c] = true
+		}
+	}
 	for i := range steps {
-		kept := !slices.ContainsFunc(prunable, func(s SavedStep) bool { return s.Is(steps[i].ResumePoint()) })
+		at := steps[i].ResumePoint()
+		if slices.ContainsFunc(prunable, func(s SavedStep) bool { return s.Is(at) }) {
+			continue
+		}
 		for _, c := range steps[i].Ranks {
-			needed[c] = needed[c] || kept
+			delete(unneeded, c)
 		}
 	}
 	for _, s := range prunable {
 		for _, c := range s.Ranks {
-			if !needed[c] {
-				needed[c] = true
+			if unneeded[c] {
+				delete(unneeded, c)
 				parts = append(parts, c)
 			}
 		}

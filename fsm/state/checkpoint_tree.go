@@ -11,53 +11,101 @@ import (
 // is a recovery point, and lists the other ranks' parts that belong to it. Several recovery points can
 // therefore share a part.
 
-type partID struct {
-	rank     int32
-	revision uint32
-}
-
 // groupTrees returns the recovery points among the tree parts of a job, newest first. The parts that no
 // recovery point lists form unusable steps. parts must be sorted by epoch.
 func groupTrees(parts []*pb.Checkpoint) (steps []SavedStep) {
 	for end := len(parts); end > 0; {
-		start := slices.IndexFunc(parts, func(c *pb.Checkpoint) bool { return c.Epoch == parts[end-1].Epoch })
+		start, _ := slices.BinarySearchFunc(parts, parts[end-1].Epoch, func(c *pb.Checkpoint, epoch uint64) int {
+			return cmp.Compare(c.Epoch, epoch)
+		})
 		steps = append(steps, groupAttemptTrees(parts[start:end])...)
 		end = start
 	}
 	return steps
 }
 
-func groupAttemptTrees(parts []*pb.Checkpoint) []SavedStep {
-	byID := make(map[partID]*pb.Checkpoint, len(parts))
-	for _, c := range parts {
-		byID[partID{c.Rank, c.Revision}] = c
+// partTable finds the parts of one attempt by rank and revision, and records which parts are listed.
+type partTable struct {
+	parts []*pb.Checkpoint
+	links []partLink  // one for each part
+	ranks []rankChain // by rank
+}
+
+type partLink struct {
+	rank     int32
+	revision uint32
+	previous int32 // 1 + the index of the rank's preceding part, or 0
+	isListed bool
+}
+
+type rankChain struct {
+	last         int32  // 1 + the index of the rank's last part, or 0
+	newestListed uint32 // highest revision that a recovery point lists
+}
+
+// newPartTable returns the table of parts, and the leading parts.
+func newPartTable(parts []*pb.Checkpoint) (t partTable, leaders []*pb.Checkpoint) {
+	t = partTable{parts: parts, links: make([]partLink, len(parts))}
+	var highest int32
+	for i, c := range parts {
+		t.links[i] = partLink{rank: c.Rank, revision: c.Revision}
+		highest = max(highest, c.Rank)
+		if isLeadingPart(c) {
+			leaders = append(leaders, c)
+		}
 	}
-	var points []SavedStep
-	listed := make(map[*pb.Checkpoint]bool, len(parts))
-	newestListed := map[int32]uint32{} // revision by rank
-	for _, leader := range parts {
-		if len(leader.Tree.Members) == 0 {
-			continue
+	t.ranks = make([]rankChain, highest+1)
+	for i := range t.links {
+		chain := &t.ranks[t.links[i].rank]
+		t.links[i].previous = chain.last
+		chain.last = int32(i + 1)
+	}
+	return t, leaders
+}
+
+// listMembers calls list for each member of a recovery point, and returns the results.
+func (t *partTable) listMembers(leader *pb.Checkpoint) []*pb.Checkpoint {
+	parts := make([]*pb.Checkpoint, len(leader.Tree.Members))
+	for i, m := range leader.Tree.Members {
+		parts[i] = t.list(m)
+	}
+	return parts
+}
+
+// list marks the part that a member names as listed. It returns the part, or nil.
+func (t *partTable) list(m *pb.TreeMember) *pb.Checkpoint {
+	if int(m.Rank) >= len(t.ranks) {
+		return nil
+	}
+	chain := &t.ranks[m.Rank]
+	for at := chain.last; at > 0; at = t.links[at-1].previous {
+		if link := &t.links[at-1]; link.revision == m.Revision {
+			link.isListed = true
+			chain.newestListed = max(chain.newestListed, m.Revision)
+			return t.parts[at-1]
 		}
-		point := RecoveryPoint(leader, func(m *pb.TreeMember) *pb.Checkpoint { return byID[partID{m.Rank, m.Revision}] })
-		for _, c := range point.Ranks {
-			listed[c] = true
-			newestListed[c.Rank] = max(newestListed[c.Rank], c.Revision)
-		}
-		points = append(points, point)
+	}
+	return nil
+}
+
+func groupAttemptTrees(parts []*pb.Checkpoint) []SavedStep {
+	table, leaders := newPartTable(parts)
+	points := make([]SavedStep, len(leaders))
+	for i, leader := range leaders {
+		points[i] = recoveryPoint(leader, table.listMembers(leader))
 	}
 	slices.SortFunc(points, func(a, b SavedStep) int { return cmp.Compare(b.Revision, a.Revision) })
 	for i := range points {
 		points[i].Superseded = slices.ContainsFunc(points[:i], func(newer SavedStep) bool { return newer.Usable && newer.Step == points[i].Step })
 	}
 	var ahead, behind []*pb.Checkpoint
-	for _, c := range parts {
+	for i, link := range table.links {
 		switch {
-		case listed[c]:
-		case c.Revision > newestListed[c.Rank]:
-			ahead = append(ahead, c)
+		case link.isListed:
+		case link.revision > table.ranks[link.rank].newestListed:
+			ahead = append(ahead, parts[i])
 		default:
-			behind = append(behind, c)
+			behind = append(behind, parts[i])
 		}
 	}
 	return slices.Concat(groupUnlisted(ahead, points, 0), points, groupUnlisted(behind, nil, obsoleteRevision))
@@ -66,11 +114,14 @@ func groupAttemptTrees(parts []*pb.Checkpoint) []SavedStep {
 // obsoleteRevision distinguishes a step of obsolete parts from a step of parts that still wait.
 const obsoleteRevision = 1<<32 - 1
 
-// RecoveryPoint returns the recovery point that a part leads. find returns a member's part, or nil.
-func RecoveryPoint(leader *pb.Checkpoint, find func(*pb.TreeMember) *pb.Checkpoint) SavedStep {
+// recoveryPoint returns the recovery point that a part leads. parts has the part of each member, or nil.
+// recoveryPoint overwrites parts.
+func recoveryPoint(leader *pb.Checkpoint, parts []*pb.Checkpoint) SavedStep {
 	s := SavedStep{Epoch: leader.Epoch, Step: leader.Step, Revision: leader.Revision, Leader: leader, Usable: leader.Fault == ""}
-	for _, m := range leader.Tree.Members {
-		c := find(m)
+	s.Ranks = parts[:0]
+	s.RequiredRanks = make([]int32, 0, len(parts))
+	for i, m := range leader.Tree.Members {
+		c := parts[i]
 		if c != nil {
 			s.Ranks = append(s.Ranks, c)
 		}
@@ -136,28 +187,71 @@ func (s *SavedStep) isRequiredMember(rank int32) bool {
 
 // FindTreeMember returns the member of a rank, or nil. members must be sorted by rank.
 func FindTreeMember(members []*pb.TreeMember, rank int32) *pb.TreeMember {
-	at, found := slices.BinarySearchFunc(members, rank, func(m *pb.TreeMember, rank int32) int { return cmp.Compare(m.Rank, rank) })
+	at, found := searchMembers(members, rank)
 	if !found {
 		return nil
 	}
 	return members[at]
 }
 
+func searchMembers(members []*pb.TreeMember, rank int32) (at int, found bool) {
+	if rank >= 0 && int(rank) < len(members) && members[rank].Rank == rank { // every lower rank is a member
+		return int(rank), true
+	}
+	return slices.BinarySearchFunc(members, rank, func(m *pb.TreeMember, rank int32) int { return cmp.Compare(m.Rank, rank) })
+}
+
 // OtherPartsForRank returns the parts that a rank restores besides CheckpointForRank. world is the
-// number of tasks of the attempt that resumes.
+// number of tasks of the attempt that resumes. For many ranks, use a PartSelector.
 func (s *SavedStep) OtherPartsForRank(spec *pb.CheckpointSpec, rank, world int32) []*pb.Checkpoint {
+	return s.PartSelector(spec, world).OtherParts(rank)
+}
+
+// PartSelector selects the parts of a step that each rank of an attempt restores.
+type PartSelector struct {
+	step     *SavedStep
+	onlyOwn  bool
+	covering map[int32][]*pb.Checkpoint // by covered rank; set only if onlyOwn is true
+}
+
+// PartSelector returns the selector for an attempt with world tasks that resumes from the step.
+func (s *SavedStep) PartSelector(spec *pb.CheckpointSpec, world int32) PartSelector {
+	p := PartSelector{step: s}
+	if s.Leader == nil || world != s.Leader.WorldSize || !MayRestoreOwnPart(spec) {
+		return p
+	}
+	isUnfinished := func(c *pb.Checkpoint) bool { return c.Tree.State != pb.TreeState_TREE_STATE_FINISHED }
+	p.onlyOwn = spec.GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || !slices.ContainsFunc(s.Ranks, isUnfinished)
+	if !p.onlyOwn {
+		return p
+	}
+	p.covering = map[int32][]*pb.Checkpoint{}
+	for _, c := range s.Ranks {
+		for _, rank := range c.Tree.GetCoveredRanks() {
+			p.covering[rank] = slices.Compact(append(p.covering[rank], c))
+		}
+	}
+	return p
+}
+
+// RestoresAllParts reports whether every rank restores every part of the step.
+func (p PartSelector) RestoresAllParts() bool { return p.step.Leader != nil && !p.onlyOwn }
+
+// OtherParts returns OtherPartsForRank, in time that is proportional to the result.
+func (p PartSelector) OtherParts(rank int32) []*pb.Checkpoint {
+	s := p.step
 	if s.Leader == nil {
 		return nil
 	}
-	main := s.entryPart(rank)
-	onlyOwn := spec.GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN
-	if spec.GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_UNSPECIFIED && spec.GetMemoryEveryMs() > 0 {
-		onlyOwn = !slices.ContainsFunc(s.Ranks, func(c *pb.Checkpoint) bool { return c.Tree.State != pb.TreeState_TREE_STATE_FINISHED })
+	parts := s.Ranks
+	if p.onlyOwn {
+		parts = p.covering[rank]
+		if own := s.PartOfRank(rank); own != nil {
+			parts = []*pb.Checkpoint{own}
+		}
 	}
-	onlyOwn = onlyOwn && world == s.Leader.WorldSize
-	return slices.DeleteFunc(slices.Clone(s.Ranks), func(c *pb.Checkpoint) bool {
-		return c == main || onlyOwn && c.Rank != rank && (s.PartOfRank(rank) != nil || !slices.Contains(c.Tree.CoveredRanks, rank))
-	})
+	main := s.entryPart(rank)
+	return slices.DeleteFunc(slices.Clone(parts), func(c *pb.Checkpoint) bool { return c == main })
 }
 
 // MayRestoreOwnPart reports whether a rank of a job can resume from its own part alone.
@@ -225,23 +319,5 @@ func (s *State) ResumesFromTree(j *pb.Job) bool {
 	if parts := j.Store.GetNewest().GetParts(); len(parts) > 0 && parts[0].Tree != nil {
 		return true
 	}
-	if j.SavedMs == 0 {
-		return false
-	}
-	for c := range s.checkpoints.recordsWithPrefix(nulTerminatedKey(j.Id)) {
-		if c.Tree != nil {
-			return true
-		}
-	}
-	return false
-}
-
-// TreeParts returns the tree parts of one attempt of a job.
-func (t *Txn) TreeParts(jobID string, epoch uint64) (parts []*pb.Checkpoint) {
-	for r := range valuesWithPrefix(t.checkpoints.Root(), attemptKey(jobID, epoch)) {
-		if r.rec.Tree != nil {
-			parts = append(parts, r.rec)
-		}
-	}
-	return parts
+	return j.SavedMs != 0 && s.checkpointView().jobTotals(j.Id).trees > 0
 }

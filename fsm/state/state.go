@@ -87,6 +87,13 @@ type indexes struct {
 	// Completions and stop requests to propagate; see propagation.go.
 	propagations *btree.Tree[string]
 
+	checkpointTotals *btree.Tree[checkpointTotals] // job ID -> counts of checkpoint records
+	stepSummaries    *btree.Tree[stepSummary]      // job ID, age of the step -> counters of the step
+	rankParts        *btree.Tree[*pb.Checkpoint]   // attempt, rank, age of the part -> tree part
+	finishedParts    *btree.Tree[int32]            // attempt, fallback level, rank, revision, step -> rank
+	coveredRanks     *btree.Tree[int32]            // attempt, rank -> number of parts that cover the rank
+	matchProgress    *btree.Tree[*MatchProgress]   // job ID -> cache entry; empty after a restore
+
 	// Node ID, checkpoint key -> checkpoint held by the node.
 	nodeCheckpoints *btree.Tree[*pb.Checkpoint]
 	// Node ID, version key -> artifact version held by the node.
@@ -125,7 +132,13 @@ func New() *State {
 			cronJobs: btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
 			dependents: btree.New[string](), propagations: btree.New[string](), nodeCheckpoints: btree.New[*pb.Checkpoint](),
 			nodeArtifacts: btree.New[*pb.ArtifactVersion](), inputJobs: btree.New[string](),
-			services: btree.New[*pb.Job](), replicas: btree.New[*pb.Job](), finishedReplicas: btree.New[string](), nodeAddrs: btree.New[nodeAddr](),
+			checkpointTotals: btree.New[checkpointTotals](),
+			stepSummaries:    btree.New[stepSummary](),
+			rankParts:        btree.New[*pb.Checkpoint](),
+			finishedParts:    btree.New[int32](),
+			coveredRanks:     btree.New[int32](),
+			matchProgress:    btree.New[*MatchProgress](),
+			services:         btree.New[*pb.Job](), replicas: btree.New[*pb.Job](), finishedReplicas: btree.New[string](), nodeAddrs: btree.New[nodeAddr](),
 		},
 	}
 }

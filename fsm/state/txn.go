@@ -79,6 +79,14 @@ type Txn struct {
 	dependents   btree.Editor[string]
 	propagations btree.Editor[string]
 
+	checkpointTotals btree.Editor[checkpointTotals]
+	stepSummaries    btree.Editor[stepSummary]
+	rankParts        btree.Editor[*pb.Checkpoint]
+	finishedParts    btree.Editor[int32]
+	coveredRanks     btree.Editor[int32]
+	matchProgress    btree.Editor[*MatchProgress]
+	ownedTrees       map[*pb.CheckpointTree]bool // see SetTreeMember
+
 	nodeCheckpoints btree.Editor[*pb.Checkpoint]
 	nodeArtifacts   btree.Editor[*pb.ArtifactVersion]
 	inputJobs       btree.Editor[string]
@@ -135,6 +143,12 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.owned, t.openChildren = btree.NewEditor(s.owned, j), btree.NewEditor(s.openChildren, j)
 	t.dependents, t.propagations = btree.NewEditor(s.dependents, j), btree.NewEditor(s.propagations, j)
 	t.nodeCheckpoints, t.nodeArtifacts, t.inputJobs = btree.NewEditor(s.nodeCheckpoints, j), btree.NewEditor(s.nodeArtifacts, j), btree.NewEditor(s.inputJobs, j)
+	t.checkpointTotals = btree.NewEditor(s.checkpointTotals, j)
+	t.stepSummaries = btree.NewEditor(s.stepSummaries, j)
+	t.rankParts = btree.NewEditor(s.rankParts, j)
+	t.finishedParts = btree.NewEditor(s.finishedParts, j)
+	t.coveredRanks = btree.NewEditor(s.coveredRanks, j)
+	t.matchProgress = btree.NewEditor(s.matchProgress, j)
 	t.services, t.replicas, t.finishedReplicas, t.nodeAddrs = btree.NewEditor(s.services, j), btree.NewEditor(s.replicas, j), btree.NewEditor(s.finishedReplicas, j), btree.NewEditor(s.nodeAddrs, j)
 }
 
@@ -211,7 +225,13 @@ func (t *Txn) Commit() *State {
 		cronJobs: t.cronJobs.Commit(), owned: t.owned.Commit(), openChildren: t.openChildren.Commit(),
 		dependents: t.dependents.Commit(), propagations: t.propagations.Commit(), nodeCheckpoints: t.nodeCheckpoints.Commit(),
 		nodeArtifacts: t.nodeArtifacts.Commit(), inputJobs: t.inputJobs.Commit(),
-		services: t.services.Commit(), replicas: t.replicas.Commit(), finishedReplicas: t.finishedReplicas.Commit(), nodeAddrs: t.nodeAddrs.Commit(),
+		checkpointTotals: t.checkpointTotals.Commit(),
+		stepSummaries:    t.stepSummaries.Commit(),
+		rankParts:        t.rankParts.Commit(),
+		finishedParts:    t.finishedParts.Commit(),
+		coveredRanks:     t.coveredRanks.Commit(),
+		matchProgress:    t.matchProgress.Commit(),
+		services:         t.services.Commit(), replicas: t.replicas.Commit(), finishedReplicas: t.finishedReplicas.Commit(), nodeAddrs: t.nodeAddrs.Commit(),
 	}
 	n.watches, t.notify = t.watches.advance(t.changedJobs, func(id string) bool { return base == nil || base.Job(id) == nil })
 	return n
