@@ -76,7 +76,7 @@ func TestSnapshotsOfOlderReleasesRestoreWithSameHash(t *testing.T) {
 // TestSnapshotsStayReadableByServersAtClusterStateVersion checks that a cluster at an older state
 // version writes snapshots that servers of that version can read.
 func TestSnapshotsStayReadableByServersAtClusterStateVersion(t *testing.T) {
-	for line, want := range map[string]uint32{"init c-1 version=5": 5, "init c-1 version=6": 6, "init c-1 version=7": 7, "init c-1 version=8": 8, "init c-1": StateVersion} {
+	for line, want := range map[string]uint32{"init c-1 version=5": 5, "init c-1 version=6": 6, "init c-1 version=7": 7, "init c-1 version=8": 8, "init c-1 version=9": 9, "init c-1": StateVersion} {
 		k := newScenario(t)
 		k.runLine(line)
 		var snapshot bytes.Buffer

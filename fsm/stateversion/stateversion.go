@@ -99,7 +99,7 @@ const (
 	Weights         = 8 // services whose weights follow a job or an artifact
 )
 
-// State version 9, which is not released yet.
+// State version 9.
 const (
 	Admission   = 9 // the rights rules of package admission, Job.last_rejection and the transfer of spares
 	AnyNodeSize = 9 // a job with whole_node gets all resources of whichever nodes it is placed on
@@ -149,3 +149,6 @@ const (
 	SlurmStepErrors      = 9 // Job.slurm_step_error
 	WeightsNames         = 9 // a service reserves the name of its weights artifact
 )
+
+// State version 10, which is not released yet.
+const ()
