@@ -124,7 +124,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		eventQueue: events, site: site, driver: driver, journal: j, outbox: outbox, content: contentManager, endedTasks: endedTasks, logs: logs, idleTracker: idleTracker, devices: devices,
 		readDeviceUsage: func(ctx context.Context) (device.Usage, error) { return device.CollectUsage(ctx, probers) },
 		overrunPolicy:   cfg.OverrunPolicy, probes: newTaskProbeScheduler(site, host, events.post, cfg.Log), taskAPI: newTaskAPIServer(site, data, addrBook, events, cfg.Log), log: cfg.Log,
-		portableDataDir: cfg.PortableDataDir, paths: paths,
+		portableDataDir: cfg.PortableDataDir, paths: paths, fetchGangList: newGangListFetcher(data.creds),
 	})
 	devices.DiskBytesAccounted = func() int64 {
 		u := contentManager.Store.Usage()
@@ -151,6 +151,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		logService:         logstore.NewService(site, logs),
 		deviceService:      nodestatus.NewDeviceService(devices, sup.queryTaskOnDevices),
 		leaderAnnouncer:    &leaderAnnouncer{sessionManager},
+		gangLists:          sup.gangLists,
 		hooks:              sup.runner.hooks,
 	})
 	discovery := newServerDiscovery(cfg, data, sessionManager, gossipNode)

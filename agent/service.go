@@ -33,5 +33,6 @@ type agentService struct {
 	*logService
 	*deviceService
 	*leaderAnnouncer
+	*gangLists
 	hooks *hooks.Manager
 }

@@ -216,7 +216,7 @@ func (s *sessionManager) runSession(parent context.Context, addr string) (welcom
 	node, changed := s.node.Watch()
 	hello := &pb.Hello{Node: node, Tasks: s.supervisor.taskReports(), SeenIndex: s.supervisor.seenIndex.Load(), ClusterId: s.clusterID, Protocol: compat.ProtocolVersion,
 		Host: s.location.Host, Folder: s.location.FileID, Generation: s.fence.Current().Number, GenerationTag: s.fence.Current().Tag,
-		AcceptsDesiredParts: true}
+		AcceptsDesiredParts: true, AcceptsPartialHoldings: true}
 	inbound := make(chan *pb.ServerMessage, inboundQueueSize)
 	failed := make(chan error, 1)
 	var receiving sync.WaitGroup
@@ -285,6 +285,7 @@ func (l *leaderSession) runEventLoop(ctx context.Context, inventory <-chan struc
 	telemetry := time.NewTicker(telemetryInterval)
 	defer telemetry.Stop()
 	var reports, transfers, leases <-chan struct{} // nil until the welcome message arrives
+	var listRequests <-chan *pb.GangListRequest
 	for {
 		var err error
 		select {
@@ -297,6 +298,7 @@ func (l *leaderSession) runEventLoop(ctx context.Context, inventory <-chan struc
 			if err = l.handleServerMessage(m); err == nil && l.welcomed && reports == nil {
 				welcome()
 				reports = l.outbox.Ready()
+				listRequests = l.supervisor.gangLists.requests
 				transfers, leases = l.content.Fetcher.Changed(), l.supervisor.runner.leases.reportsReady()
 				err = l.sendTelemetry() // a new leader has no progress data
 			}
@@ -309,6 +311,8 @@ func (l *leaderSession) runEventLoop(ctx context.Context, inventory <-chan struc
 			}
 		case <-leases:
 			err = l.send(l.supervisor.runner.leases.takeReports())
+		case req := <-listRequests:
+			err = l.send(&pb.AgentMessage{Message: &pb.AgentMessage_GangListRequest{GangListRequest: req}})
 		case <-transfers:
 			err = l.sendTransferReport()
 		case <-telemetry.C:
@@ -427,6 +431,8 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 		l.onDeparture(m.Departure)
 	case *pb.ServerMessage_LogHandover:
 		l.onLogHandover(m.LogHandover)
+	case *pb.ServerMessage_GangList:
+		return l.supervisor.gangLists.add(m.GangList)
 	case *pb.ServerMessage_Route:
 		l.content.Fetcher.SetRoute(m.Route)
 	case *pb.ServerMessage_Acknowledge:

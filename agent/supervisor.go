@@ -44,7 +44,8 @@ type supervisorOptions struct {
 	readDeviceUsage func(context.Context) (device.Usage, error) // nil disables device usage polling
 	overrunPolicy   string                                      // see Config.OverrunPolicy
 	probes          *probeScheduler
-	paths           *pathGuard      // optional
+	paths           *pathGuard // optional
+	fetchGangList   gangListFetcher
 	taskAPI         *taskapi.Server // nil disables the tasks' API sockets
 	log             *slog.Logger
 	portableDataDir bool // see Config.PortableDataDir
@@ -55,8 +56,9 @@ type supervisorOptions struct {
 // the supervisor exits.
 type supervisor struct {
 	supervisorOptions
-	runner taskRunner
-	now    func() time.Time
+	runner    taskRunner
+	gangLists *gangLists
+	now       func() time.Time
 
 	tasks    map[string]*task
 	desired  map[string]*pb.Assignment
@@ -90,6 +92,7 @@ func newSupervisor(o supervisorOptions) *supervisor {
 	}
 	v := &supervisor{supervisorOptions: o, now: time.Now, tasks: map[string]*task{}, desired: map[string]*pb.Assignment{},
 		toForget: map[string]bool{}, pendingReasons: map[string]string{}, adoptionDone: make(chan struct{})}
+	v.gangLists = newGangLists(o.fetchGangList, o.log)
 	start := v.now()
 	v.lastServerContact.Store(&start)
 	v.runner = taskRunner{site: o.site, driver: o.driver, content: o.content, now: time.Now, post: o.post, warn: o.log.Warn, devices: o.devices, taskAPI: o.taskAPI, paths: o.paths}
@@ -136,6 +139,7 @@ func (sup *supervisor) run(ctx context.Context) {
 		}
 		sup.startWeightsUpdaters(ctx)
 		sup.sendTimeLimitWarnings()
+		sup.completeAssignments(ctx)
 		next := sup.reconcileOnce(ctx)
 		if sup.needsReconcile {
 			next = sup.reconcileOnce(ctx)

@@ -213,6 +213,15 @@ func (s *Server) ActiveTransfers(context.Context) (views []*pb.TransferView, err
 	return views, nil
 }
 
+// ContentHealth summarizes the stored content that lacks copies. The leader reads the controller's index,
+// and any other server examines all content.
+func (s *Server) ContentHealth() (health *pb.ContentHealth) {
+	if !s.queryController(func(c *controller.Controller) { health = c.ContentHealth() }) {
+		return state.NewContentIndex(s.fsm.State()).Health()
+	}
+	return health
+}
+
 // queryController runs query on the controller's goroutine. It returns false if this server is not
 // the leader.
 func (s *Server) queryController(query func(*controller.Controller)) bool {

@@ -196,6 +196,8 @@ func (ss *sessionService) receiveLoop(stream agentsessions.Stream, t *leaderTerm
 			ev = controller.ProgressReceived{NodeID: s.Node, Progress: m.GetTelemetry().Progress, Leases: m.GetTelemetry().Leases, Links: m.GetTelemetry().GetNode().GetLinks()}
 		case m.GetTransfers() != nil:
 			ev = controller.TransfersReceived{NodeID: s.Node, Session: s.Number, Transfers: m.GetTransfers()}
+		case m.GetGangListRequest() != nil:
+			ev = controller.GangListRequested{NodeID: s.Node, Session: s.Number, Request: m.GetGangListRequest()}
 		case m.GetHeartbeat() != nil:
 			ss.server.clock.RecordPeerTime(s.Node, m.GetHeartbeat().TimeMs)
 		case m.GetHello() != nil:

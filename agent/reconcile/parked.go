@@ -132,6 +132,9 @@ func (p *planner) planKillParked(o ObservedTask) {
 	switch {
 	case !o.hasReusableProcesses():
 		reason = "the processes were told to stop, or their device has failed"
+	case next >= 0 && p.awaitsGangList(p.desired.Assignments[next]) && p.now.Before(due):
+		p.replanAt(due) // only the complete assignment shows whether the processes can be reused
+		return
 	case next >= 0:
 		reason = fmt.Sprintf("no task of attempt %d on this node uses the same program and devices", p.desired.Assignments[next].GetTask().GetEpoch())
 	case p.desired.Forget[id]:
@@ -143,4 +146,10 @@ func (p *planner) planKillParked(o ObservedTask) {
 		return
 	}
 	p.addAction(Action{Kind: KillParked, TaskID: id, Reason: reason})
+}
+
+// awaitsGangList reports whether a task will start once its assignment is complete.
+func (p *planner) awaitsGangList(a *pb.Assignment) bool {
+	_, known := p.byID[taskID(a)]
+	return a.GetGangList() != nil && !known && a.GetTask().GetDesired() == pb.TaskDesired_TASK_DESIRED_RUN
 }

@@ -349,6 +349,9 @@ func (p *planner) supersedingEpoch(a *pb.Assignment) uint64 {
 
 // startBlockedReason returns why a task cannot start yet, or "" if it can.
 func (p *planner) startBlockedReason(a *pb.Assignment) string {
+	if a.GetGangList() != nil {
+		return "the list of the gang's ranks and checkpoint parts has not arrived yet"
+	}
 	exclusive := len(a.GetAllocation().GetDevices()) > 0 || len(a.GetAllocation().GetPorts()) > 0
 	for _, id := range p.desired.Unjournaled {
 		if exclusive || strings.HasPrefix(id, a.GetTask().GetJobId()+".") {

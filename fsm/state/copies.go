@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -70,33 +69,27 @@ type contentReader interface {
 	SavedSteps(jobID string) []SavedStep
 }
 
-// neededContent returns the versions, followed by the checkpoints from which the jobs of parts can
-// resume. parts must be grouped by job. A checkpoint that is only in memory counts only if it
-// belongs to the job's newest usable step, because older steps in memory are about to be deleted.
-func neededContent(r contentReader, versions iter.Seq[*pb.ArtifactVersion], parts iter.Seq[*pb.Checkpoint]) (all []storedContent) {
-	countsStores := r.Supports(stateversion.RemovalLoss)
-	for v := range versions {
-		all = append(all, storedContent{version: v, isStored: countsStores && v.Store.GetStoredMs() > 0})
-	}
-	job := ""
+func versionContent(r contentReader, v *pb.ArtifactVersion) storedContent {
+	return storedContent{version: v, isStored: r.Supports(stateversion.RemovalLoss) && v.Store.GetStoredMs() > 0}
+}
+
+// jobsOfParts returns the distinct jobs of parts, which must be grouped by job.
+func jobsOfParts(parts iter.Seq[*pb.Checkpoint]) (ids []string) {
 	for part := range parts {
-		if part.JobId == job {
-			continue
+		if len(ids) == 0 || ids[len(ids)-1] != part.JobId {
+			ids = append(ids, part.JobId)
 		}
-		job = part.JobId
-		steps := r.SavedSteps(job)
-		newest := NewestUsableStep(steps)
-		listed := map[*pb.Checkpoint]bool{} // recovery points can share a part
-		stored := r.Job(job).GetStore().GetNewest()
-		for i := range steps {
-			isStored := countsStores && steps[i].Usable && !IsNewerThanStored(&steps[i], stored)
-			for _, c := range steps[i].RequiredCheckpoints() {
-				if steps[i].Usable && (&steps[i] == newest || isOnDisk(c)) && !listed[c] {
-					listed[c] = true
-					all = append(all, storedContent{part: c, isStored: isStored})
-				}
-			}
-		}
+	}
+	return ids
+}
+
+// neededContent returns a node's artifact versions, followed by its checkpoints from which jobs can resume.
+func (x *ContentIndex) neededContent(nodeID string) (all []storedContent) {
+	for v := range x.st.NodeArtifacts(nodeID) {
+		all = append(all, versionContent(x.st, v))
+	}
+	for _, id := range jobsOfParts(x.st.NodeCheckpoints(nodeID)) {
+		all = append(all, x.job(id).resumablePartsOn(nodeID)...)
 	}
 	return all
 }
@@ -129,41 +122,23 @@ func isNodeReady(n *pb.Node) bool { return n.GetState() == pb.NodeState_NODE_STA
 
 // ContentToCopy summarizes the content of a node that has no copy on another node that is ready and
 // not drained. A drain is not complete until the result is nil.
-func (s *State) ContentToCopy(nodeID string) *pb.ContentSummary {
-	all := neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID))
-	return summarize(withoutOtherCopy(s, all, nodeID, IsNodeInService))
+func (x *ContentIndex) ContentToCopy(nodeID string) *pb.ContentSummary {
+	return summarize(withoutOtherCopy(x.st, x.neededContent(nodeID), nodeID, IsNodeInService))
 }
 
 // HasNeededContent reports whether a node stores an artifact version, or a checkpoint from which a job
 // can resume, that is not in a store.
-func (s *State) HasNeededContent(nodeID string) bool {
-	all := neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID))
-	return slices.ContainsFunc(all, func(c storedContent) bool { return !c.isStored })
+func (x *ContentIndex) HasNeededContent(nodeID string) bool {
+	return slices.ContainsFunc(x.neededContent(nodeID), func(c storedContent) bool { return !c.isStored })
 }
 
 // IsNodeInService reports whether a node is ready and not drained.
 func IsNodeInService(n *pb.Node) bool { return isNodeReady(n) && n.Drain == nil }
 
-// partsOfIncompleteSteps returns the parts of the steps that the ranks of a node's active jobs may
-// still complete. A rank can exit before the other ranks have saved the same step.
-func (s *State) partsOfIncompleteSteps(nodeID string) (all []storedContent) {
-	job := ""
-	for part := range s.NodeCheckpoints(nodeID) {
-		if part.JobId == job {
-			continue
-		}
-		job = part.JobId
-		if now := s.Job(job).GetState(); now != pb.JobState_JOB_STATE_RUNNING && now != pb.JobState_JOB_STATE_STOPPING {
-			continue
-		}
-		steps := s.SavedSteps(job)
-		for i := 0; i < min(len(steps), RetainedPartialSteps) && !steps[i].Usable; i++ {
-			for _, c := range steps[i].Ranks {
-				if c.Fault == "" {
-					all = append(all, storedContent{part: c})
-				}
-			}
-		}
+// partsOfIncompleteSteps returns a node's parts of the steps that active jobs may still complete.
+func (x *ContentIndex) partsOfIncompleteSteps(nodeID string) (all []storedContent) {
+	for _, id := range jobsOfParts(x.st.NodeCheckpoints(nodeID)) {
+		all = append(all, x.job(id).incompletePartsOn(nodeID)...)
 	}
 	return all
 }
@@ -171,12 +146,19 @@ func (s *State) partsOfIncompleteSteps(nodeID string) (all []storedContent) {
 // LastCopies summarizes the content of a node that neither another ready node nor a store has, or
 // returns nil. A copy on an unreachable node does not count, because that node may never return.
 func (s *State) LastCopies(nodeID string) *pb.ContentSummary {
-	return lastCopies(s, neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID)), nodeID)
+	return lastCopies(s, NewContentIndex(s).neededContent(nodeID), nodeID)
 }
 
 // LastCopies is like State.LastCopies.
 func (t *Txn) LastCopies(nodeID string) *pb.ContentSummary {
-	return lastCopies(t, neededContent(t, slices.Values(t.NodeArtifacts(nodeID)), slices.Values(t.NodeCheckpoints(nodeID))), nodeID)
+	var all []storedContent
+	for _, v := range t.NodeArtifacts(nodeID) {
+		all = append(all, versionContent(t, v))
+	}
+	for _, id := range jobsOfParts(slices.Values(t.NodeCheckpoints(nodeID))) {
+		all = append(all, newJobContent(t, id).resumableParts()...)
+	}
+	return lastCopies(t, all, nodeID)
 }
 
 func lastCopies(r contentReader, all []storedContent, nodeID string) *pb.ContentSummary {
@@ -189,49 +171,6 @@ func LastCopiesFault(n *pb.Node, last *pb.ContentSummary) *pb.Fault {
 	return NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT,
 		fmt.Sprintf("start the agent of a node that has a copy, and wait until llmos status shows no under-replicated data; or accept the loss with llmos nodes rm %s --force", n.Name),
 		"node %s was not removed, because no other ready node has a copy of %s", n.Name, humanize.Content(last))
-}
-
-// ContentHealth summarizes the content that has fewer copies than requested. A cluster that has
-// fewer nodes in service than the requested number of copies needs only one copy per node.
-func (s *State) ContentHealth() *pb.ContentHealth {
-	h := &pb.ContentHealth{CheckpointsLost: s.Cluster().GetCheckpointsLost()}
-	inService := 0
-	var limited []*pb.Node // the nodes in service that are limited to queues
-	for n := range s.Nodes() {
-		if n.Drain == nil {
-			inService++
-			if len(n.Queues) > 0 {
-				limited = append(limited, n)
-			}
-		}
-	}
-	for _, c := range neededContent(s, s.ArtifactVersions(""), s.Checkpoints()) {
-		ready, wanted, queue := 0, c.version.GetCopies(), s.Artifact(c.version.GetArtifact()).GetQueue()
-		for _, id := range c.holders() {
-			if isNodeReady(s.Node(id)) {
-				ready++
-			}
-		}
-		if c.part != nil {
-			spec := s.Job(c.part.JobId).GetSpec()
-			wanted, queue = spec.GetCheckpoint().GetCopies(), JobQueue(spec)
-		}
-		targets := inService - CountNodesExcluding(limited, queue)
-		if targets == 0 && c.part == nil {
-			targets = len(slices.DeleteFunc(slices.Clone(limited), func(n *pb.Node) bool { return !NodeCanReadArtifactsOf(n, queue) }))
-		}
-		switch {
-		case len(c.holders()) == 0 && c.isStored:
-		case len(c.holders()) == 0:
-			h.Lost = c.addTo(h.Lost)
-		case ready == 0:
-			h.Unavailable = c.addTo(h.Unavailable)
-		case c.part != nil && !isOnDisk(c.part): // by design, only some steps in memory are replicated
-		case ready < min(cmp.Or(int(wanted), DefaultReplicaCount), targets):
-			h.UnderReplicated = c.addTo(h.UnderReplicated)
-		}
-	}
-	return h
 }
 
 // CountLostCheckpoint records that the last copy of a checkpoint was lost. The checkpoint's own

@@ -13,9 +13,13 @@ import (
 // This file determines what the removal of a node would lose. Pools, drains, departures and rolling
 // maintenance all use that one result.
 
+// RemovalLoss is like ContentIndex.RemovalLoss, for a caller that examines only one node.
+func (s *State) RemovalLoss(n *pb.Node) *pb.RemovalLoss { return NewContentIndex(s).RemovalLoss(n) }
+
 // RemovalLoss returns what would be lost or interrupted if the host of n went away now. The state
 // does not contain the servers' hosts, so the caller adds the result of ServersOnHost.
-func (s *State) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
+func (x *ContentIndex) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
+	s := x.st
 	loss := LocalDataLoss(n)
 	loss.Tasks = s.LiveTaskCount(n.Id)
 	loss.Services = s.servicesOnNode(n.Id)
@@ -23,7 +27,7 @@ func (s *State) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
 		loss.OrphanedTasks = int32(len(n.Strays))
 	}
 	loss.LogsUnchecked = isNodeReady(n) && HasUncheckedLogs(n)
-	all := append(neededContent(s, s.NodeArtifacts(n.Id), s.NodeCheckpoints(n.Id)), s.partsOfIncompleteSteps(n.Id)...)
+	all := append(x.neededContent(n.Id), x.partsOfIncompleteSteps(n.Id)...)
 	for _, c := range withoutOtherCopy(s, all, n.Id, IsNodeInService) {
 		if c.isStored {
 			loss.StoredContent = c.addTo(loss.StoredContent)

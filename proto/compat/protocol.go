@@ -8,8 +8,11 @@ import "strconv"
 const (
 	// FirstProtocolVersion is the version of the first release, which sends no version.
 	FirstProtocolVersion = 1
+	// GangListProtocolVersion is the first version in which an assignment can lack the lists that grow
+	// with the gang.
+	GangListProtocolVersion = 3
 	// ProtocolVersion is the version of this binary.
-	ProtocolVersion = 2
+	ProtocolVersion = 3
 	// maxAgentVersionLag is how many protocol versions an agent may be behind the servers. Servers
 	// are upgraded first.
 	maxAgentVersionLag = 2

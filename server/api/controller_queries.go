@@ -41,6 +41,8 @@ type controllerQueries interface {
 	// ForecastDemand returns the fitted demand of a job and the prediction band for the next
 	// horizonMS, which must be positive. For a job without samples, the forecast has no series.
 	ForecastDemand(ctx context.Context, jobID string, horizonMS int64) (*pb.Forecast, error)
+	// ContentHealth summarizes the stored content that lacks copies. The caller may modify the result.
+	ContentHealth() *pb.ContentHealth
 	// ActiveTransfers returns the node-to-node transfers in progress, ordered by node.
 	ActiveTransfers(ctx context.Context) ([]*pb.TransferView, error)
 }

@@ -320,6 +320,10 @@ func (b *fakeBackend) ReportTraffic(_ context.Context, req *pb.ReportTrafficRequ
 	return &pb.ReportTrafficResponse{Gateways: int32(len(req.GatewayId))}, nil
 }
 
+func (b *fakeBackend) ContentHealth() *pb.ContentHealth {
+	return state.NewContentIndex(b.LocalState()).Health()
+}
+
 func (b *fakeBackend) StalledRanks(string) []*pb.Stall { return nil }
 
 func (b *fakeBackend) JobProgress(string) []*pb.Progress {

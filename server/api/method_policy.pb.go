@@ -121,6 +121,7 @@ var methodPolicies = map[string]methodPolicy{
 	"/llmos.v1.AgentService/TestNode":             {},
 	"/llmos.v1.AgentService/RunNodeHook":          {},
 	"/llmos.v1.AgentService/KeepLogs":             {},
+	"/llmos.v1.AgentService/GetGangList":          {},
 	"/llmos.v1.AgentService/Summon":               {},
 	"/llmos.v1.JoinService/Join":                  {public: true, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.JoinService/Renew":                 {roles: allMemberRoles},

@@ -13,9 +13,9 @@ import (
 )
 
 // removalLoss returns what the removal of n would lose. Only a caller who may manage nodes gets names.
-func removalLoss(ctx context.Context, st *state.State, n *pb.Node, servers []*pb.ServerStatus) *pb.RemovalLoss {
-	loss := st.RemovalLoss(n)
-	loss.Servers = st.ServersOnHost(n, servers)
+func removalLoss(ctx context.Context, content *state.ContentIndex, n *pb.Node, servers []*pb.ServerStatus) *pb.RemovalLoss {
+	loss := content.RemovalLoss(n)
+	loss.Servers = content.State().ServersOnHost(n, servers)
 	if !auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, "") {
 		removal.RemoveNames(loss)
 	}
@@ -64,7 +64,7 @@ func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeReque
 		return nil, err
 	}
 	s.log.Info("node removed", "node", node.Id, "name", node.Name, "user", callerUserID(ctx), "force", req.GetForce())
-	return &pb.RemoveNodeResponse{LastCopies: last, RemovalLoss: removalLoss(ctx, st, node, nil)}, nil
+	return &pb.RemoveNodeResponse{LastCopies: last, RemovalLoss: removalLoss(ctx, state.NewContentIndex(st), node, nil)}, nil
 }
 
 // revocationCommands returns the commands that cut off a compromised node, even if the node's agent

@@ -23,14 +23,15 @@ func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest
 		return nil, err
 	}
 	resp := &pb.ListNodesResponse{Index: st.Index(), MultiUser: securitycheck.IsMultiUser(st)}
+	content := state.NewContentIndex(st)
 	if name := req.GetNode(); name != "" {
 		n, err := findNode(st, name)
 		if err != nil {
 			return nil, err
 		}
-		v := s.buildNodeView(ctx, st, n, req.GetDetail())
+		v := s.buildNodeView(ctx, content, n, req.GetDetail())
 		v.Events = st.NodeEvents(n.Id)
-		v.RemovalLoss = removalLoss(ctx, st, n, s.b.Servers())
+		v.RemovalLoss = removalLoss(ctx, content, n, s.b.Servers())
 		resp.Nodes = append(resp.Nodes, v)
 		return resp, nil
 	}
@@ -46,9 +47,9 @@ func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest
 		if resp.More = len(resp.Nodes) == limit; resp.More {
 			break
 		}
-		v := s.buildNodeView(ctx, st, n, req.GetDetail())
+		v := s.buildNodeView(ctx, content, n, req.GetDetail())
 		if n.Drain != nil {
-			v.RemovalLoss = removalLoss(ctx, st, n, servers())
+			v.RemovalLoss = removalLoss(ctx, content, n, servers())
 		}
 		resp.Nodes = append(resp.Nodes, v)
 	}
@@ -67,7 +68,8 @@ func pageSize(limit int32) (int, error) {
 
 // buildNodeView returns a node with its resource account and task count. With detail set, the view
 // also has the allocations and the latest sample.
-func (s *clusterService) buildNodeView(ctx context.Context, st *state.State, n *pb.Node, detail bool) *pb.NodeView {
+func (s *clusterService) buildNodeView(ctx context.Context, content *state.ContentIndex, n *pb.Node, detail bool) *pb.NodeView {
+	st := content.State()
 	v := &pb.NodeView{Node: n, Account: st.Account(n.Id), SandboxProblem: securitycheck.SandboxProblem(n)}
 	for t := range st.NodeTasks(n.Id) {
 		v.Tasks++
@@ -76,7 +78,7 @@ func (s *clusterService) buildNodeView(ctx context.Context, st *state.State, n *
 		}
 	}
 	if n.Drain != nil {
-		v.ToCopy = redactContentNames(ctx, st.ContentToCopy(n.Id))
+		v.ToCopy = redactContentNames(ctx, content.ContentToCopy(n.Id))
 	}
 	if e := st.Enrollment(n.Id); e.GetPresets() != nil {
 		v.JoinTokenId, v.Ephemeral = e.TokenId, e.Presets.Ephemeral
@@ -121,7 +123,8 @@ func (s *clusterService) GetStatus(ctx context.Context, req *pb.GetStatusRequest
 	if !req.GetLocal() { // members and clients poll the local status, which must stay cheap
 		status.SandboxProblems, status.MultiUser = securitycheck.CountSandboxProblems(st), securitycheck.IsMultiUser(st)
 		status.Pools = s.poolViews(ctx, st)
-		status.Content, status.Hooks = st.ContentHealth(), st.HookStatus()
+		status.Content = s.b.ContentHealth()
+		status.Hooks = st.HookStatus()
 		for _, set := range []*pb.ContentSummary{status.Content.Lost, status.Content.Unavailable, status.Content.UnderReplicated} {
 			redactContentNames(ctx, set)
 		}

@@ -111,8 +111,9 @@ func (s *clusterService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest
 	s.log.Info("node drained", "node", node.Id, "name", node.Name, "undone", req.GetUndo(), "user", callerUserID(ctx))
 	resp := &pb.DrainNodeResponse{Index: res.Index}
 	if !req.GetUndo() {
-		resp.ToCopy = redactContentNames(ctx, st.ContentToCopy(node.Id))
-		resp.RemovalLoss = removalLoss(ctx, st, node, s.b.Servers())
+		content := state.NewContentIndex(st)
+		resp.ToCopy = redactContentNames(ctx, content.ContentToCopy(node.Id))
+		resp.RemovalLoss = removalLoss(ctx, content, node, s.b.Servers())
 	} else if after, err := s.b.ConsistentState(ctx); err == nil && after.Node(node.Id).GetDrain().GetForHook() {
 		resp.HookFailure = after.Node(node.Id).HookFailure
 	}

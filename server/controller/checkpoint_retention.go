@@ -21,16 +21,12 @@ const (
 // true if the job is retained, and false if the job has expired. An array job has checkpoints if any
 // of its tasks has. finished must be in order of finish time.
 func (c *Controller) findCheckpointedJobs(finished []*pb.Job) map[string]bool {
-	owners, last := map[string]bool{}, ""
-	for part := range c.st.Checkpoints() {
-		if part.JobId == last {
-			continue
-		}
-		last = part.JobId
-		if parent := c.st.Job(c.st.Job(last).GetParent()); parent.GetSpec().GetArray() != nil {
+	owners := map[string]bool{}
+	for id := range c.st.CheckpointedJobs() {
+		if parent := c.st.Job(c.st.Job(id).GetParent()); parent.GetSpec().GetArray() != nil {
 			owners[parent.Id] = true
 		} else {
-			owners[last] = true
+			owners[id] = true
 		}
 	}
 	var jobs []*pb.Job

@@ -24,7 +24,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
-
+	"llmos/server/replication"
 	"llmos/server/scheduler"
 	"llmos/server/scheduler/predict"
 	"llmos/server/schedulerinput"
@@ -51,6 +51,8 @@ type Config struct {
 	Protocol       uint32           // agent protocol version; default compat.ProtocolVersion
 	// Interval between charges of a running task's measured GPU time; default 5 min.
 	GPUChargeInterval time.Duration
+	// Largest gang whose assignments contain the gang's lists; default 16. See gang_list.go.
+	MaxInlineGang int32
 
 	// ClockJumpSince returns how many milliseconds of the cluster time since sinceMS resulted from
 	// clock adjustments and did not really elapse. If ClockJumpSince is nil, no adjustments are
@@ -98,6 +100,9 @@ func (c Config) withDefaults() Config {
 	if c.MaxRetainedJobs <= 0 {
 		c.MaxRetainedJobs = 10_000
 	}
+	if c.MaxInlineGang <= 0 {
+		c.MaxInlineGang = 16
+	}
 	if c.VerifyEntries == 0 {
 		c.VerifyEntries = 1000
 	}
@@ -113,7 +118,8 @@ type Controller struct {
 	needsSync       bool // view has not been updated to st yet
 	effects         []Effect
 	lastProposalID  uint64
-	prover          *contentProver
+	prover          *replication.Prover
+	planner         *replication.Planner // at the same state as view
 	jobDirs         jobDirSupport
 
 	view             *schedulerView
@@ -140,6 +146,7 @@ type Controller struct {
 	draining          drainTracker // replica tasks finishing their requests before a stop
 	transfers         transferState
 	nodeLists         nodeListCache
+	gangs             gangCache
 	pastUsageCache    decayedUsageCache
 	sizing            elasticSizingState
 	history           *predict.RuntimeHistory // run times of finished jobs
@@ -155,7 +162,8 @@ type Controller struct {
 func New(cfg Config, st *state.State, now time.Duration) *Controller {
 	c := &Controller{cfg: cfg.withDefaults(), st: st, stateReceivedAt: now, now: now, needsSync: true,
 		view: newSchedulerView(), sessions: map[string]*session{}, nodesWithOrphans: map[string]bool{}, gangsToCheck: map[string]bool{}, history: &predict.RuntimeHistory{}}
-	c.prover = newContentProver(cfg.ProofKey)
+	c.prover = replication.NewProver(cfg.ProofKey)
+	c.planner = replication.NewPlanner(st)
 	c.loadRuntimeHistory(st)
 	c.initLoops()
 	return c
@@ -199,6 +207,9 @@ func (c *Controller) Step(ev Event, now time.Duration) {
 	case TransfersReceived:
 		c.recordHeartbeat(ev.NodeID, 0)
 		c.handleTransfers(ev)
+	case GangListRequested:
+		c.recordHeartbeat(ev.NodeID, 0)
+		c.sendGangList(ev)
 	case ProposalDone:
 		c.handleProposalDone(ev)
 	}
@@ -231,6 +242,7 @@ func (c *Controller) Ready() []Effect {
 func (c *Controller) syncView() {
 	if c.needsSync {
 		c.needsSync = false
+		c.planner.SetState(c.st)
 		c.releaseOrphans()
 		c.applyStateChanges(c.view.syncFromState(c.st))
 	}
@@ -264,7 +276,6 @@ func (c *Controller) applyStateChanges(found stateChanges) {
 			c.liveness.RemoveNode(id)
 		}
 		c.liveness.scanAt = c.now
-		c.trackDeparture(id)
 		c.logHandover.noteNode(c.st.Node(id))
 	}
 	for _, a := range found.newJobs {
@@ -283,7 +294,6 @@ func (c *Controller) applyStateChanges(found stateChanges) {
 		c.liveness.disconnectCheckAt = c.now
 	}
 	c.markServicesDirty(found)
-	c.replication.stale = c.replication.stale || found.jobsChanged || len(found.dirtyNodes) > 0
 	switch {
 	case found.needsPass || (found.jobsChanged && len(c.view.pendingWithAffinity) > 0) || slices.ContainsFunc(found.newJobs, c.arrivalNeedsPass):
 		c.planning.passNeeded = true

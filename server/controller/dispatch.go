@@ -13,7 +13,9 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/server/liveness"
+	"llmos/server/replication"
 )
 
 // session is the controller's state for one connected agent. A session opens in phases. First, the
@@ -33,13 +35,12 @@ type session struct {
 	dirty         bool   // the node's assignments may have changed
 	tasks         map[string]*agentTask
 
-	holdings       *pb.Holdings     // checkpoint and artifact holdings last sent to the agent
-	resendHoldings bool             // send holdings even if unchanged; see replicationLoop
-	unknownContent []*pb.Checkpoint // content to name in the next acknowledgment; see findUnknownContent
+	holdings       *replication.Holdings // holdings last sent to the agent
+	resendHoldings bool                  // send holdings even if unchanged; see replicationLoop
+	unknownContent []*pb.Checkpoint      // content to name in the next acknowledgment; see replication.FindUnknownContent
 
-	departure      *pb.DepartureProgress // progress last sent to the agent
-	departureIndex uint64                // log index of the state from which departure was computed
-	logHandover    *pb.LogHandover       // instruction last sent to the agent
+	departure   *pb.DepartureProgress // progress last sent to the agent
+	logHandover *pb.LogHandover       // instruction last sent to the agent
 
 	mayRunStaleTasks bool        // the agent may run tasks without allocations; see hasStaleTasks
 	orphans          []string    // IDs of orphan tasks that the agent was instructed to keep running
@@ -75,6 +76,10 @@ type agentTask struct {
 	sentServices  *pb.ServiceAccess // nil unless the job owns services
 	sentWarningMS int64             // value of Assignment.warning_at_ms last sent
 	sentWeights   weightSerials     // zero unless the task has weights
+
+	needs      []stored.Ref          // the content in the last assignment
+	gangNeeds  map[string]stored.Ref // the content in that assignment's gang list, by digest
+	nextListAt time.Duration         // earliest time at which the agent gets the gang list again
 }
 
 func (c *Controller) openSession(ev SessionOpened) {
@@ -108,7 +113,7 @@ func (c *Controller) dropSession(s *session) {
 	delete(c.sessions, s.node)
 	c.liveness.SetConnected(s.node, false, c.now)
 	c.liveness.disconnectCheckAt = c.now
-	c.replication.stale = true
+	c.planner.SetConnected(s.node, false)
 	c.dropNodeTransfers(s.node)
 	c.view.setNodeConnected(s.node, false)
 	c.openingSessions = slices.DeleteFunc(c.openingSessions, func(id string) bool { return id == s.node })
@@ -152,7 +157,8 @@ func (c *Controller) advanceSessions() {
 		// The old timestamp only triggers a scan, which can mark the node ready.
 		c.recordHeartbeat(id, c.now)
 		c.sendFullDesiredState(s)
-		s.mayRunStaleTasks, c.replication.stale = true, true
+		c.planner.SetConnected(id, true)
+		s.mayRunStaleTasks = true
 		c.enableSchedulingIfClean(s)
 		return true
 	})
@@ -202,8 +208,9 @@ func (c *Controller) sendFullDesiredState(s *session) {
 		d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 	}
 	d.Forget = c.forgetFinishedTasks(s)
-	s.holdings = c.currentHoldings(s.node)
-	d.Holdings, d.LogRules = c.prover.withProofs(s.holdings), c.logs.rules
+	s.holdings = c.planner.Holdings(s.node)
+	d.Holdings = c.planner.EncodeHoldings(s.holdings, c.prover)
+	d.LogRules = c.logs.rules
 	s.orphans = orphansToKeep(c.st, s.hello.GetTasks())
 	if d.Strays = s.orphans; len(s.orphans) > 0 {
 		c.nodesWithOrphans[s.node] = true
@@ -329,7 +336,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			a.Role = j.Spec.Roles[i]
 		}
 		assignParameters(a, c.st.Job(j.Parent).GetSpec().GetArray(), s.inventory)
-		a.Framework, a.Group, a.RoleAddresses = roleFramework(j.GetSpec(), a.Role), rankGroup(c.st, j.GetSpec(), a), roleAddresses(c.st, j.GetSpec(), a)
+		a.Framework, a.Group = roleFramework(j.GetSpec(), a.Role), rankGroup(c.st, j.GetSpec(), a)
 		a.Slurm = j.GetSpec().GetSlurm() != nil
 		if k.sentWarningMS = c.dueWarningMS(t); k.sentWarningMS != 0 {
 			a.WarningSignal, a.WarningAtMs = j.Spec.Warning.GetSignal(), k.sentWarningMS
@@ -339,12 +346,11 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.User, a.JobNumber = cmp.Or(c.guard.UserName(c.st, j.User), j.User), j.Number
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
-		a.Network, a.Reachable, a.IsolatedQueue = rules.Network, c.guard.ReachableHosts(c.st, t, rules.Network), rules.Isolated
+		a.Network, a.IsolatedQueue = rules.Network, rules.Isolated
 		a.Checkpoint = effectiveCheckpointSpec(j.GetSpec())
 		if a.Checkpoint != nil {
-			a.CheckpointProof = c.prover.taskProof(t.JobId, t.Epoch, t.Rank, t.NodeId)
+			a.CheckpointProof = c.prover.TaskProof(t.JobId, t.Epoch, t.Rank, t.NodeId)
 		}
-		a.Resume, a.ResumeParts = c.resumeContent(t, j, a.Attempt)
 		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Supports(stateversion.Revisions)
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)
@@ -360,8 +366,12 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		c.assignWrittenFiles(a, j)
 		a.AutoMetrics = autoMetricsMode(c.st, j.GetSpec())
 		a.NestsJobDir = c.jobDirs.canNest(c.st)
+		gang := c.findGang(j, t, a.Network)
+		c.assignResume(a, gang)
+		k.needs, k.gangNeeds = stored.Needs(a), gang.needs
+		c.assignGangList(s, a, gang)
 	}
-	a.Peers, a.LogKeepers, a.NeighbourDevices = gangPeers(c.st, t, a.Framework), c.logKeeperAddrs(t), siblingDeviceIDs(c.st, a)
+	a.LogKeepers, a.NeighbourDevices = c.logKeeperAddrs(t), siblingDeviceIDs(c.st, a)
 	if c.cfg.AttemptKey != nil {
 		a.AttemptKey, a.Lease = c.cfg.AttemptKey(t.JobId, t.Epoch), liveness.TaskLeaseMode(c.st, t)
 	}
@@ -384,4 +394,14 @@ func (c *Controller) forgetFinishedTasks(s *session) []string {
 		delete(s.tasks, id)
 	}
 	return ids
+}
+
+// effectiveCheckpointSpec returns the checkpoint settings to send to agents, or nil if the job does
+// not use checkpoints.
+func effectiveCheckpointSpec(spec *pb.JobSpec) *pb.CheckpointSpec {
+	if spec.GetCheckpoint() == nil && spec.GetCheckpointEveryMs() > 0 {
+		// No path is set, so only checkpoints that tasks announce are stored.
+		return &pb.CheckpointSpec{}
+	}
+	return spec.GetCheckpoint()
 }

@@ -9,13 +9,20 @@ import (
 	"llmos/proto/rankaddr"
 )
 
-// gangPeers returns the addresses of an attempt's training tasks, in rank order, for frameworks
-// that need the full peer list (TensorFlow, MPI and Ray). Each address uses the role's port that
-// is named after the framework.
-func gangPeers(st *state.State, t *pb.Task, framework pb.Framework) []*pb.Peer {
-	if framework != pb.Framework_FRAMEWORK_TENSORFLOW && framework != pb.Framework_FRAMEWORK_MPI && framework != pb.Framework_FRAMEWORK_RAY {
-		return nil
+// peersByFramework returns the peers for each framework of a job's roles that needs the full peer list. t
+// is any task of the attempt.
+func peersByFramework(st *state.State, spec *pb.JobSpec, t *pb.Task) (all []*pb.FrameworkPeers) {
+	for _, framework := range []pb.Framework{pb.Framework_FRAMEWORK_TENSORFLOW, pb.Framework_FRAMEWORK_MPI, pb.Framework_FRAMEWORK_RAY} {
+		if slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return roleFramework(spec, r) == framework }) {
+			all = append(all, &pb.FrameworkPeers{Framework: framework, Peers: gangPeers(st, t, framework)})
+		}
 	}
+	return all
+}
+
+// gangPeers returns the addresses of an attempt's training tasks, in rank order. Each address uses the
+// role's port that is named after the framework.
+func gangPeers(st *state.State, t *pb.Task, framework pb.Framework) []*pb.Peer {
 	name := strings.ToLower(strings.TrimPrefix(framework.String(), "FRAMEWORK_"))
 	roles := map[string]*pb.RoleSpec{}
 	for _, r := range st.Job(t.JobId).GetSpec().GetRoles() {

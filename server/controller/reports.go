@@ -6,6 +6,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/replication"
 )
 
 // reportQueue commits agent reports to the Raft log. It uses a single queue and one proposal at a
@@ -68,7 +69,7 @@ func (c *Controller) handleReports(ev ReportsReceived) {
 		c.recordTaskReady(s, r)
 	}
 	e := &queuedReport{node: ev.NodeID, session: ev.Session, seq: ev.Seq, kind: reportTaskUpdates, reports: withoutReadyReports(ev.Reports)}
-	e.checkpoints, e.unproven = c.checkProofs(ev.NodeID, c.supportedCheckpointReports(ev.Checkpoints))
+	e.checkpoints, e.unproven = c.prover.CheckProofs(c.st, ev.NodeID, replication.SupportedReports(c.st, ev.Checkpoints))
 	// Nothing to commit, and no earlier batch is unacknowledged.
 	if len(ev.Reports) > 0 && e.size() == 0 && s.ackedSeq == s.queuedSeq {
 		s.ackedSeq, s.queuedSeq = ev.Seq, ev.Seq
@@ -120,7 +121,7 @@ func (q *queuedReport) toCommands() []*pb.Command {
 		commands = append(commands, &pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: q.node, Reports: q.reports}}})
 	}
 	for _, r := range q.checkpoints {
-		commands = append(commands, checkpointReportCommand(q.node, r))
+		commands = append(commands, replication.ReportCommand(q.node, r))
 	}
 	return commands
 }
@@ -172,9 +173,7 @@ func (l *reportQueue) proposalDone(c *Controller, ev ProposalDone, applied bool)
 		case reportTaskUpdates:
 			s.ackedSeq = max(s.ackedSeq, e.seq)
 			if len(e.checkpoints)+len(e.unproven) > 0 {
-				s.resendHoldings, c.replication.sendPending = true, true
-				s.unknownContent = append(s.unknownContent, findUnknownContent(c.st, e.checkpoints, own[n-len(e.checkpoints):])...)
-				s.unknownContent = append(s.unknownContent, slices.DeleteFunc(e.unproven, func(k *pb.Checkpoint) bool { return isObsolete(c.st, k) })...)
+				c.handleCommittedContent(s, e, own[n-len(e.checkpoints):])
 			}
 			if !slices.Contains(acked, s) {
 				acked = append(acked, s)

@@ -1,86 +1,82 @@
 package controller
 
 import (
-	"slices"
-
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/replication"
 )
 
 // This file selects the content from which a task resumes.
 
-// resumeContent returns the checkpoint that a task resumes from, or nil if the task starts from
-// scratch. others holds the further parts of a tree.
-func (c *Controller) resumeContent(t *pb.Task, j *pb.Job, a *pb.Attempt) (main *pb.Holding, others []*pb.Holding) {
-	var step *state.SavedStep
-	holding := func(part *pb.Checkpoint) *pb.Holding { return c.resumeHolding(part, t.NodeId) }
-	switch at, stored := a.GetResume(), j.GetStore().GetResume(); {
-	case stored != nil && t.Epoch == j.Epoch:
-		step = state.StoredStep(t.JobId, stored)
-		holding = func(part *pb.Checkpoint) *pb.Holding { return storedHolding(stored, withoutMembers(part)) }
-	case at == nil:
-		return nil, nil
-	default:
-		if step = c.st.SavedStep(t.JobId, at); step == nil || step.Leader != nil && !step.Usable {
-			// Without a digest, the agent fails the resume, and the next attempt uses another step.
-			return &pb.Holding{Checkpoint: &pb.Checkpoint{JobId: t.JobId, Epoch: at.Epoch, Step: at.Step, Rank: t.Rank}}, nil
-		}
+// resumeSource is the checkpoint from which an attempt resumes.
+type resumeSource struct {
+	at     *pb.ResumePoint    // nil if the attempt starts from scratch or from a store
+	stored *pb.StoredVersion  // set if the checkpoint is in a store outside the cluster
+	step   *state.SavedStep   // nil if there is no checkpoint, or if the checkpoint no longer exists
+	parts  state.PartSelector // set with step
+}
+
+func (c *Controller) findResumeSource(j *pb.Job, attempt *pb.Attempt) resumeSource {
+	var source resumeSource
+	if v := j.GetStore().GetResume(); v != nil && attempt.GetEpoch() == j.Epoch {
+		source.stored = v
+		source.step = state.StoredStep(j.Id, v)
+	} else if source.at = attempt.GetResume(); source.at != nil {
+		source.step = c.planner.Content().SavedStep(j.Id, source.at)
 	}
-	for _, part := range step.OtherPartsForRank(j.GetSpec().GetCheckpoint(), t.Rank, a.GetWorldSize()) {
-		others = append(others, holding(withoutKeptSteps(part)))
+	if source.step != nil {
+		source.parts = source.step.PartSelector(j.GetSpec().GetCheckpoint(), attempt.GetWorldSize())
 	}
-	return holding(step.CheckpointForRank(t.Rank)), others
+	return source
 }
 
-func (c *Controller) resumeHolding(part *pb.Checkpoint, node string) *pb.Holding {
-	return &pb.Holding{Checkpoint: withoutMembers(part), Held: slices.Contains(part.NodeIds, node), Sources: c.checkpointSources(part, node)}
+// sharesParts reports whether every rank restores all parts of a tree. The gang list then has the parts.
+func (s *resumeSource) sharesParts() bool { return s.step != nil && s.parts.RestoresAllParts() }
+
+// assignResume sets the checkpoint from which a task resumes, and those further parts of a tree that the
+// gang list lacks.
+func (c *Controller) assignResume(a *pb.Assignment, gang *gangInfo) {
+	source, t := gang.resume, a.Task
+	if source.at == nil && source.stored == nil {
+		return
+	}
+	var main *pb.Checkpoint
+	if step := source.step; step != nil && (step.Leader == nil || step.Usable) {
+		main = step.CheckpointForRank(t.Rank)
+	}
+	if main != nil && source.stored == nil {
+		main = c.st.CheckpointRecord(main) // the holders may have changed since the gang was cached
+	}
+	if main == nil {
+		// Without a digest, the agent fails the resume, and the next attempt uses another step.
+		a.Resume = &pb.Holding{Checkpoint: &pb.Checkpoint{JobId: t.JobId, Epoch: source.at.Epoch, Step: source.at.Step, Rank: t.Rank}}
+		return
+	}
+	a.Resume = c.resumeHolding(source, main, t.NodeId)
+	if source.sharesParts() {
+		return
+	}
+	for _, part := range source.parts.OtherParts(t.Rank) {
+		a.ResumeParts = append(a.ResumeParts, c.resumeHolding(source, withoutKeptSteps(part), t.NodeId))
+	}
 }
 
-// resumePartIndex finds the parts from which the live attempts resume. Each node of a gang requests a
-// route for each part, so a lookup must not list the job's checkpoints.
-type resumePartIndex struct {
-	computedFrom *state.State
-	byAttempt    map[resumingAttempt]map[string]*pb.Checkpoint // then by digest
-}
-
-type resumingAttempt struct {
-	jobID string
-	epoch uint64
-}
-
-// findResumePart returns the part with the given digest of the step that a task resumes from, or nil.
-func (c *Controller) findResumePart(t *pb.Task, digest []byte) *pb.Checkpoint {
-	at := c.st.Attempt(t.JobId, t.Epoch).GetResume()
-	if at == nil {
+// sharedResumeParts returns GangList.resume_parts.
+func (c *Controller) sharedResumeParts(source resumeSource) (parts []*pb.Holding) {
+	if !source.sharesParts() {
 		return nil
 	}
-	index := &c.transfers.resumeParts
-	if index.computedFrom == nil || !index.computedFrom.SameCheckpoints(c.st) {
-		index.byAttempt = map[resumingAttempt]map[string]*pb.Checkpoint{}
+	for _, part := range source.step.Ranks {
+		parts = append(parts, c.resumeHolding(source, withoutKeptSteps(part), ""))
 	}
-	index.computedFrom = c.st
-	key := resumingAttempt{t.JobId, t.Epoch}
-	if index.byAttempt[key] == nil {
-		index.byAttempt[key] = map[string]*pb.Checkpoint{}
-		if step := c.st.SavedStep(t.JobId, at); step != nil {
-			for _, part := range step.Ranks {
-				index.byAttempt[key][string(part.ManifestSha256)] = part
-			}
-		}
-	}
-	return index.byAttempt[key][string(digest)]
+	return parts
 }
 
-// withoutMembers returns a part without the list of its recovery point, which an agent does not need
-// and which grows with the gang.
-func withoutMembers(part *pb.Checkpoint) *pb.Checkpoint {
-	if len(part.Tree.GetMembers()) == 0 {
-		return part
+func (c *Controller) resumeHolding(source resumeSource, part *pb.Checkpoint, nodeID string) *pb.Holding {
+	if source.stored != nil {
+		return replication.StoredPartHolding(source.stored, part)
 	}
-	part = state.CopyCheckpoint(part)
-	part.Tree = state.CopyCheckpointTree(part.Tree)
-	part.Tree.Members = nil
-	return part
+	return c.planner.PartHolding(part, nodeID)
 }
 
 // withoutKeptSteps returns a part without the list that could make the assignment of a large gang exceed
@@ -90,9 +86,4 @@ func withoutKeptSteps(part *pb.Checkpoint) *pb.Checkpoint {
 	part.Tree = state.CopyCheckpointTree(part.Tree)
 	part.Tree.KeptSteps = nil
 	return part
-}
-
-// storedHolding describes one part of the version v in a store.
-func storedHolding(v *pb.StoredVersion, part *pb.Checkpoint) *pb.Holding {
-	return &pb.Holding{Checkpoint: part, Stored: state.StoredPartVersion(v, part)}
 }

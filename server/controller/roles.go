@@ -52,21 +52,21 @@ func rankGroup(st *state.State, spec *pb.JobSpec, a *pb.Assignment) *pb.RankGrou
 	return g
 }
 
-// roleAddresses returns the hosts and named ports of each role in the attempt of a's task. It
+// roleAddresses returns the hosts and named ports of each role in an attempt. It
 // returns nil for a job with one role.
-func roleAddresses(st *state.State, spec *pb.JobSpec, a *pb.Assignment) (all []*pb.RoleAddresses) {
+func roleAddresses(st *state.State, spec *pb.JobSpec, attempt *pb.Attempt) (all []*pb.RoleAddresses) {
 	if len(spec.GetRoles()) < 2 {
 		return nil
 	}
 	var firstRank int32
-	for i, count := range state.AttemptRoleCounts(spec, a.Attempt) {
+	for i, count := range state.AttemptRoleCounts(spec, attempt) {
 		role, listed := spec.Roles[i], count
 		r := &pb.RoleAddresses{Role: role.Name, PortNames: role.Ports, Truncated: !taskconventions.CanListPeers(count, len(role.Ports))}
 		if r.Truncated {
 			listed = 1
 		}
 		for index := range listed {
-			t := st.Task(state.TaskID(a.Task.JobId, a.Task.Epoch, firstRank+index))
+			t := st.Task(state.TaskID(attempt.GetJobId(), attempt.GetEpoch(), firstRank+index))
 			r.Hosts = append(r.Hosts, taskHost(st, t))
 			for _, name := range role.Ports {
 				r.Ports = append(r.Ports, namedPort(st, t, role, name))

@@ -11,14 +11,15 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
+	"llmos/server/replication"
 )
 
 // transferState holds the downloads that nodes have reported and the resulting fetch chains. A new
 // leader rebuilds the state from the next reports.
 type transferState struct {
-	tracker     FetchTracker
-	resumeParts resumePartIndex
-	byNode      map[string][]*pb.Transfer // latest reported downloads by node ID
+	tracker replication.FetchTracker
+	byNode  map[string][]*pb.Transfer // latest reported downloads by node ID
 }
 
 const (
@@ -51,11 +52,12 @@ func (c *Controller) handleTransfers(ev TransfersReceived) {
 	if s == nil || s.phase != phaseLive {
 		return // the agent repeats the report
 	}
+	c.syncView()
 	m := &c.transfers
 	list := ev.Transfers.GetTransfers()
 	list = list[:min(len(list), maxTransfersPerNode)]
-	c.replication.stalls.recordTransfers(s.node, m.byNode[s.node], list, c.now)
-	var orders []SourceAssignment
+	c.planner.RecordTransfers(s.node, m.byNode[s.node], list, c.now)
+	var orders []replication.SourceAssignment
 	for _, before := range m.byNode[s.node] {
 		same := func(d []byte) bool { return bytes.Equal(d, before.ContentSha256) }
 		continues := func(t *pb.Transfer) bool { return same(t.ContentSha256) && t.Selection == before.Selection }
@@ -94,9 +96,9 @@ func digestOfChainKey(key string) ([]byte, error) {
 
 // trackTransfer records one reported download and returns the resulting source assignments. If the
 // node is not supposed to have the content, a ticket request gets an error route.
-func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []SourceAssignment {
-	wanted := c.findWantedContent(s.node, t.ContentSha256)
-	if wanted == nil {
+func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []replication.SourceAssignment {
+	wanted, mayFetch := c.findWantedContent(s, string(t.ContentSha256))
+	if !mayFetch {
 		if t.TicketWanted {
 			c.effects = append(c.effects, SendRoute{NodeID: s.node, Session: s.id, Route: &pb.Route{ContentSha256: t.ContentSha256, Fault: &pb.Fault{
 				Kind: pb.ErrorKind_ERROR_KIND_UNAVAILABLE, Message: "the leader has not scheduled a transfer of this content to this node"}}})
@@ -104,60 +106,41 @@ func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []SourceAssignmen
 		return nil
 	}
 	digest := chainKey(t)
-	var holders []string
-	for _, from := range wanted.Sources {
-		holders = append(holders, from.NodeId)
-	}
-	orders := c.transfers.tracker.RecordFetch(FetchReport{Node: s.node, Digest: digest, DoneBytes: t.DoneBytes, Rate: float64(t.Rate),
+	holders := c.planner.ReadyHolders(wanted, s.node)
+	orders := c.transfers.tracker.RecordFetch(replication.FetchReport{Node: s.node, Digest: digest, DoneBytes: t.DoneBytes, Rate: float64(t.Rate),
 		Sources: t.SourceIds, Failing: t.FailingIds}, holders)
-	if !t.TicketWanted || slices.ContainsFunc(orders, func(o SourceAssignment) bool { return o.Node == s.node }) {
+	if !t.TicketWanted || slices.ContainsFunc(orders, func(o replication.SourceAssignment) bool { return o.Node == s.node }) {
 		return orders
 	}
-	return append(orders, SourceAssignment{Node: s.node, Digest: digest, Sources: c.transfers.tracker.assignedSources(s.node, digest)})
+	return append(orders, replication.SourceAssignment{Node: s.node, Digest: digest, Sources: c.transfers.tracker.AssignedSources(s.node, digest)})
 }
 
-// findWantedContent returns the holding that entitles a node to fetch the content with the given
-// digest, or nil if the node does not need that content.
-func (c *Controller) findWantedContent(node string, digest []byte) *pb.Holding {
-	for _, h := range c.replication.holdingsByNode[node] {
-		if bytes.Equal(h.GetCheckpoint().GetManifestSha256(), digest) && !h.Held {
-			return h
+// findWantedContent returns the content with the given digest that a node may fetch. That is a replica
+// that the plan assigns to the node, or content that the assignment of one of its tasks lists.
+func (c *Controller) findWantedContent(s *session, digest string) (ref stored.Ref, ok bool) {
+	if ref, ok = c.planner.FindFetch(s.node, digest); ok {
+		return ref, true
+	}
+	for t := range c.st.NodeTasks(s.node) {
+		if ref, ok = s.tasks[t.Id].findNeed(digest); ok && !state.IsTaskTerminal(t.State) {
+			return ref, true
 		}
 	}
-	for t := range c.st.NodeTasks(node) {
-		if state.IsTaskTerminal(t.State) {
-			continue
-		}
-		if part := c.findResumePart(t, digest); part != nil {
-			return c.resumeHolding(part, node)
-		}
-		for _, h := range c.taskArtifacts(t) {
-			if bytes.Equal(h.GetCheckpoint().GetManifestSha256(), digest) {
-				return h
-			}
-		}
-	}
-	return nil
+	return stored.Ref{}, false
 }
 
-// taskContent returns the content that a task needs: its resume checkpoint, its input artifacts and
-// its weights.
-func (c *Controller) taskContent(t *pb.Task) (out []*pb.Holding) {
-	if h, others := c.resumeContent(t, c.st.Job(t.JobId), c.st.Attempt(t.JobId, t.Epoch)); h != nil && h.Stored == nil {
-		out = append(others, h)
+// findNeed returns the content with the given digest in the task's assignment. The task may be nil.
+func (at *agentTask) findNeed(digest string) (ref stored.Ref, ok bool) {
+	if at == nil || digest == "" {
+		return stored.Ref{}, false
 	}
-	return append(out, c.taskArtifacts(t)...)
-}
-
-// taskArtifacts returns a task's inputs and weights.
-func (c *Controller) taskArtifacts(t *pb.Task) (out []*pb.Holding) {
-	for _, in := range c.taskInputs(t, c.st.Job(t.JobId), c.st.Attempt(t.JobId, t.Epoch)) {
-		out = append(out, in.Content)
+	for _, need := range at.needs {
+		if need.Digest == digest {
+			return need, true
+		}
 	}
-	if w := c.assignedWeights(t); w != nil {
-		out = append(out, w.Target.Content, w.Next.GetContent())
-	}
-	return out
+	ref, ok = at.gangNeeds[digest]
+	return ref, ok
 }
 
 // explainFailingFetch describes the first task of a job that has not started because every source of
@@ -167,29 +150,24 @@ func (c *Controller) explainFailingFetch(j *pb.Job) *pb.Explanation {
 		return nil
 	}
 	for t := range c.st.JobTasks(j.Id, j.Epoch) {
-		if t.State != pb.TaskState_TASK_STATE_ASSIGNED {
+		s := c.sessions[t.NodeId]
+		if s == nil || t.State != pb.TaskState_TASK_STATE_ASSIGNED {
 			continue
 		}
 		for _, fetch := range c.transfers.byNode[t.NodeId] {
 			if len(fetch.SourceIds) > 0 || len(fetch.FailingIds) == 0 {
 				continue
 			}
-			for _, h := range c.taskContent(t) {
-				if bytes.Equal(h.GetCheckpoint().GetManifestSha256(), fetch.ContentSha256) {
-					return c.describeFailingFetch(t, h.Checkpoint, fetch)
-				}
+			if need, ok := s.tasks[t.Id].findNeed(string(fetch.ContentSha256)); ok {
+				return c.describeFailingFetch(t, need, fetch)
 			}
 		}
 	}
 	return nil
 }
 
-func (c *Controller) describeFailingFetch(t *pb.Task, content *pb.Checkpoint, fetch *pb.Transfer) *pb.Explanation {
-	what := fmt.Sprintf("the checkpoint of step %d", content.GetStep())
-	if content.GetArtifact() != "" {
-		what = fmt.Sprintf("artifact %s@%d", content.Artifact, content.Epoch)
-	}
-	reason := fmt.Sprintf("rank %d on %s cannot fetch %s from node %s", t.Rank, c.nodeName(t.NodeId), what, c.nodeName(fetch.FailingIds[0]))
+func (c *Controller) describeFailingFetch(t *pb.Task, content stored.Ref, fetch *pb.Transfer) *pb.Explanation {
+	reason := fmt.Sprintf("rank %d on %s cannot fetch %s from node %s", t.Rank, c.nodeName(t.NodeId), content, c.nodeName(fetch.FailingIds[0]))
 	if fetch.Reason != "" { // older agents do not report the error
 		reason += ": " + fetch.Reason
 	}
@@ -198,7 +176,7 @@ func (c *Controller) describeFailingFetch(t *pb.Task, content *pb.Checkpoint, fe
 
 // sendRoutes sends source assignments to nodes. A node without a live session is skipped and
 // requests a route again later.
-func (c *Controller) sendRoutes(orders []SourceAssignment) {
+func (c *Controller) sendRoutes(orders []replication.SourceAssignment) {
 	for _, o := range orders {
 		s := c.sessions[o.Node]
 		digest, err := digestOfChainKey(o.Digest)
@@ -216,41 +194,39 @@ func (c *Controller) sendRoutes(orders []SourceAssignment) {
 		}
 		route := SendRoute{NodeID: s.node, Session: s.id, Route: r}
 		if isWhole := len(o.Digest) == hex.EncodedLen(len(digest)); isWhole {
-			route.Bases = c.deltaBases(s.node, digest)
+			route.Bases = c.deltaBases(s, digest)
 		}
 		c.effects = append(c.effects, route)
 	}
 }
 
 // deltaBases returns the digests of content on a node that can serve as the base for a delta
-// transfer of digest. The bases are other steps of the same checkpoint rank, or other versions of
-// the same artifact.
-func (c *Controller) deltaBases(node string, digest []byte) (out [][]byte) {
-	k := c.findWantedContent(node, digest).GetCheckpoint()
-	if k.GetArtifact() != "" {
-		out = append(c.weightDeltaBases(node, digest), c.artifactDeltaBases(node, k)...)
-		return out[:min(len(out), maxDeltaBases)]
+// transfer of digest, newest first. The bases are other steps of the same checkpoint rank, or other
+// versions of the same artifact.
+func (c *Controller) deltaBases(s *session, digest []byte) [][]byte {
+	wanted, ok := c.findWantedContent(s, string(digest))
+	if !ok {
+		return nil
 	}
-	// Empty if the node no longer needs the content.
-	for _, part := range distinctParts(c.st.SavedSteps(k.GetJobId())) {
-		isEmpty := part.Tree.GetState() == pb.TreeState_TREE_STATE_WRITING
-		if part.Rank == k.Rank && !isEmpty && !bytes.Equal(part.ManifestSha256, digest) && slices.Contains(part.NodeIds, node) && len(out) < maxDeltaBases {
-			out = append(out, part.ManifestSha256)
+	var bases [][]byte
+	if wanted.IsPart() {
+		for part := range c.st.NodeCheckpoints(s.node) {
+			isEmpty := part.Tree.GetState() == pb.TreeState_TREE_STATE_WRITING
+			if part.JobId == wanted.JobID && part.Rank == wanted.Rank && !isEmpty {
+				bases = append(bases, part.ManifestSha256)
+			}
 		}
-	}
-	return out
-}
-
-// artifactDeltaBases returns the digests of the other versions of an artifact that a node holds,
-// newest first.
-func (c *Controller) artifactDeltaBases(node string, k *pb.Checkpoint) (out [][]byte) {
-	for v := range c.st.ArtifactVersions(k.Artifact) {
-		if v.Version != k.Epoch && !bytes.Equal(v.ManifestSha256, k.ManifestSha256) && slices.Contains(v.NodeIds, node) {
-			out = append(out, v.ManifestSha256)
+	} else {
+		for v := range c.st.NodeArtifacts(s.node) {
+			if v.Artifact == wanted.Artifact && v.Version != wanted.Version {
+				bases = append(bases, v.ManifestSha256)
+			}
 		}
+		bases = append(bases, c.weightDeltaBases(s.node, digest)...)
 	}
-	slices.Reverse(out)
-	return out
+	bases = slices.DeleteFunc(bases, func(base []byte) bool { return bytes.Equal(base, digest) })
+	slices.Reverse(bases)
+	return bases[:min(len(bases), maxDeltaBases)]
 }
 
 // dropNodeTransfers removes a node from all fetch chains and reroutes the affected downloads.

@@ -36,9 +36,9 @@ func (c *Controller) assignedWeights(t *pb.Task) *pb.AssignedWeights {
 	if target == nil {
 		return nil
 	}
-	assigned := &pb.AssignedWeights{Target: &pb.HeldWeights{Version: target, Content: c.artifactHolding(target.Content, t.NodeId)}}
+	assigned := &pb.AssignedWeights{Target: &pb.HeldWeights{Version: target, Content: c.planner.VersionHolding(target.Content, t.NodeId)}}
 	if next != nil {
-		assigned.Next = &pb.HeldWeights{Version: next, Content: c.artifactHolding(next.Content, t.NodeId)}
+		assigned.Next = &pb.HeldWeights{Version: next, Content: c.planner.VersionHolding(next.Content, t.NodeId)}
 	}
 	return assigned
 }
@@ -64,23 +64,4 @@ func (c *Controller) weightDeltaBases(node string, digest []byte) (out [][]byte)
 		}
 	}
 	return out
-}
-
-// nodesByLoadedWeights returns the nodes whose replicas serve a version, by the version's digest. Such a
-// node reports its copy only after a sync, so it can become a holder without a transfer.
-func (c *Controller) nodesByLoadedWeights() map[string][]string {
-	nodes := map[string][]string{}
-	for service := range c.st.Services() {
-		if service.GetServing().GetWeights() == nil {
-			continue
-		}
-		for r := range c.st.Replicas(service.Id) {
-			digest := string(r.Replica.GetWeights().GetLoaded().GetContent().GetManifestSha256())
-			task := c.st.Task(state.TaskID(r.Id, r.Epoch, 0))
-			if task.GetState() == pb.TaskState_TASK_STATE_RUNNING {
-				nodes[digest] = append(nodes[digest], task.NodeId)
-			}
-		}
-	}
-	return nodes
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // maxArtifactsForWrittenFiles is the number of artifacts from which the written files of batch jobs
-// only stay on their nodes. Each change of an artifact makes the leader plan all replicas again.
+// only stay on their nodes. The rest of the cluster's limit is left to the artifacts that users name.
 const maxArtifactsForWrittenFiles = 10_000
 
 // assignWrittenFiles tells a task whether to store the files that it writes. A shell or notebook
@@ -30,7 +30,7 @@ func (c *Controller) assignWrittenFiles(a *pb.Assignment, job *pb.Job) {
 		}
 		// The version includes the files of any job that this job continues.
 		a.Inputs = slices.DeleteFunc(a.Inputs, func(in *pb.AssignedInput) bool { return in.Path == taskconventions.WrittenFilesInput })
-		content := c.artifactHolding(&pb.ArtifactRef{Name: v.Artifact, Version: v.Version}, a.Task.NodeId)
+		content := c.planner.VersionHolding(&pb.ArtifactRef{Name: v.Artifact, Version: v.Version}, a.Task.NodeId)
 		a.Inputs = append(a.Inputs, &pb.AssignedInput{Path: taskconventions.WrittenFilesInput, Name: "files of " + job.Id, Content: content})
 		return
 	}

@@ -35,6 +35,8 @@ type Source interface {
 	// ServiceView returns a service's traffic, or nil if it is unknown. It works only on the
 	// leader.
 	ServiceView(jobID string) *pb.ServiceView
+	// ContentHealth summarizes the stored content that lacks copies.
+	ContentHealth() *pb.ContentHealth
 	// ServerStatus returns this server's status.
 	ServerStatus() ServerStatus
 	// NodeSample returns the latest sample of a node's free resources, or nil if there is none. It

@@ -58,6 +58,10 @@ func (s *fakeSource) JobProgress(job string) []*pb.Progress {
 	}
 }
 
+func (s *fakeSource) ContentHealth() *pb.ContentHealth {
+	return state.NewContentIndex(s.LocalState()).Health()
+}
+
 func (s *fakeSource) StalledRanks(job string) []*pb.Stall {
 	if job != "train-1" {
 		return nil

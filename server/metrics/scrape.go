@@ -169,7 +169,7 @@ func (sc *scrape) collectPools(nowMS int64) {
 
 // collectContentHealth emits the counts of lost and under-replicated content.
 func (sc *scrape) collectContentHealth() {
-	h := sc.st.ContentHealth()
+	h := sc.src.ContentHealth()
 	sc.emitGauge(artifactsDegradedDesc, float64(h.Lost.GetArtifactVersions()), "lost")
 	sc.emitGauge(artifactsDegradedDesc, float64(h.Unavailable.GetArtifactVersions()), "unavailable")
 	sc.emitGauge(artifactsDegradedDesc, float64(h.UnderReplicated.GetArtifactVersions()), "under_replicated")

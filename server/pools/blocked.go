@@ -27,9 +27,9 @@ type obstacles struct {
 	overdue bool
 }
 
-func findObstacles(st *state.State, n *pb.Node, servers []*pb.ServerStatus, nowMS int64) obstacles {
-	o := obstacles{loss: st.RemovalLoss(n)}
-	o.loss.Servers = st.ServersOnHost(n, servers)
+func findObstacles(content *state.ContentIndex, n *pb.Node, servers []*pb.ServerStatus, nowMS int64) obstacles {
+	o := obstacles{loss: content.RemovalLoss(n)}
+	o.loss.Servers = content.State().ServersOnHost(n, servers)
 	if isGone(n, nowMS) {
 		o.loss.OrphanedTasks = 0
 	} else {
@@ -81,11 +81,12 @@ func DescribeBlockedReleases(st *state.State, p *pb.Pool, servers []*pb.ServerSt
 	var first *pb.Node
 	var loss string
 	hosts, gpus := 0, 0
+	content := state.NewContentIndex(st)
 	for _, n := range poolNodes(st, p) {
 		if !n.Drain.GetForPool() {
 			continue
 		}
-		o := findObstacles(st, n, servers, nowMS)
+		o := findObstacles(content, n, servers, nowMS)
 		if !o.blockRelease() {
 			continue
 		}

@@ -3,6 +3,7 @@ package pools
 import (
 	"testing"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -84,7 +85,7 @@ func TestServerKeepsItsPoolHost(t *testing.T) {
 		c := newCluster(t, poolSpec("p", 8, 0, 1))
 		c.join(8, "p-a")
 		c.reportNode("p-a", func(n *pb.Node) { n.Addr, n.BootId = addr, "boot" })
-		if o := findObstacles(c.state(), c.state().Node("p-a"), servers, c.nowMS); o.allowRelease(true) == kept {
+		if o := findObstacles(state.NewContentIndex(c.state()), c.state().Node("p-a"), servers, c.nowMS); o.allowRelease(true) == kept {
 			t.Errorf("the release of the host at %s is allowed: %t, want %t", addr, kept, !kept)
 		}
 	}

@@ -65,12 +65,13 @@ func laterHeadroom(st *state.State, p *pb.Pool, c hostCounts, nowMS int64) int {
 // replaceableNodes returns the nodes that are gone, are departing or have failed their trial, and
 // that a pool could release now without a loss.
 func replaceableNodes(st *state.State, p *pb.Pool, nowMS int64) (nodes []*pb.Node) {
+	content := state.NewContentIndex(st)
 	for _, n := range poolNodes(st, p) {
 		isUseless := isGone(n, nowMS) || n.Departure != nil || hasFailedTrial(st, n)
 		if !isUseless || isHeld(n) || isReserved(st, n) {
 			continue
 		}
-		o := findObstacles(st, n, nil, nowMS)
+		o := findObstacles(content, n, nil, nowMS)
 		o.loss.LogsUnchecked = false // the count follows the release's own drain
 		if !o.hasWork() && o.describe() == "" {
 			nodes = append(nodes, n)

@@ -109,12 +109,13 @@ func planReleases(st *state.State, idle idleTimes, servers []*pb.ServerStatus, n
 	}
 	leaves := map[string]bool{}
 	found := map[string]obstacles{}
+	content := state.NewContentIndex(st)
 	for _, n := range leaving {
 		leaves[n.Id] = true
-		found[n.Id] = findObstacles(st, n, servers, nowMS)
+		found[n.Id] = findObstacles(content, n, servers, nowMS)
 	}
 	hasTarget := len(leaving) > 0 && hasStayingNode(st, found)
-	if holder := selectContentHolder(st, leaving, found, hasTarget); holder != nil {
+	if holder := selectContentHolder(content, leaving, found, hasTarget); holder != nil {
 		delete(leaves, holder.Id)
 		hasTarget = true
 	}
@@ -164,12 +165,12 @@ func selectSurplus(st *state.State, p *pb.Pool, nodes []*pb.Node, idle idleTimes
 // selectContentHolder returns the leaving node that must stay in service to receive the data of the
 // other leaving nodes, or nil. A holder is needed if no other node is in service, or if the copies to
 // those nodes are overdue. The holder is drained when it is the only leaving node with data.
-func selectContentHolder(st *state.State, leaving []*pb.Node, found map[string]obstacles, hasTarget bool) *pb.Node {
+func selectContentHolder(content *state.ContentIndex, leaving []*pb.Node, found map[string]obstacles, hasTarget bool) *pb.Node {
 	var holder *pb.Node
 	senders, overdue := 0, false
 	for _, n := range leaving {
 		o := found[n.Id]
-		isReceiving := n.Drain == nil && st.HasNeededContent(n.Id)
+		isReceiving := n.Drain == nil && content.HasNeededContent(n.Id)
 		if n.State != pb.NodeState_NODE_STATE_READY || o.needOperator() || !o.hasDataToMove() && !isReceiving {
 			continue
 		}

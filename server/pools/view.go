@@ -27,9 +27,10 @@ func View(st *state.State, p *pb.Pool, servers []*pb.ServerStatus, nowMS int64) 
 		v.Problem = DescribeBlockedReleases(st, p, servers, nowMS)
 	}
 	v.Spec.IdleTimeoutMs, v.Spec.StartTimeoutMs = state.PoolIdleTimeoutMS(p.Spec), state.PoolStartTimeoutMS(p.Spec)
+	content := state.NewContentIndex(st)
 	for h := range st.PoolHosts(p.Spec.Name) {
 		host := &pb.PoolHostView{Name: h.Name, NodeName: st.Node(h.NodeId).GetName()}
-		host.Status, host.Detail = hostStatus(st, p, h, servers, nowMS)
+		host.Status, host.Detail = hostStatus(content, p, h, servers, nowMS)
 		host.Detail = cmp.Or(host.Detail, h.TrialFailure)
 		if own := state.PoolHostCommands(p.Spec, h).DeleteCommand; !slices.Equal(own, p.Spec.DeleteCommand) {
 			host.DeleteCommand = own
@@ -39,7 +40,8 @@ func View(st *state.State, p *pb.Pool, servers []*pb.ServerStatus, nowMS int64) 
 	return v
 }
 
-func hostStatus(st *state.State, p *pb.Pool, h *pb.PoolHost, servers []*pb.ServerStatus, nowMS int64) (status, detail string) {
+func hostStatus(content *state.ContentIndex, p *pb.Pool, h *pb.PoolHost, servers []*pb.ServerStatus, nowMS int64) (status, detail string) {
+	st := content.State()
 	n := st.Node(h.NodeId)
 	switch {
 	case h.State == pb.PoolHostState_POOL_HOST_STATE_STARTING:
@@ -52,7 +54,7 @@ func hostStatus(st *state.State, p *pb.Pool, h *pb.PoolHost, servers []*pb.Serve
 	if st.LiveTaskCount(n.Id) > 0 && n.Drain == nil && len(n.Strays) == 0 {
 		return "busy", ""
 	}
-	o := findObstacles(st, n, servers, nowMS)
+	o := findObstacles(content, n, servers, nowMS)
 	if loss := o.describe(); loss != "" {
 		detail = "no other node in service has " + loss
 	}

@@ -27,18 +27,12 @@ func dueUploads(st *state.State) (due []upload, waiting bool) {
 		return nil, false
 	}
 	p := planner{st: st, queueStores: map[string]string{}}
-	previous := ""
-	for c := range st.Checkpoints() {
-		if c.JobId != previous {
-			previous = c.JobId
-			p.addJob(st.Job(c.JobId))
-		}
+	for id := range st.CheckpointedJobs() {
+		p.addJob(st.Job(id))
 	}
-	for a := range st.Artifacts() {
-		for v := range st.ArtifactVersions(a.Name) {
-			if v.Store != nil && v.Store.StoredMs == 0 {
-				p.addArtifactVersion(v)
-			}
+	for v := range st.ArtifactVersions("") {
+		if v.Store != nil && v.Store.StoredMs == 0 {
+			p.addArtifactVersion(v)
 		}
 	}
 	return p.due, p.waiting

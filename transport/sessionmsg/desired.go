@@ -5,6 +5,7 @@
 package sessionmsg
 
 import (
+	"cmp"
 	"errors"
 	"iter"
 
@@ -94,7 +95,7 @@ func splitIntoParts(d *pb.Desired) (parts []*pb.Desired) {
 	}
 	last := without(d, "assignments", "holdings")
 	if d.Holdings != nil {
-		last.Holdings = &pb.Holdings{} // an empty list differs from no list
+		last.Holdings = without(d.Holdings, "holdings") // an empty list differs from no list
 	}
 	return append(parts, last)
 }
@@ -139,10 +140,11 @@ func (s *DesiredSplitter) splitIntoUpdates(d *pb.Desired) ([]*pb.Desired, error)
 type DesiredJoiner struct {
 	assignments []*pb.Assignment
 	holdings    []*pb.Holding
+	latest      *pb.Holdings // the latest complete list
 }
 
-// Add returns the complete desired state if d is its last or only part, and nil otherwise. It may
-// modify d.
+// Add returns the complete desired state if d is its last or only part, and nil otherwise. The
+// holdings of the result are never partial. Add may modify d.
 func (j *DesiredJoiner) Add(d *pb.Desired) *pb.Desired {
 	if d.GetContinues() {
 		j.assignments, j.holdings = append(j.assignments, d.Assignments...), append(j.holdings, d.Holdings.GetHoldings()...)
@@ -152,8 +154,18 @@ func (j *DesiredJoiner) Add(d *pb.Desired) *pb.Desired {
 		d.Assignments = append(j.assignments, d.Assignments...)
 	}
 	if len(j.holdings) > 0 {
-		d.Holdings = &pb.Holdings{Holdings: append(j.holdings, d.Holdings.GetHoldings()...)}
+		d.Holdings = cmp.Or(d.Holdings, &pb.Holdings{})
+		d.Holdings.Holdings = append(j.holdings, d.Holdings.Holdings...)
 	}
-	*j = DesiredJoiner{}
+	j.assignments = nil
+	j.holdings = nil
+	switch {
+	case !d.Holdings.GetPartial():
+	case j.latest == nil:
+		d.Holdings = nil // an incomplete list would make the agent delete content
+	default:
+		d.Holdings = applyPartialHoldings(j.latest, d.Holdings)
+	}
+	j.latest = cmp.Or(d.Holdings, j.latest)
 	return d
 }

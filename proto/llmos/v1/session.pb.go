@@ -228,6 +228,7 @@ type AgentMessage struct {
 	//	*AgentMessage_Telemetry
 	//	*AgentMessage_Inventory
 	//	*AgentMessage_Transfers
+	//	*AgentMessage_GangListRequest
 	Message       isAgentMessage_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -324,6 +325,15 @@ func (x *AgentMessage) GetTransfers() *Transfers {
 	return nil
 }
 
+func (x *AgentMessage) GetGangListRequest() *GangListRequest {
+	if x != nil {
+		if x, ok := x.Message.(*AgentMessage_GangListRequest); ok {
+			return x.GangListRequest
+		}
+	}
+	return nil
+}
+
 type isAgentMessage_Message interface {
 	isAgentMessage_Message()
 }
@@ -352,6 +362,10 @@ type AgentMessage_Transfers struct {
 	Transfers *Transfers `protobuf:"bytes,20,opt,name=transfers,proto3,oneof"`
 }
 
+type AgentMessage_GangListRequest struct {
+	GangListRequest *GangListRequest `protobuf:"bytes,2500,opt,name=gang_list_request,json=gangListRequest,proto3,oneof"`
+}
+
 func (*AgentMessage_Hello) isAgentMessage_Message() {}
 
 func (*AgentMessage_Reports) isAgentMessage_Message() {}
@@ -363,6 +377,8 @@ func (*AgentMessage_Telemetry) isAgentMessage_Message() {}
 func (*AgentMessage_Inventory) isAgentMessage_Message() {}
 
 func (*AgentMessage_Transfers) isAgentMessage_Message() {}
+
+func (*AgentMessage_GangListRequest) isAgentMessage_Message() {}
 
 // Hello opens a session. Hello lists every task known to the agent, so that the server can
 // distinguish a lost task from a task whose assignment has not arrived yet.
@@ -390,8 +406,10 @@ type Hello struct {
 	GenerationTag string `protobuf:"bytes,291,opt,name=generation_tag,json=generationTag,proto3" json:"generation_tag,omitempty"`
 	// True if the agent supports Desired.continues.
 	AcceptsDesiredParts bool `protobuf:"varint,940,opt,name=accepts_desired_parts,json=acceptsDesiredParts,proto3" json:"accepts_desired_parts,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// True if the agent supports Holdings.partial.
+	AcceptsPartialHoldings bool `protobuf:"varint,2500,opt,name=accepts_partial_holdings,json=acceptsPartialHoldings,proto3" json:"accepts_partial_holdings,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *Hello) Reset() {
@@ -490,6 +508,13 @@ func (x *Hello) GetGenerationTag() string {
 func (x *Hello) GetAcceptsDesiredParts() bool {
 	if x != nil {
 		return x.AcceptsDesiredParts
+	}
+	return false
+}
+
+func (x *Hello) GetAcceptsPartialHoldings() bool {
+	if x != nil {
+		return x.AcceptsPartialHoldings
 	}
 	return false
 }
@@ -767,6 +792,7 @@ type ServerMessage struct {
 	//	*ServerMessage_Lease
 	//	*ServerMessage_Departure
 	//	*ServerMessage_LogHandover
+	//	*ServerMessage_GangList
 	Message       isServerMessage_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -890,6 +916,15 @@ func (x *ServerMessage) GetLogHandover() *LogHandover {
 	return nil
 }
 
+func (x *ServerMessage) GetGangList() *EncodedGangList {
+	if x != nil {
+		if x, ok := x.Message.(*ServerMessage_GangList); ok {
+			return x.GangList
+		}
+	}
+	return nil
+}
+
 type isServerMessage_Message interface {
 	isServerMessage_Message()
 }
@@ -930,6 +965,10 @@ type ServerMessage_LogHandover struct {
 	LogHandover *LogHandover `protobuf:"bytes,2100,opt,name=log_handover,json=logHandover,proto3,oneof"`
 }
 
+type ServerMessage_GangList struct {
+	GangList *EncodedGangList `protobuf:"bytes,2500,opt,name=gang_list,json=gangList,proto3,oneof"`
+}
+
 func (*ServerMessage_Welcome) isServerMessage_Message() {}
 
 func (*ServerMessage_Desired) isServerMessage_Message() {}
@@ -947,6 +986,8 @@ func (*ServerMessage_Lease) isServerMessage_Message() {}
 func (*ServerMessage_Departure) isServerMessage_Message() {}
 
 func (*ServerMessage_LogHandover) isServerMessage_Message() {}
+
+func (*ServerMessage_GangList) isServerMessage_Message() {}
 
 // DepartureProgress tells a departing node what has not left the node yet. The leader sends the
 // message whenever the progress changes.
@@ -1347,6 +1388,11 @@ type Holdings struct {
 	Holdings []*Holding             `protobuf:"bytes,1,rep,name=holdings,proto3" json:"holdings,omitempty"`
 	// One entry for each gang on the node that has a recovery point in its current attempt.
 	TreeRetention []*TreeRetention `protobuf:"bytes,1100,rep,name=tree_retention,json=treeRetention,proto3" json:"tree_retention,omitempty"`
+	// If true, holdings has only the entries that are new or have changed since the session's previous
+	// list. tree_retention is always complete. See Hello.accepts_partial_holdings.
+	Partial bool `protobuf:"varint,2500,opt,name=partial,proto3" json:"partial,omitempty"`
+	// With partial: the entries to remove. Each has only the fields that identify the content.
+	Removed       []*Checkpoint `protobuf:"bytes,2501,rep,name=removed,proto3" json:"removed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1391,6 +1437,20 @@ func (x *Holdings) GetHoldings() []*Holding {
 func (x *Holdings) GetTreeRetention() []*TreeRetention {
 	if x != nil {
 		return x.TreeRetention
+	}
+	return nil
+}
+
+func (x *Holdings) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *Holdings) GetRemoved() []*Checkpoint {
+	if x != nil {
+		return x.Removed
 	}
 	return nil
 }
@@ -1635,9 +1695,12 @@ type Assignment struct {
 	// The written files only stay on the node.
 	TooManyArtifacts bool `protobuf:"varint,2361,opt,name=too_many_artifacts,json=tooManyArtifacts,proto3" json:"too_many_artifacts,omitempty"`
 	// Every node with a shared directory can find a job's directory in the subdirectory .llmos-jobs.
-	NestsJobDir   bool         `protobuf:"varint,2400,opt,name=nests_job_dir,json=nestsJobDir,proto3" json:"nests_job_dir,omitempty"`
-	AutoMetrics   AutoMetrics  `protobuf:"varint,2420,opt,name=auto_metrics,json=autoMetrics,proto3,enum=llmos.v1.AutoMetrics" json:"auto_metrics,omitempty"`
-	Hooks         *HookContext `protobuf:"bytes,1902,opt,name=hooks,proto3" json:"hooks,omitempty"` // Set if the node has a prolog or an epilog.
+	NestsJobDir bool         `protobuf:"varint,2400,opt,name=nests_job_dir,json=nestsJobDir,proto3" json:"nests_job_dir,omitempty"`
+	AutoMetrics AutoMetrics  `protobuf:"varint,2420,opt,name=auto_metrics,json=autoMetrics,proto3,enum=llmos.v1.AutoMetrics" json:"auto_metrics,omitempty"`
+	Hooks       *HookContext `protobuf:"bytes,1902,opt,name=hooks,proto3" json:"hooks,omitempty"` // Set if the node has a prolog or an epilog.
+	// If set, the assignment lacks the fields of a GangList. The agent must add them before it starts the
+	// task. Only agents with protocol version 3 or later receive such an assignment.
+	GangList      *GangListRef `protobuf:"bytes,2500,opt,name=gang_list,json=gangList,proto3" json:"gang_list,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2015,6 +2078,342 @@ func (x *Assignment) GetHooks() *HookContext {
 	return nil
 }
 
+func (x *Assignment) GetGangList() *GangListRef {
+	if x != nil {
+		return x.GangList
+	}
+	return nil
+}
+
+// GangList holds the parts of an assignment that grow with the gang. The leader builds the list once
+// for an attempt, and the gang's nodes pass it on to each other.
+type GangList struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Derived from the attempt's key, so that only the gang's nodes know the list's digest.
+	Salt []byte `protobuf:"bytes,1,opt,name=salt,proto3" json:"salt,omitempty"`
+	// All parts of the recovery point from which the gang resumes, sorted by rank. Empty if each rank
+	// restores only its own part.
+	ResumeParts   []*Holding        `protobuf:"bytes,2,rep,name=resume_parts,json=resumeParts,proto3" json:"resume_parts,omitempty"`
+	Peers         []*FrameworkPeers `protobuf:"bytes,3,rep,name=peers,proto3" json:"peers,omitempty"`
+	KeeperRanks   []int32           `protobuf:"varint,4,rep,packed,name=keeper_ranks,json=keeperRanks,proto3" json:"keeper_ranks,omitempty"` // See Attempt.keeper_ranks.
+	RoleAddresses []*RoleAddresses  `protobuf:"bytes,5,rep,name=role_addresses,json=roleAddresses,proto3" json:"role_addresses,omitempty"`
+	Reachable     []string          `protobuf:"bytes,6,rep,name=reachable,proto3" json:"reachable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GangList) Reset() {
+	*x = GangList{}
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GangList) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GangList) ProtoMessage() {}
+
+func (x *GangList) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GangList.ProtoReflect.Descriptor instead.
+func (*GangList) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *GangList) GetSalt() []byte {
+	if x != nil {
+		return x.Salt
+	}
+	return nil
+}
+
+func (x *GangList) GetResumeParts() []*Holding {
+	if x != nil {
+		return x.ResumeParts
+	}
+	return nil
+}
+
+func (x *GangList) GetPeers() []*FrameworkPeers {
+	if x != nil {
+		return x.Peers
+	}
+	return nil
+}
+
+func (x *GangList) GetKeeperRanks() []int32 {
+	if x != nil {
+		return x.KeeperRanks
+	}
+	return nil
+}
+
+func (x *GangList) GetRoleAddresses() []*RoleAddresses {
+	if x != nil {
+		return x.RoleAddresses
+	}
+	return nil
+}
+
+func (x *GangList) GetReachable() []string {
+	if x != nil {
+		return x.Reachable
+	}
+	return nil
+}
+
+// FrameworkPeers is Assignment.peers for the tasks of one framework.
+type FrameworkPeers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Framework     Framework              `protobuf:"varint,1,opt,name=framework,proto3,enum=llmos.v1.Framework" json:"framework,omitempty"`
+	Peers         []*Peer                `protobuf:"bytes,2,rep,name=peers,proto3" json:"peers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FrameworkPeers) Reset() {
+	*x = FrameworkPeers{}
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FrameworkPeers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FrameworkPeers) ProtoMessage() {}
+
+func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FrameworkPeers.ProtoReflect.Descriptor instead.
+func (*FrameworkPeers) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *FrameworkPeers) GetFramework() Framework {
+	if x != nil {
+		return x.Framework
+	}
+	return Framework_FRAMEWORK_UNSPECIFIED
+}
+
+func (x *FrameworkPeers) GetPeers() []*Peer {
+	if x != nil {
+		return x.Peers
+	}
+	return nil
+}
+
+// GangListRef tells an agent where to get the GangList of an attempt.
+type GangListRef struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Digest of the encoded list that source has. Set together with source.
+	Sha256 []byte `protobuf:"bytes,1,opt,name=sha256,proto3" json:"sha256,omitempty"`
+	// The node from which to fetch the list. If the field is unset or the fetch fails, the agent requests
+	// the list from the leader.
+	Source *CheckpointSource `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
+	// Number of nodes through which the list passes on its way from the leader to this node.
+	Depth         int32 `protobuf:"varint,3,opt,name=depth,proto3" json:"depth,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GangListRef) Reset() {
+	*x = GangListRef{}
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GangListRef) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GangListRef) ProtoMessage() {}
+
+func (x *GangListRef) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GangListRef.ProtoReflect.Descriptor instead.
+func (*GangListRef) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *GangListRef) GetSha256() []byte {
+	if x != nil {
+		return x.Sha256
+	}
+	return nil
+}
+
+func (x *GangListRef) GetSource() *CheckpointSource {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+func (x *GangListRef) GetDepth() int32 {
+	if x != nil {
+		return x.Depth
+	}
+	return 0
+}
+
+// GangListRequest requests the GangList of an attempt from the leader or from another node.
+type GangListRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Sha256        []byte                 `protobuf:"bytes,3,opt,name=sha256,proto3" json:"sha256,omitempty"` // Required by a node. The leader sends its current list.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GangListRequest) Reset() {
+	*x = GangListRequest{}
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GangListRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GangListRequest) ProtoMessage() {}
+
+func (x *GangListRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GangListRequest.ProtoReflect.Descriptor instead.
+func (*GangListRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *GangListRequest) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *GangListRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *GangListRequest) GetSha256() []byte {
+	if x != nil {
+		return x.Sha256
+	}
+	return nil
+}
+
+// EncodedGangList is the answer to a GangListRequest.
+type EncodedGangList struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Data          []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"` // A serialized GangList.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EncodedGangList) Reset() {
+	*x = EncodedGangList{}
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EncodedGangList) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EncodedGangList) ProtoMessage() {}
+
+func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EncodedGangList.ProtoReflect.Descriptor instead.
+func (*EncodedGangList) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *EncodedGangList) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *EncodedGangList) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *EncodedGangList) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 // ServiceAccess tells a task how to reach the services that its job owns.
 type ServiceAccess struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -2029,7 +2428,7 @@ type ServiceAccess struct {
 
 func (x *ServiceAccess) Reset() {
 	*x = ServiceAccess{}
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2041,7 +2440,7 @@ func (x *ServiceAccess) String() string {
 func (*ServiceAccess) ProtoMessage() {}
 
 func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2054,7 +2453,7 @@ func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAccess.ProtoReflect.Descriptor instead.
 func (*ServiceAccess) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ServiceAccess) GetKey() string {
@@ -2097,7 +2496,7 @@ type ServiceAddresses struct {
 
 func (x *ServiceAddresses) Reset() {
 	*x = ServiceAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2508,7 @@ func (x *ServiceAddresses) String() string {
 func (*ServiceAddresses) ProtoMessage() {}
 
 func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2521,7 @@ func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAddresses.ProtoReflect.Descriptor instead.
 func (*ServiceAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ServiceAddresses) GetName() string {
@@ -2157,7 +2556,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +2568,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,7 +2581,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PortForward) GetPort() int32 {
@@ -2210,7 +2609,7 @@ type AssignedWeights struct {
 
 func (x *AssignedWeights) Reset() {
 	*x = AssignedWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2222,7 +2621,7 @@ func (x *AssignedWeights) String() string {
 func (*AssignedWeights) ProtoMessage() {}
 
 func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2235,7 +2634,7 @@ func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedWeights.ProtoReflect.Descriptor instead.
 func (*AssignedWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AssignedWeights) GetTarget() *HeldWeights {
@@ -2263,7 +2662,7 @@ type HeldWeights struct {
 
 func (x *HeldWeights) Reset() {
 	*x = HeldWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +2674,7 @@ func (x *HeldWeights) String() string {
 func (*HeldWeights) ProtoMessage() {}
 
 func (x *HeldWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +2687,7 @@ func (x *HeldWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldWeights.ProtoReflect.Descriptor instead.
 func (*HeldWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *HeldWeights) GetVersion() *WeightVersion {
@@ -2322,7 +2721,7 @@ type RankGroup struct {
 
 func (x *RankGroup) Reset() {
 	*x = RankGroup{}
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2733,7 @@ func (x *RankGroup) String() string {
 func (*RankGroup) ProtoMessage() {}
 
 func (x *RankGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2746,7 @@ func (x *RankGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankGroup.ProtoReflect.Descriptor instead.
 func (*RankGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RankGroup) GetRank() int32 {
@@ -2415,7 +2814,7 @@ type RoleAddresses struct {
 
 func (x *RoleAddresses) Reset() {
 	*x = RoleAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2826,7 @@ func (x *RoleAddresses) String() string {
 func (*RoleAddresses) ProtoMessage() {}
 
 func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2839,7 @@ func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleAddresses.ProtoReflect.Descriptor instead.
 func (*RoleAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RoleAddresses) GetRole() string {
@@ -2494,7 +2893,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2905,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2918,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Standing) GetConfined() bool {
@@ -2558,7 +2957,7 @@ type AssignedInput struct {
 
 func (x *AssignedInput) Reset() {
 	*x = AssignedInput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +2969,7 @@ func (x *AssignedInput) String() string {
 func (*AssignedInput) ProtoMessage() {}
 
 func (x *AssignedInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +2982,7 @@ func (x *AssignedInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedInput.ProtoReflect.Descriptor instead.
 func (*AssignedInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AssignedInput) GetPath() string {
@@ -2644,7 +3043,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2656,7 +3055,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2669,7 +3068,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Peer) GetRole() string {
@@ -2713,7 +3112,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2725,7 +3124,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2738,7 +3137,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -2767,7 +3166,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2779,7 +3178,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2792,7 +3191,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -2828,7 +3227,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2840,7 +3239,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2853,7 +3252,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -2883,7 +3282,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2895,7 +3294,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2908,7 +3307,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -2948,7 +3347,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2960,7 +3359,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2973,7 +3372,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -3044,7 +3443,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3056,7 +3455,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3069,7 +3468,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -3088,7 +3487,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3100,7 +3499,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3113,7 +3512,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -3126,7 +3525,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3138,7 +3537,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3151,7 +3550,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -3178,7 +3577,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3190,7 +3589,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3203,7 +3602,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -3236,7 +3635,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3248,7 +3647,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3261,7 +3660,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -3283,7 +3682,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3295,7 +3694,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3308,7 +3707,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -3334,7 +3733,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3346,7 +3745,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3359,7 +3758,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -3410,7 +3809,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3422,7 +3821,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3435,7 +3834,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -3550,7 +3949,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3562,7 +3961,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3575,7 +3974,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -3647,7 +4046,7 @@ type FindServersRequest struct {
 
 func (x *FindServersRequest) Reset() {
 	*x = FindServersRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3659,7 +4058,7 @@ func (x *FindServersRequest) String() string {
 func (*FindServersRequest) ProtoMessage() {}
 
 func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3672,7 +4071,7 @@ func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersRequest.ProtoReflect.Descriptor instead.
 func (*FindServersRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FindServersRequest) GetTokenId() string {
@@ -3698,7 +4097,7 @@ type FindServersResponse struct {
 
 func (x *FindServersResponse) Reset() {
 	*x = FindServersResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3710,7 +4109,7 @@ func (x *FindServersResponse) String() string {
 func (*FindServersResponse) ProtoMessage() {}
 
 func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3723,7 +4122,7 @@ func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersResponse.ProtoReflect.Descriptor instead.
 func (*FindServersResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FindServersResponse) GetServerAddrs() []string {
@@ -3749,7 +4148,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3761,7 +4160,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3774,7 +4173,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -3846,7 +4245,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3858,7 +4257,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3871,7 +4270,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -3953,7 +4352,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3965,7 +4364,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3978,7 +4377,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -4002,7 +4401,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4014,7 +4413,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4027,7 +4426,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -4057,7 +4456,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4069,7 +4468,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4082,7 +4481,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -4107,15 +4506,16 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x0fCallBackRequest\x12\x13\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tR\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
-	"\tunreached\x18\x8e\x02 \x01(\tR\tunreached\"\xc0\x02\n" +
+	"\tunreached\x18\x8e\x02 \x01(\tR\tunreached\"\x8a\x03\n" +
 	"\fAgentMessage\x12'\n" +
 	"\x05hello\x18\x01 \x01(\v2\x0f.llmos.v1.HelloH\x00R\x05hello\x12-\n" +
 	"\areports\x18\x02 \x01(\v2\x11.llmos.v1.ReportsH\x00R\areports\x123\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x13.llmos.v1.HeartbeatH\x00R\theartbeat\x123\n" +
 	"\ttelemetry\x18\x04 \x01(\v2\x13.llmos.v1.TelemetryH\x00R\ttelemetry\x12.\n" +
 	"\tinventory\x18\x05 \x01(\v2\x0e.llmos.v1.NodeH\x00R\tinventory\x123\n" +
-	"\ttransfers\x18\x14 \x01(\v2\x13.llmos.v1.TransfersH\x00R\ttransfersB\t\n" +
-	"\amessage\"\xdd\x02\n" +
+	"\ttransfers\x18\x14 \x01(\v2\x13.llmos.v1.TransfersH\x00R\ttransfers\x12H\n" +
+	"\x11gang_list_request\x18\xc4\x13 \x01(\v2\x19.llmos.v1.GangListRequestH\x00R\x0fgangListRequestB\t\n" +
+	"\amessage\"\x98\x03\n" +
 	"\x05Hello\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x12*\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\x05tasks\x12\x1d\n" +
@@ -4130,7 +4530,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"generation\x18\xa2\x02 \x01(\x04R\n" +
 	"generation\x12&\n" +
 	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\x123\n" +
-	"\x15accepts_desired_parts\x18\xac\a \x01(\bR\x13acceptsDesiredParts\"\x89\x01\n" +
+	"\x15accepts_desired_parts\x18\xac\a \x01(\bR\x13acceptsDesiredParts\x129\n" +
+	"\x18accepts_partial_holdings\x18\xc4\x13 \x01(\bR\x16acceptsPartialHoldings\"\x89\x01\n" +
 	"\aReports\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
 	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\x12<\n" +
@@ -4149,7 +4550,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tTelemetry\x12.\n" +
 	"\bprogress\x18\x01 \x03(\v2\x12.llmos.v1.ProgressR\bprogress\x12(\n" +
 	"\x04node\x18\x02 \x01(\v2\x14.llmos.v1.NodeSampleR\x04node\x12.\n" +
-	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportR\x06leases\"\xdf\x03\n" +
+	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportR\x06leases\"\x9a\x04\n" +
 	"\rServerMessage\x12-\n" +
 	"\awelcome\x18\x01 \x01(\v2\x11.llmos.v1.WelcomeH\x00R\awelcome\x12-\n" +
 	"\adesired\x18\x02 \x01(\v2\x11.llmos.v1.DesiredH\x00R\adesired\x129\n" +
@@ -4159,7 +4560,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04shut\x18\xd8\x04 \x01(\v2\x13.llmos.v1.ShutNodesH\x00R\x04shut\x12-\n" +
 	"\x05lease\x18\xb4\x06 \x01(\v2\x14.llmos.v1.LeaseOrderH\x00R\x05lease\x12<\n" +
 	"\tdeparture\x18\xe8\a \x01(\v2\x1b.llmos.v1.DepartureProgressH\x00R\tdeparture\x12;\n" +
-	"\flog_handover\x18\xb4\x10 \x01(\v2\x15.llmos.v1.LogHandoverH\x00R\vlogHandoverB\t\n" +
+	"\flog_handover\x18\xb4\x10 \x01(\v2\x15.llmos.v1.LogHandoverH\x00R\vlogHandover\x129\n" +
+	"\tgang_list\x18\xc4\x13 \x01(\v2\x19.llmos.v1.EncodedGangListH\x00R\bgangListB\t\n" +
 	"\amessage\"\x9b\x01\n" +
 	"\x11DepartureProgress\x12 \n" +
 	"\vdeadline_ms\x18\xe8\a \x01(\x03R\n" +
@@ -4195,10 +4597,12 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06queues\x18\x01 \x03(\v2\x1e.llmos.v1.LogRules.QueuesEntryR\x06queues\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.LogBoundsR\x05value:\x028\x01\"z\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.LogBoundsR\x05value:\x028\x01\"\xc6\x01\n" +
 	"\bHoldings\x12-\n" +
 	"\bholdings\x18\x01 \x03(\v2\x11.llmos.v1.HoldingR\bholdings\x12?\n" +
-	"\x0etree_retention\x18\xcc\b \x03(\v2\x17.llmos.v1.TreeRetentionR\rtreeRetention\"\xfc\x01\n" +
+	"\x0etree_retention\x18\xcc\b \x03(\v2\x17.llmos.v1.TreeRetentionR\rtreeRetention\x12\x19\n" +
+	"\apartial\x18\xc4\x13 \x01(\bR\apartial\x12/\n" +
+	"\aremoved\x18\xc5\x13 \x03(\v2\x14.llmos.v1.CheckpointR\aremoved\"\xfc\x01\n" +
 	"\aHolding\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.llmos.v1.CheckpointR\n" +
@@ -4210,7 +4614,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xb0\x10\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xe5\x10\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4273,10 +4677,33 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x12too_many_artifacts\x18\xb9\x12 \x01(\bR\x10tooManyArtifacts\x12#\n" +
 	"\rnests_job_dir\x18\xe0\x12 \x01(\bR\vnestsJobDir\x129\n" +
 	"\fauto_metrics\x18\xf4\x12 \x01(\x0e2\x15.llmos.v1.AutoMetricsR\vautoMetrics\x12,\n" +
-	"\x05hooks\x18\xee\x0e \x01(\v2\x15.llmos.v1.HookContextR\x05hooks\x1a=\n" +
+	"\x05hooks\x18\xee\x0e \x01(\v2\x15.llmos.v1.HookContextR\x05hooks\x123\n" +
+	"\tgang_list\x18\xc4\x13 \x01(\v2\x15.llmos.v1.GangListRefR\bgangList\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb3\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x02\n" +
+	"\bGangList\x12\x12\n" +
+	"\x04salt\x18\x01 \x01(\fR\x04salt\x124\n" +
+	"\fresume_parts\x18\x02 \x03(\v2\x11.llmos.v1.HoldingR\vresumeParts\x12.\n" +
+	"\x05peers\x18\x03 \x03(\v2\x18.llmos.v1.FrameworkPeersR\x05peers\x12!\n" +
+	"\fkeeper_ranks\x18\x04 \x03(\x05R\vkeeperRanks\x12>\n" +
+	"\x0erole_addresses\x18\x05 \x03(\v2\x17.llmos.v1.RoleAddressesR\rroleAddresses\x12\x1c\n" +
+	"\treachable\x18\x06 \x03(\tR\treachable\"i\n" +
+	"\x0eFrameworkPeers\x121\n" +
+	"\tframework\x18\x01 \x01(\x0e2\x13.llmos.v1.FrameworkR\tframework\x12$\n" +
+	"\x05peers\x18\x02 \x03(\v2\x0e.llmos.v1.PeerR\x05peers\"o\n" +
+	"\vGangListRef\x12\x16\n" +
+	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x122\n" +
+	"\x06source\x18\x02 \x01(\v2\x1a.llmos.v1.CheckpointSourceR\x06source\x12\x14\n" +
+	"\x05depth\x18\x03 \x01(\x05R\x05depth\"V\n" +
+	"\x0fGangListRequest\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x16\n" +
+	"\x06sha256\x18\x03 \x01(\fR\x06sha256\"R\n" +
+	"\x0fEncodedGangList\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"\xb3\x01\n" +
 	"\rServiceAccess\x12\x16\n" +
 	"\x03key\x18\x01 \x01(\tB\x04\xc0\x8c\x19\x01R\x03key\x12\x1f\n" +
 	"\vgateway_url\x18\x02 \x01(\tR\n" +
@@ -4445,7 +4872,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x10AUTO_METRICS_ACT\x10\x032\xb3\x01\n" +
 	"\x0eSessionService\x12N\n" +
 	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12Q\n" +
-	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\x93\x0f\n" +
+	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\xe8\x0f\n" +
 	"\fAgentService\x12K\n" +
 	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12E\n" +
 	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12N\n" +
@@ -4471,7 +4898,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"RepairNode\x12\x1b.llmos.v1.RepairNodeRequest\x1a\x1c.llmos.v1.RepairNodeResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12Q\n" +
 	"\bTestNode\x12\x19.llmos.v1.TestNodeRequest\x1a\x1a.llmos.v1.TestNodeResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12Z\n" +
 	"\vRunNodeHook\x12\x1c.llmos.v1.RunNodeHookRequest\x1a\x1d.llmos.v1.RunNodeHookResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12Q\n" +
-	"\bKeepLogs\x12\x19.llmos.v1.KeepLogsRequest\x1a\x1a.llmos.v1.KeepLogsResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12K\n" +
+	"\bKeepLogs\x12\x19.llmos.v1.KeepLogsRequest\x1a\x1a.llmos.v1.KeepLogsResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12S\n" +
+	"\vGetGangList\x12\x19.llmos.v1.GangListRequest\x1a\x19.llmos.v1.EncodedGangList\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12K\n" +
 	"\x06Summon\x12\x17.llmos.v1.SummonRequest\x1a\x18.llmos.v1.SummonResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x042\xd2\x02\n" +
 	"\vJoinService\x12E\n" +
 	"\x04Join\x12\x15.llmos.v1.JoinRequest\x1a\x16.llmos.v1.JoinResponse\"\x0e\xe2\x92\x19\x02\b\x05\xea\x92\x19\x04\b\x02\x10\x03\x12J\n" +
@@ -4492,7 +4920,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(AutoMetrics)(0),                  // 1: llmos.v1.AutoMetrics
@@ -4514,237 +4942,254 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Holding)(nil),                   // 17: llmos.v1.Holding
 	(*CheckpointSource)(nil),          // 18: llmos.v1.CheckpointSource
 	(*Assignment)(nil),                // 19: llmos.v1.Assignment
-	(*ServiceAccess)(nil),             // 20: llmos.v1.ServiceAccess
-	(*ServiceAddresses)(nil),          // 21: llmos.v1.ServiceAddresses
-	(*PortForward)(nil),               // 22: llmos.v1.PortForward
-	(*AssignedWeights)(nil),           // 23: llmos.v1.AssignedWeights
-	(*HeldWeights)(nil),               // 24: llmos.v1.HeldWeights
-	(*RankGroup)(nil),                 // 25: llmos.v1.RankGroup
-	(*RoleAddresses)(nil),             // 26: llmos.v1.RoleAddresses
-	(*Standing)(nil),                  // 27: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 28: llmos.v1.AssignedInput
-	(*Peer)(nil),                      // 29: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 30: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 31: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 32: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 33: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 34: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 35: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 36: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 37: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 38: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 39: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 40: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 41: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 42: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 43: llmos.v1.LogChunk
-	(*FindServersRequest)(nil),        // 44: llmos.v1.FindServersRequest
-	(*FindServersResponse)(nil),       // 45: llmos.v1.FindServersResponse
-	(*JoinRequest)(nil),               // 46: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 47: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 48: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 49: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 50: llmos.v1.RenewResponse
-	nil,                               // 51: llmos.v1.LogRules.QueuesEntry
-	nil,                               // 52: llmos.v1.Assignment.ParametersEntry
-	(*Node)(nil),                      // 53: llmos.v1.Node
-	(*Transfers)(nil),                 // 54: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 55: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 56: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 57: llmos.v1.BuildInput
-	(*Progress)(nil),                  // 58: llmos.v1.Progress
-	(*NodeSample)(nil),                // 59: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 60: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 61: llmos.v1.Route
-	(*MemberKeys)(nil),                // 62: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 63: llmos.v1.LeaseOrder
-	(*LogHandover)(nil),               // 64: llmos.v1.LogHandover
-	(*ShutNode)(nil),                  // 65: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 66: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 67: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 68: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 69: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 70: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 71: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 72: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 73: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 74: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 75: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 76: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 77: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 78: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 79: llmos.v1.HookContext
-	(*WeightVersion)(nil),             // 80: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 81: llmos.v1.InputUse
-	(*Device)(nil),                    // 82: llmos.v1.Device
-	(MemberRole)(0),                   // 83: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 84: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 85: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 86: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 87: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 88: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 89: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 90: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 91: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 92: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 93: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 94: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 95: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 96: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 97: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 98: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 99: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 100: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 101: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 102: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 103: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 104: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 105: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 106: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 107: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 108: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 109: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 110: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 111: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 112: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 113: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 114: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 115: llmos.v1.RunNodeHookResponse
+	(*GangList)(nil),                  // 20: llmos.v1.GangList
+	(*FrameworkPeers)(nil),            // 21: llmos.v1.FrameworkPeers
+	(*GangListRef)(nil),               // 22: llmos.v1.GangListRef
+	(*GangListRequest)(nil),           // 23: llmos.v1.GangListRequest
+	(*EncodedGangList)(nil),           // 24: llmos.v1.EncodedGangList
+	(*ServiceAccess)(nil),             // 25: llmos.v1.ServiceAccess
+	(*ServiceAddresses)(nil),          // 26: llmos.v1.ServiceAddresses
+	(*PortForward)(nil),               // 27: llmos.v1.PortForward
+	(*AssignedWeights)(nil),           // 28: llmos.v1.AssignedWeights
+	(*HeldWeights)(nil),               // 29: llmos.v1.HeldWeights
+	(*RankGroup)(nil),                 // 30: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 31: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 32: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 33: llmos.v1.AssignedInput
+	(*Peer)(nil),                      // 34: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 35: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 36: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 37: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 38: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 39: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 40: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 41: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 42: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 43: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 44: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 45: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 46: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 47: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 48: llmos.v1.LogChunk
+	(*FindServersRequest)(nil),        // 49: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 50: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 51: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 52: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 53: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 54: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 55: llmos.v1.RenewResponse
+	nil,                               // 56: llmos.v1.LogRules.QueuesEntry
+	nil,                               // 57: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 58: llmos.v1.Node
+	(*Transfers)(nil),                 // 59: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 60: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 61: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 62: llmos.v1.BuildInput
+	(*Progress)(nil),                  // 63: llmos.v1.Progress
+	(*NodeSample)(nil),                // 64: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 65: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 66: llmos.v1.Route
+	(*MemberKeys)(nil),                // 67: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 68: llmos.v1.LeaseOrder
+	(*LogHandover)(nil),               // 69: llmos.v1.LogHandover
+	(*ShutNode)(nil),                  // 70: llmos.v1.ShutNode
+	(*TreeRetention)(nil),             // 71: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 72: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 73: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 74: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 75: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 76: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 77: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 78: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 79: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 80: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 81: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 82: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 83: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 84: llmos.v1.HookContext
+	(*WeightVersion)(nil),             // 85: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 86: llmos.v1.InputUse
+	(*Device)(nil),                    // 87: llmos.v1.Device
+	(MemberRole)(0),                   // 88: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 89: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 90: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 91: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 92: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 93: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 94: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 95: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 96: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 97: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 98: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 99: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 100: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 101: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 102: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 103: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 104: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 105: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 106: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 107: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 108: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 109: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 110: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 111: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 112: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 113: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 114: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 115: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 116: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 117: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 118: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 119: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 120: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	6,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	8,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	9,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	53,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	54,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	53,  // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	55,  // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	55,  // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
-	7,   // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	56,  // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	57,  // 11: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	58,  // 12: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	59,  // 13: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	60,  // 14: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
-	13,  // 15: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
-	14,  // 16: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	30,  // 17: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	61,  // 18: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	62,  // 19: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
-	12,  // 20: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	63,  // 21: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
-	11,  // 22: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	64,  // 23: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
-	65,  // 24: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
-	19,  // 25: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
-	16,  // 26: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
-	15,  // 27: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	51,  // 28: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	17,  // 29: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	66,  // 30: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	56,  // 31: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	18,  // 32: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
-	0,   // 33: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	67,  // 34: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	68,  // 35: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	69,  // 36: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	70,  // 37: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	71,  // 38: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	72,  // 39: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	17,  // 40: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	73,  // 41: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	29,  // 42: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	18,  // 43: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	28,  // 44: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	74,  // 45: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	75,  // 46: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	76,  // 47: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	77,  // 48: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	78,  // 49: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	27,  // 50: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	25,  // 51: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	26,  // 52: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	17,  // 53: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	52,  // 54: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	20,  // 55: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	23,  // 56: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
-	1,   // 57: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	79,  // 58: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	21,  // 59: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	22,  // 60: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	24,  // 61: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	24,  // 62: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	80,  // 63: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	17,  // 64: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	17,  // 65: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	81,  // 66: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	56,  // 67: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	34,  // 68: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	82,  // 69: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	83,  // 70: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	84,  // 71: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 72: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 73: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	42,  // 74: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	85,  // 75: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	86,  // 76: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	87,  // 77: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	88,  // 78: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	89,  // 79: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	90,  // 80: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	91,  // 81: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	92,  // 82: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	93,  // 83: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	94,  // 84: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	95,  // 85: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	96,  // 86: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	97,  // 87: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	98,  // 88: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	36,  // 89: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	38,  // 90: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	40,  // 91: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	99,  // 92: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	100, // 93: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	33,  // 94: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	31,  // 95: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	46,  // 96: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	48,  // 97: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	49,  // 98: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	44,  // 99: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 100: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 101: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	43,  // 102: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	101, // 103: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	102, // 104: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	103, // 105: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	104, // 106: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	105, // 107: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	106, // 108: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	107, // 109: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	108, // 110: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	109, // 111: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	110, // 112: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	111, // 113: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	112, // 114: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	67,  // 115: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	113, // 116: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	37,  // 117: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	39,  // 118: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	41,  // 119: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	114, // 120: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	115, // 121: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	35,  // 122: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	32,  // 123: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	47,  // 124: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	50,  // 125: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	50,  // 126: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	45,  // 127: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	100, // [100:128] is the sub-list for method output_type
-	72,  // [72:100] is the sub-list for method input_type
-	72,  // [72:72] is the sub-list for extension type_name
-	72,  // [72:72] is the sub-list for extension extendee
-	0,   // [0:72] is the sub-list for field type_name
+	58,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	59,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	23,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
+	58,  // 7: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	60,  // 8: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	60,  // 9: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	7,   // 10: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
+	61,  // 11: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	62,  // 12: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	63,  // 13: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	64,  // 14: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	65,  // 15: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	13,  // 16: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
+	14,  // 17: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
+	35,  // 18: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	66,  // 19: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	67,  // 20: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	12,  // 21: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
+	68,  // 22: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	11,  // 23: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
+	69,  // 24: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
+	24,  // 25: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
+	70,  // 26: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	19,  // 27: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
+	16,  // 28: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
+	15,  // 29: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
+	56,  // 30: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	17,  // 31: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	71,  // 32: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	61,  // 33: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
+	61,  // 34: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	18,  // 35: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	0,   // 36: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
+	72,  // 37: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	73,  // 38: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	74,  // 39: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	75,  // 40: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	76,  // 41: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	77,  // 42: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	17,  // 43: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	78,  // 44: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	34,  // 45: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	18,  // 46: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	33,  // 47: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	79,  // 48: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	80,  // 49: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	81,  // 50: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	82,  // 51: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	83,  // 52: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	32,  // 53: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	30,  // 54: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	31,  // 55: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	17,  // 56: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	57,  // 57: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	25,  // 58: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	28,  // 59: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	1,   // 60: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
+	84,  // 61: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	22,  // 62: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
+	17,  // 63: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	21,  // 64: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	31,  // 65: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	78,  // 66: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	34,  // 67: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	18,  // 68: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	26,  // 69: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	27,  // 70: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	29,  // 71: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	29,  // 72: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	85,  // 73: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	17,  // 74: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	17,  // 75: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	86,  // 76: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	61,  // 77: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	39,  // 78: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	87,  // 79: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	88,  // 80: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	89,  // 81: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 82: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 83: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	47,  // 84: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	90,  // 85: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	91,  // 86: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	92,  // 87: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	93,  // 88: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	94,  // 89: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	95,  // 90: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	96,  // 91: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	97,  // 92: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	98,  // 93: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	99,  // 94: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	100, // 95: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	101, // 96: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	102, // 97: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	103, // 98: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	41,  // 99: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	43,  // 100: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	45,  // 101: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	104, // 102: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	105, // 103: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	38,  // 104: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	23,  // 105: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	36,  // 106: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	51,  // 107: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	53,  // 108: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	54,  // 109: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	49,  // 110: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 111: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 112: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	48,  // 113: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	106, // 114: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	107, // 115: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	108, // 116: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	109, // 117: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	110, // 118: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	111, // 119: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	112, // 120: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	113, // 121: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	114, // 122: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	115, // 123: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	116, // 124: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	117, // 125: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	72,  // 126: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	118, // 127: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	42,  // 128: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	44,  // 129: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	46,  // 130: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	119, // 131: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	120, // 132: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	40,  // 133: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	24,  // 134: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	37,  // 135: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	52,  // 136: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	55,  // 137: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	55,  // 138: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	50,  // 139: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	111, // [111:140] is the sub-list for method output_type
+	82,  // [82:111] is the sub-list for method input_type
+	82,  // [82:82] is the sub-list for extension type_name
+	82,  // [82:82] is the sub-list for extension extendee
+	0,   // [0:82] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -4778,6 +5223,7 @@ func file_llmos_v1_session_proto_init() {
 		(*AgentMessage_Telemetry)(nil),
 		(*AgentMessage_Inventory)(nil),
 		(*AgentMessage_Transfers)(nil),
+		(*AgentMessage_GangListRequest)(nil),
 	}
 	file_llmos_v1_session_proto_msgTypes[8].OneofWrappers = []any{
 		(*ServerMessage_Welcome)(nil),
@@ -4789,6 +5235,7 @@ func file_llmos_v1_session_proto_init() {
 		(*ServerMessage_Lease)(nil),
 		(*ServerMessage_Departure)(nil),
 		(*ServerMessage_LogHandover)(nil),
+		(*ServerMessage_GangList)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4796,7 +5243,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   51,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -190,6 +190,7 @@ const (
 	AgentService_TestNode_FullMethodName          = "/llmos.v1.AgentService/TestNode"
 	AgentService_RunNodeHook_FullMethodName       = "/llmos.v1.AgentService/RunNodeHook"
 	AgentService_KeepLogs_FullMethodName          = "/llmos.v1.AgentService/KeepLogs"
+	AgentService_GetGangList_FullMethodName       = "/llmos.v1.AgentService/GetGangList"
 	AgentService_Summon_FullMethodName            = "/llmos.v1.AgentService/Summon"
 )
 
@@ -243,6 +244,9 @@ type AgentServiceClient interface {
 	RunNodeHook(ctx context.Context, in *RunNodeHookRequest, opts ...grpc.CallOption) (*RunNodeHookResponse, error)
 	// KeepLogs stores replicas of the logs of the calling agent's tasks.
 	KeepLogs(ctx context.Context, in *KeepLogsRequest, opts ...grpc.CallOption) (*KeepLogsResponse, error)
+	// GetGangList returns a list that the leader has told the calling agent to fetch from this node. It
+	// waits until this node has the list.
+	GetGangList(ctx context.Context, in *GangListRequest, opts ...grpc.CallOption) (*EncodedGangList, error)
 	// Summon announces the leader's address to an agent that has not found the leader.
 	Summon(ctx context.Context, in *SummonRequest, opts ...grpc.CallOption) (*SummonResponse, error)
 }
@@ -510,6 +514,16 @@ func (c *agentServiceClient) KeepLogs(ctx context.Context, in *KeepLogsRequest, 
 	return out, nil
 }
 
+func (c *agentServiceClient) GetGangList(ctx context.Context, in *GangListRequest, opts ...grpc.CallOption) (*EncodedGangList, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EncodedGangList)
+	err := c.cc.Invoke(ctx, AgentService_GetGangList_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *agentServiceClient) Summon(ctx context.Context, in *SummonRequest, opts ...grpc.CallOption) (*SummonResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SummonResponse)
@@ -570,6 +584,9 @@ type AgentServiceServer interface {
 	RunNodeHook(context.Context, *RunNodeHookRequest) (*RunNodeHookResponse, error)
 	// KeepLogs stores replicas of the logs of the calling agent's tasks.
 	KeepLogs(context.Context, *KeepLogsRequest) (*KeepLogsResponse, error)
+	// GetGangList returns a list that the leader has told the calling agent to fetch from this node. It
+	// waits until this node has the list.
+	GetGangList(context.Context, *GangListRequest) (*EncodedGangList, error)
 	// Summon announces the leader's address to an agent that has not found the leader.
 	Summon(context.Context, *SummonRequest) (*SummonResponse, error)
 	mustEmbedUnimplementedAgentServiceServer()
@@ -644,6 +661,9 @@ func (UnimplementedAgentServiceServer) RunNodeHook(context.Context, *RunNodeHook
 }
 func (UnimplementedAgentServiceServer) KeepLogs(context.Context, *KeepLogsRequest) (*KeepLogsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method KeepLogs not implemented")
+}
+func (UnimplementedAgentServiceServer) GetGangList(context.Context, *GangListRequest) (*EncodedGangList, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetGangList not implemented")
 }
 func (UnimplementedAgentServiceServer) Summon(context.Context, *SummonRequest) (*SummonResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Summon not implemented")
@@ -986,6 +1006,24 @@ func _AgentService_KeepLogs_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AgentService_GetGangList_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GangListRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).GetGangList(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_GetGangList_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).GetGangList(ctx, req.(*GangListRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AgentService_Summon_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SummonRequest)
 	if err := dec(in); err != nil {
@@ -1066,6 +1104,10 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "KeepLogs",
 			Handler:    _AgentService_KeepLogs_Handler,
+		},
+		{
+			MethodName: "GetGangList",
+			Handler:    _AgentService_GetGangList_Handler,
 		},
 		{
 			MethodName: "Summon",

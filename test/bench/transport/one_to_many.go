@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"llmos/server/controller"
+	"llmos/server/replication"
 	"llmos/test/bench/stats"
 )
 
@@ -95,7 +95,7 @@ func (ts *testbed) runUnicast(ctx context.Context, n int, file string) (float64,
 type fanout struct {
 	testbed    *testbed
 	file       string
-	tracker    controller.FetchTracker
+	tracker    replication.FetchTracker
 	nodes      map[string]*node
 	events     chan nodeEvent
 	complete   map[string]bool // live nodes that have the whole file
@@ -193,10 +193,10 @@ func (f *fanout) reportProgress(name string) error {
 		holders = append(holders, holder)
 	}
 	slices.Sort(holders)
-	return f.sendAssignments(f.tracker.RecordFetch(controller.FetchReport{Node: name, Digest: f.file, DoneBytes: t.Done, Rate: t.Rate, Failing: t.Failing}, holders))
+	return f.sendAssignments(f.tracker.RecordFetch(replication.FetchReport{Node: name, Digest: f.file, DoneBytes: t.Done, Rate: t.Rate, Failing: t.Failing}, holders))
 }
 
-func (f *fanout) sendAssignments(orders []controller.SourceAssignment) error {
+func (f *fanout) sendAssignments(orders []replication.SourceAssignment) error {
 	for _, o := range orders {
 		var words []string
 		for _, source := range o.Sources {

@@ -87,6 +87,7 @@ var deniedRPCs = strings.Fields(`
 	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored AgentService.ExtractWeights
 	AgentService.StatContent AgentService.ListQuarantine AgentService.FetchContent AgentService.Probe AgentService.DivideGPU AgentService.RepairNode
 	AgentService.TestNode AgentService.RunNodeHook AgentService.KeepLogs AgentService.Summon AgentService.ProbeDirectory AgentService.StoreWrittenFiles
+	AgentService.GetGangList
 `)
 
 // endlessRPCs are read only up to their first message.

@@ -10,8 +10,10 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/agent/serverconn"
 	"llmos/proto/compat"
+	"llmos/proto/ganglist"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
+	"llmos/transport/sessionmsg"
 )
 
 // session holds the messages that are in flight between an agent and the leader.
@@ -19,6 +21,7 @@ type session struct {
 	id       uint64
 	toAgent  []*pb.ServerMessage
 	toLeader []controller.Event
+	joiner   sessionmsg.DesiredJoiner
 }
 
 // A Host has the tasks and the content of a node. Both survive a restart of the agent.
@@ -40,11 +43,12 @@ type Agent struct {
 	// LogHandover is the leader's latest instruction, or nil.
 	LogHandover *pb.LogHandover
 
-	servers *Servers
-	nodeID  string
-	host    Host
-	desired reconcile.DesiredState
-	orphans []*pb.Stray
+	servers   *Servers
+	nodeID    string
+	host      Host
+	desired   reconcile.DesiredState
+	orphans   []*pb.Stray
+	gangLists map[string]*pb.GangList // by attemptName
 }
 
 // NewAgent starts an agent process on host.
@@ -54,7 +58,8 @@ func NewAgent(servers *Servers, nodeID string, host Host) *Agent {
 		t.Acknowledged = false
 	}
 	return &Agent{Outbox: serverconn.NewOutbox(), Assigned: map[string]*pb.Assignment{}, servers: servers, nodeID: nodeID, host: host,
-		desired: reconcile.DesiredState{Forget: map[string]bool{}, LastServerContact: time.Now()}}
+		gangLists: map[string]*pb.GangList{},
+		desired:   reconcile.DesiredState{Forget: map[string]bool{}, LastServerContact: time.Now()}}
 }
 
 // IsConnected reports whether a node has a session.
@@ -82,7 +87,10 @@ func (a *Agent) Receive(canConnect bool) {
 		s.toAgent = s.toAgent[1:]
 		a.desired.LastServerContact = time.Now()
 		a.handleAcknowledgment(m.GetAcknowledge())
-		a.handleDesired(m.GetDesired())
+		if m.GetDesired() != nil {
+			a.handleDesired(s.joiner.Add(m.GetDesired()))
+		}
+		a.handleGangList(m.GetGangList())
 		a.LogHandover = cmp.Or(m.GetLogHandover(), a.LogHandover)
 	}
 	if a.session() != nil { // the servers answer heartbeats
@@ -106,6 +114,11 @@ func (a *Agent) connect() {
 		hello.Tasks = append(hello.Tasks, a.host.TaskReport(t.Assignment.Task.Id))
 	}
 	a.servers.lastSession++
+	if isOldAgent := a.servers.lastSession%3 == 0; isOldAgent {
+		hello.Protocol = compat.GangListProtocolVersion - 1
+	} else {
+		hello.AcceptsPartialHoldings = true
+	}
 	opened := controller.SessionOpened{NodeID: a.nodeID, Session: a.servers.lastSession, Hello: hello}
 	a.servers.sessions[a.nodeID] = &session{id: opened.Session, toLeader: []controller.Event{opened}}
 }
@@ -165,6 +178,7 @@ func (a *Agent) handleDesired(d *pb.Desired) {
 	}
 	for _, assignment := range d.Assignments {
 		a.Assigned[assignment.Task.Id] = assignment
+		a.completeAssignment(assignment)
 	}
 	for _, id := range d.Forget {
 		delete(a.Assigned, id)
@@ -178,6 +192,37 @@ func (a *Agent) handleDesired(d *pb.Desired) {
 	}
 	if d.Holdings != nil {
 		a.host.SetHoldings(d.Holdings, d.Full)
+	}
+}
+
+// completeAssignment adds the gang's list to an assignment, or requests the list. The simulated nodes do
+// not reach each other, so each falls back to the leader.
+func (a *Agent) completeAssignment(assignment *pb.Assignment) {
+	task := assignment.Task
+	if assignment.GangList == nil {
+		return
+	}
+	if list := a.gangLists[attemptName(task.JobId, task.Epoch)]; list != nil {
+		ganglist.Expand(assignment, list)
+	} else if s := a.session(); s != nil && a.findTask(task.Id) == nil {
+		request := &pb.GangListRequest{JobId: task.JobId, Epoch: task.Epoch}
+		s.toLeader = append(s.toLeader, controller.GangListRequested{NodeID: a.nodeID, Session: s.id, Request: request})
+	}
+}
+
+func attemptName(job string, epoch uint64) string { return fmt.Sprint(job, "/", epoch) }
+
+func (a *Agent) handleGangList(encoded *pb.EncodedGangList) {
+	if encoded == nil {
+		return
+	}
+	list, err := ganglist.Decode(encoded.Data)
+	a.servers.w.FailOnError(err)
+	a.gangLists[attemptName(encoded.JobId, encoded.Epoch)] = list
+	for _, assignment := range a.desired.Assignments {
+		if assignment.GangList != nil && assignment.Task.JobId == encoded.JobId && assignment.Task.Epoch == encoded.Epoch {
+			ganglist.Expand(assignment, list)
+		}
 	}
 }
 

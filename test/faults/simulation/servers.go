@@ -40,6 +40,7 @@ type Servers struct {
 	sessions    map[string]*session // by node ID
 	lastSession uint64
 	wakeAt      time.Duration
+	verifyAt    time.Duration
 }
 
 // NewServers returns the servers of a new cluster.
@@ -56,7 +57,9 @@ func (s *Servers) State() *state.State { return s.Machine.State() }
 
 // ElectLeader starts a term with a new controller.
 func (s *Servers) ElectLeader() {
-	s.Leader = controller.New(s.options.Controller, s.State(), s.w.Now())
+	config := s.options.Controller
+	config.MaxInlineGang = 1 // the simulated gangs are small
+	s.Leader = controller.New(config, s.State(), s.w.Now())
 	s.wakeAt = 0
 }
 
@@ -138,6 +141,21 @@ func (s *Servers) Tick() {
 	}
 	for len(s.proposals) > 0 && !s.w.OneIn(4) {
 		s.commitProposal()
+	}
+	s.verifyReplication()
+}
+
+// verifyInterval is the time between two comparisons of the replication plan with a plan from scratch.
+const verifyInterval = 5 * time.Second
+
+func (s *Servers) verifyReplication() {
+	if s.w.Now() < s.verifyAt {
+		return
+	}
+	compared, err := s.Leader.VerifyReplication()
+	s.w.FailOnError(err)
+	if compared {
+		s.verifyAt = s.w.Now() + verifyInterval
 	}
 }
 

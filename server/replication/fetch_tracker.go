@@ -1,4 +1,4 @@
-package controller
+package replication
 
 import (
 	"cmp"
@@ -146,8 +146,8 @@ func (t *FetchTracker) RemoveNode(node string) (out []SourceAssignment) {
 	return out
 }
 
-// assignedSources returns the sources last assigned to a node for a digest, or nil.
-func (t *FetchTracker) assignedSources(node, digest string) []string {
+// AssignedSources returns the sources last assigned to a node for a digest, or nil.
+func (t *FetchTracker) AssignedSources(node, digest string) []string {
 	if c := t.byDigest[digest]; c != nil && c.members[node] != nil {
 		return c.members[node].assigned
 	}

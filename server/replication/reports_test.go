@@ -1,4 +1,4 @@
-package controller
+package replication
 
 import (
 	"testing"
@@ -26,11 +26,11 @@ func TestRejectedContentReportIsMarkedUnknownUnlessObsolete(t *testing.T) {
 	} {
 		c.content.ManifestSha256 = []byte{1}
 		reports := []*pb.CheckpointReport{{Checkpoint: c.content}}
-		if got := findUnknownContent(st, reports, []*pb.Result{{Fault: &pb.Fault{}}}); (len(got) > 0) != c.unknown {
-			t.Errorf("%s: findUnknownContent() for a rejected report = %v; want the checkpoint listed as unknown content: %t", c.name, got, c.unknown)
+		if got := FindUnknownContent(state.NewContentIndex(st), reports, []*pb.Result{{Fault: &pb.Fault{}}}); (len(got) > 0) != c.unknown {
+			t.Errorf("%s: FindUnknownContent() for a rejected report = %v; want the checkpoint listed as unknown content: %t", c.name, got, c.unknown)
 		}
-		if got := findUnknownContent(st, reports, []*pb.Result{{}}); len(got) > 0 {
-			t.Errorf("%s: findUnknownContent() for an accepted report = %v, want none", c.name, got)
+		if got := FindUnknownContent(state.NewContentIndex(st), reports, []*pb.Result{{}}); len(got) > 0 {
+			t.Errorf("%s: FindUnknownContent() for an accepted report = %v, want none", c.name, got)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package controller
+package replication
 
 import (
 	"fmt"
@@ -226,8 +226,8 @@ func TestDownloadChainsSurviveLeaderChange(t *testing.T) {
 			}
 		}
 	}
-	if got := next.assignedSources("n-5", testDigest); !slices.Equal(got, []string{"n-4"}) {
-		t.Errorf("assignedSources(n-5) = %v, want [n-4]", got)
+	if got := next.AssignedSources("n-5", testDigest); !slices.Equal(got, []string{"n-4"}) {
+		t.Errorf("AssignedSources(n-5) = %v, want [n-4]", got)
 	}
 	if orders := next.RemoveNode("n-4"); len(orders) != 1 || !slices.Equal(orders[0].Sources, []string{"n-3"}) {
 		t.Errorf("RemoveNode(n-4) = %v, want one assignment with the source n-3", orders)

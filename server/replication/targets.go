@@ -1,6 +1,8 @@
-package controller
+package replication
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"slices"
 
 	"llmos/fsm/state"
@@ -12,6 +14,14 @@ import (
 type replicaTargets struct {
 	ids  []string // sorted; only replicas on these nodes count
 	node func(id string) *pb.Node
+	// If not nil, usedAll is set when a result depends on other targets than the holders.
+	usedAll *bool
+}
+
+func (t replicaTargets) noteUseOfAll() {
+	if t.usedAll != nil {
+		*t.usedAll = true
+	}
 }
 
 // nodeSearch returns the most preferred node that satisfies fits, or "".
@@ -31,6 +41,23 @@ func (t replicaTargets) machinesOf(ids []string) (machines []string) {
 	return machines
 }
 
+// countMachines returns the number of distinct machines, up to limit, of the nodes that satisfy counts.
+func countMachines(ids []string, limit int, counts func(id string) bool, node func(id string) *pb.Node) int {
+	machines := make([]string, 0, state.DefaultReplicaCount)
+	for _, id := range ids {
+		if len(machines) >= limit {
+			break
+		}
+		if !counts(id) {
+			continue
+		}
+		if machine := state.MachineID(id, node(id)); !slices.Contains(machines, machine) {
+			machines = append(machines, machine)
+		}
+	}
+	return len(machines)
+}
+
 // counted returns the holders whose replicas count.
 func (t replicaTargets) counted(holders []string) []string {
 	return slices.DeleteFunc(slices.Clone(holders), func(id string) bool { return !t.contains(id) })
@@ -44,21 +71,24 @@ func (t replicaTargets) outside(machines []string) func(id string) bool {
 // hasEnoughReplicas reports whether the holders include wanted nodes on as many machines. If the
 // targets have fewer nodes or machines, the holders must include all of those.
 func (t replicaTargets) hasEnoughReplicas(holders []string, wanted int) bool {
-	counted := t.counted(holders)
-	if len(counted) < min(wanted, len(t.ids)) {
-		return false
-	}
-	machines := t.machinesOf(counted)
-	if len(machines) >= wanted || len(holders) >= state.MaxCheckpointHolders {
+	if countMachines(holders, wanted, t.contains, t.node) >= wanted {
 		return true
 	}
-	return !slices.ContainsFunc(t.ids, t.outside(machines))
+	t.noteUseOfAll()
+	if countInSorted(holders, t.ids) < min(wanted, len(t.ids)) {
+		return false
+	}
+	if len(holders) >= state.MaxCheckpointHolders {
+		return true
+	}
+	return !slices.ContainsFunc(t.ids, t.outside(t.machinesOf(t.counted(holders))))
 }
 
 // pickNewHolder returns the node for another replica of content that lacks replicas, or "". The
 // node shares a holder's machine only if no other machine qualifies. stalled lists the nodes that
 // have failed to fetch the content, oldest failure first. Those nodes are the last choice.
 func (t replicaTargets) pickNewHolder(holders []string, wanted int, stalled []string, search nodeSearch) string {
+	t.noteUseOfAll()
 	counted := t.counted(holders)
 	rules := []func(id string) bool{
 		t.outside(t.machinesOf(holders)),
@@ -93,6 +123,50 @@ func (t replicaTargets) searchByName(name string) nodeSearch {
 		}
 		return best
 	}
+}
+
+// searchFrom tries the targets in the probe order of a name. Unlike searchByName, it stops at the first
+// target that fits.
+func (t replicaTargets) searchFrom(name string) nodeSearch {
+	return func(fits func(id string) bool) string {
+		order := newProbeOrder(name, len(t.ids))
+		for range t.ids {
+			if id := t.ids[order.next()]; fits(id) {
+				return id
+			}
+		}
+		return ""
+	}
+}
+
+// probeOrder visits each position of a list once in every round. Its start and its stride come from a
+// name, so different names spread over the list, even if a long run of nodes does not fit.
+type probeOrder struct{ at, stride, length int }
+
+func newProbeOrder(name string, length int) probeOrder {
+	if length == 0 {
+		return probeOrder{}
+	}
+	hash := sha256.Sum256([]byte(name))
+	order := probeOrder{length: length}
+	order.at = int(binary.BigEndian.Uint64(hash[:]) % uint64(length))
+	order.stride = int(binary.BigEndian.Uint64(hash[8:]) % uint64(length))
+	for greatestCommonDivisor(order.stride, length) != 1 {
+		order.stride++
+	}
+	return order
+}
+
+func (o *probeOrder) next() int {
+	o.at = (o.at + o.stride) % o.length
+	return o.at
+}
+
+func greatestCommonDivisor(a, b int) int {
+	for b != 0 {
+		a, b = b, a%b
+	}
+	return a
 }
 
 // preferNodes tries the targets among ids before it calls fallback.

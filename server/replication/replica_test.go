@@ -1,4 +1,4 @@
-package controller
+package replication
 
 import (
 	"fmt"
@@ -9,6 +9,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // nodeOnMachine returns a node whose machine is the first letter of its ID.
@@ -171,7 +172,7 @@ func TestDrainedNodeIsEvacuatedAfterItsTasksEnd(t *testing.T) {
 func TestStalledPeersAreTheLastChoice(t *testing.T) {
 	w := newGangSimulation("a b c", "")
 	w.save()
-	series := seriesOf(w.Steps[0].Ranks[0])
+	series := seriesOf(stored.PartKey(w.Steps[0].Ranks[0]))
 	for i, want := range []string{"b", "c", "b", "c"} {
 		copies := w.plan()
 		if got := copies[0].NewHolders[0]; got != want || copies[1].NewHolders[0] != "c" {
@@ -197,30 +198,16 @@ func TestReplicaStallsOnlyWithoutProgress(t *testing.T) {
 		{"failing on a busy node", func(i int64) []*pb.Transfer { return append(transfer("own", 0), transfer("other", i)...) }, true},
 	} {
 		var s replicaStalls
-		content := &pb.Checkpoint{Artifact: "model", ManifestSha256: []byte("own")}
+		content := stored.Ref{Key: stored.Key{Artifact: "model"}, Digest: "own"}
+		s.track(fetch{"b", content}, 0)
 		for i := range int64(10) {
 			now := time.Duration(i) * replicaStallTimeout / 2
-			s.detectStalls(now)
-			s.trackAssignments(map[string][]*pb.Holding{"b": {{Checkpoint: content}}}, now)
+			s.check(now)
 			s.recordTransfers("b", c.report(i), c.report(i+1), now)
 		}
-		if got := len(s.stalledNodes(content)) > 0; got != c.stalled {
+		if got := len(s.stalledNodes(content.Key)) > 0; got != c.stalled {
 			t.Errorf("a fetch that is %s is stalled: %v, want %v", c.name, got, c.stalled)
 		}
-	}
-}
-
-func TestVersionsOfAnArtifactShareTheirSecondNode(t *testing.T) {
-	ids := strings.Fields("a1 a2 b1 c1 d1 e1")
-	x := state.Begin(state.New(), 1, dayMS)
-	x.PutCluster(&pb.ClusterMeta{ClusterId: "c"})
-	x.PutArtifact(&pb.Artifact{Name: "model"})
-	for i := range 20 {
-		x.PutArtifactVersion(&pb.ArtifactVersion{Artifact: "model", Version: uint64(i + 1), ManifestSha256: []byte{byte(i)}, NodeIds: ids[:1+i%2]})
-	}
-	holdings := New(Config{}, x.Commit(), 0).planArtifactHoldings(replicationNodes{sources: ids, targets: ids, node: nodeOnMachine})
-	if len(holdings) != 3 {
-		t.Errorf("%d nodes hold or fetch the versions, want a1, a2 and one node on another machine", len(holdings))
 	}
 }
 

@@ -1,4 +1,4 @@
-package controller
+package replication
 
 import (
 	"testing"
@@ -24,10 +24,10 @@ func TestRestoredClusterKeepsIncompleteStepsUntilResume(t *testing.T) {
 		for i := range int64(state.RetainedPartialSteps + 1) {
 			x.PutCheckpoint(&pb.Checkpoint{JobId: job.Id, Epoch: 1, Step: 10 + i, WorldSize: 2, NodeIds: []string{"n-0"}})
 		}
-		c := &Controller{st: x.Commit()}
-		input := &tierPlanInput{Job: job, Steps: c.st.SavedSteps(job.Id), ReplicaCount: 2}
+		st := x.Commit()
+		input := &tierPlanInput{Job: job, Steps: st.SavedSteps(job.Id), ReplicaCount: 2}
 
-		got := c.canPruneNow(input, []*pb.ResumePoint{{Epoch: 1, Step: 10}})
+		got := canPruneNow(st, input, []*pb.ResumePoint{{Epoch: 1, Step: 10}})
 		if got == paused {
 			t.Errorf("canPruneNow() with paused = %t returned %t, want %t", paused, got, !paused)
 		}

@@ -1,4 +1,4 @@
-package controller
+package replication
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // This file plans the storage of a job's checkpoints. A plan selects the steps to keep in memory, to
@@ -36,14 +37,19 @@ type tierPlanInput struct {
 	SpareNodes   []string // IDs of the nodes that run the job's warm spares
 	Sources      []string // IDs of the reachable nodes, sorted
 	Targets      []string // subset of Sources that is not drained; only replicas on these nodes count
+	MultiRack    bool     // Targets spans more than one rack
 	Departing    []string // subset of Sources whose hosts are about to shut down
 	Node         func(id string) *pb.Node
 	Copying      *pb.ResumePoint // tierPlan.Copying of the previous plan; may be nil
+	Fetches      []fetch         // the fetches of the previous plan
 	Stalls       *replicaStalls
+	// AwaitsHolder reports whether a part has enough replicas once its holders have connected. It may be nil.
+	AwaitsHolder func(part *pb.Checkpoint) bool
+	UsedAllNodes *bool // see replicaTargets.usedAll
 }
 
 func (in *tierPlanInput) replicaTargets() replicaTargets {
-	return replicaTargets{ids: in.Targets, node: in.Node}
+	return replicaTargets{ids: in.Targets, node: in.Node, usedAll: in.UsedAllNodes}
 }
 
 // savesInMemory reports whether the job uses the memory tier.
@@ -66,8 +72,7 @@ type tierPlan struct {
 	ReplanAfter time.Duration     // delay until the plan expires; 0 means never
 }
 
-// currentTier returns a tier that makes no node move the checkpoint. The value is sent to agents
-// that connect before a plan exists.
+// currentTier returns a tier that makes no node move the checkpoint.
 func currentTier(part *pb.Checkpoint) pb.Tier {
 	if len(part.MemoryNodeIds) > 0 {
 		return pb.Tier_TIER_MEMORY
@@ -424,11 +429,11 @@ func (p *tierPlanner) buildPlan() tierPlan {
 			if p.savesInMemory() {
 				o.Tier = f.tier()
 			}
-			if f.replicate && p.needsReplica(part) {
+			if f.replicate && p.needsReplica(part) && !p.awaitsHolder(part) {
 				if ring == nil {
 					ring = newReplicaRing(p.tierPlanInput)
 				}
-				if id := ring.pickTarget(part, p.Stalls.stalledNodes(part)); id != "" {
+				if id := ring.pickTarget(part, p.Stalls.stalledNodes(stored.PartKey(part))); id != "" {
 					o.NewHolders = []string{id}
 				}
 			} else if f.prefetch {
@@ -471,6 +476,10 @@ func (p *tierPlanner) hasEnoughReplicas(part *pb.Checkpoint) bool {
 // needsReplica reports whether a checkpoint lacks a replica and can be copied.
 func (p *tierPlanner) needsReplica(part *pb.Checkpoint) bool {
 	return part.Fault == "" && p.isPartReachable(part) && !p.hasEnoughReplicas(part)
+}
+
+func (p *tierPlanner) awaitsHolder(part *pb.Checkpoint) bool {
+	return p.AwaitsHolder != nil && p.AwaitsHolder(part)
 }
 
 // isReplicated reports whether every required checkpoint of a step has enough replicas.

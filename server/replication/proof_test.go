@@ -1,4 +1,4 @@
-package controller
+package replication
 
 import (
 	"testing"
@@ -15,12 +15,13 @@ func TestRestoredClusterAcceptsOnlyProvenContent(t *testing.T) {
 	x.PutJob(&pb.Job{Id: "train-1", Spec: &pb.JobSpec{Name: "train"}, SubmitIndex: 1, State: pb.JobState_JOB_STATE_PENDING})
 	known := &pb.Checkpoint{JobId: "train-1", Epoch: 1, Step: 5, WorldSize: 1, ManifestSha256: []byte{5}}
 	x.PutCheckpoint(known)
-	c := &Controller{st: x.Commit(), prover: newContentProver([]byte("key"))}
+	st := x.Commit()
+	prover := NewProver([]byte("key"))
 
 	saved := &pb.Checkpoint{JobId: "train-1", Epoch: 2, Step: 9, ManifestSha256: []byte{1}, Tree: &pb.CheckpointTree{}}
 	version := &pb.Checkpoint{Artifact: "model", Epoch: 3, ManifestSha256: []byte{2}, Provenance: &pb.ArtifactProvenance{Generation: 1, Queue: "red"}}
-	taskProof := c.prover.taskProof("train-1", 2, 0, "n-saver")
-	copyProof, versionProof := c.prover.contentProof(saved), c.prover.contentProof(version)
+	taskProof := prover.TaskProof("train-1", 2, 0, "n-saver")
+	copyProof, versionProof := prover.contentProof(saved), prover.contentProof(version)
 	for _, test := range []struct {
 		name, node string
 		content    *pb.Checkpoint
@@ -37,7 +38,7 @@ func TestRestoredClusterAcceptsOnlyProvenContent(t *testing.T) {
 		{"listed copy", "n-other", saved, copyProof, nil, true},
 		{"copy with other content", "n-other", saved, copyProof, func(k *pb.Checkpoint) { k.ManifestSha256 = []byte{9} }, false},
 		{"copy with a later step", "n-other", saved, copyProof, func(k *pb.Checkpoint) { k.Step++ }, false},
-		{"another proof key", "n-other", saved, newContentProver([]byte("other")).contentProof(saved), nil, false},
+		{"another proof key", "n-other", saved, NewProver([]byte("other")).contentProof(saved), nil, false},
 		{"listed version", "n-other", version, versionProof, nil, true},
 		{"version in another queue", "n-other", version, versionProof, func(k *pb.Checkpoint) { k.Provenance.Queue = "blue" }, false},
 		{"version with another name", "n-other", version, versionProof, func(k *pb.Checkpoint) { k.Artifact = "blue/model" }, false},
@@ -48,9 +49,9 @@ func TestRestoredClusterAcceptsOnlyProvenContent(t *testing.T) {
 		if test.change != nil {
 			test.change(k)
 		}
-		accepted, unproven := c.checkProofs(test.node, []*pb.CheckpointReport{{Checkpoint: k}})
+		accepted, unproven := prover.CheckProofs(st, test.node, []*pb.CheckpointReport{{Checkpoint: k}})
 		if len(accepted)+len(unproven) != 1 || (len(accepted) == 1) != test.accepted {
-			t.Errorf("%s: checkProofs() = %v, %v; want accepted = %t", test.name, accepted, unproven, test.accepted)
+			t.Errorf("%s: CheckProofs() = %v, %v; want accepted = %t", test.name, accepted, unproven, test.accepted)
 		} else if test.accepted && accepted[0].Checkpoint.Proof != nil {
 			t.Errorf("%s: the accepted report keeps its proof, which would enter the Raft log", test.name)
 		}

@@ -1,4 +1,4 @@
-package controller
+package replication
 
 import (
 	"fmt"
@@ -205,10 +205,10 @@ func TestCheckpointReplicationPrefersPeerInOtherRack(t *testing.T) {
 // name is its rack.
 func checkpointPeers(gang, others string) (out []string) {
 	all := slices.Sorted(slices.Values(strings.Fields(gang + " " + others)))
-	p := newReplicaRing(tierPlanInput{Job: &pb.Job{Id: "j-1"}, ReplicaCount: 2, GangNodes: strings.Fields(gang), Targets: all,
+	p := newReplicaRing(tierPlanInput{Job: &pb.Job{Id: "j-1"}, ReplicaCount: 2, GangNodes: strings.Fields(gang), Targets: all, MultiRack: all[0][0] != all[len(all)-1][0],
 		Node: func(id string) *pb.Node { return &pb.Node{Labels: map[string]string{"rack": id[:1]}} }})
-	for _, id := range strings.Fields(gang) {
-		out = append(out, p.pickTarget(&pb.Checkpoint{NodeIds: []string{id}}, nil))
+	for rank, id := range strings.Fields(gang) {
+		out = append(out, p.pickTarget(&pb.Checkpoint{Rank: int32(rank), NodeIds: []string{id}}, nil))
 	}
 	return out
 }

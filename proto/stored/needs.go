@@ -1,0 +1,43 @@
+package stored
+
+import (
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// Needs returns the content that an assignment tells a node to get from other nodes. A node may fetch
+// exactly this content for the task, so every field of pb.Assignment that has a pb.Holding must be
+// listed here.
+func Needs(a *pb.Assignment) []Ref {
+	var refs []Ref
+	add := func(h *pb.Holding, kind Kind) {
+		if h == nil || h.Stored != nil { // the node reads a stored version from the external store
+			return
+		}
+		ref := FromWire(h.Checkpoint)
+		ref.Kind = kind
+		refs = append(refs, ref)
+	}
+	add(a.GetResume(), CheckpointPart)
+	for _, part := range a.GetResumeParts() {
+		add(part, CheckpointPart)
+	}
+	for _, in := range a.GetInputs() {
+		add(in.Content, kindOfInput(in))
+	}
+	add(a.GetWeights().GetTarget().GetContent(), Weights)
+	add(a.GetWeights().GetNext().GetContent(), Weights)
+	return refs
+}
+
+func kindOfInput(in *pb.AssignedInput) Kind {
+	switch {
+	case in.Path == taskconventions.WrittenFilesInput:
+		return WrittenFiles
+	case in.Use == pb.InputUse_INPUT_USE_CODE, in.Path == taskconventions.WorkspaceInput:
+		return Code
+	case in.Use == pb.InputUse_INPUT_USE_ENVIRONMENT:
+		return Environment
+	}
+	return ArtifactVersion
+}

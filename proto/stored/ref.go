@@ -1,0 +1,113 @@
+// Package stored identifies the content that the cluster keeps on its nodes.
+//
+// The agent protocol describes all content with a pb.Checkpoint, also artifact versions. The servers
+// use a Ref instead, and convert it only when they send or receive a message.
+package stored
+
+import (
+	"fmt"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// Kind is the purpose of stored content. Every kind but CheckpointPart is stored as a version of an
+// artifact.
+type Kind uint8
+
+const (
+	// CheckpointPart is the share of one rank in a checkpoint.
+	CheckpointPart Kind = iota
+	// ArtifactVersion is a data set or a model.
+	ArtifactVersion
+	// Weights is a version that a replica serves or loads next.
+	Weights
+	// Code is a snapshot of a project's files.
+	Code
+	// Environment is a built Python environment.
+	Environment
+	// WrittenFiles is the set of files that a task wrote into its private working directory.
+	WrittenFiles
+)
+
+// Key identifies a record of the replicated state. It has the fields of either a checkpoint part or an
+// artifact version.
+type Key struct {
+	JobID    string
+	Epoch    uint64
+	Step     int64
+	Rank     int32
+	Revision uint32
+
+	Artifact string
+	Version  uint64
+}
+
+// Ref refers to stored content. One artifact version can have different kinds in different tasks, so
+// compare keys to find out whether two references name the same record.
+type Ref struct {
+	Kind Kind
+	Key
+	Digest string // SHA-256 of the manifest, as raw bytes
+}
+
+// PartKey returns the key of a checkpoint part.
+func PartKey(part *pb.Checkpoint) Key {
+	return Key{JobID: part.GetJobId(), Epoch: part.GetEpoch(), Step: part.GetStep(), Rank: part.GetRank(), Revision: part.GetRevision()}
+}
+
+// VersionKey returns the key of an artifact version.
+func VersionKey(v *pb.ArtifactVersion) Key {
+	return Key{Artifact: v.GetArtifact(), Version: v.GetVersion()}
+}
+
+// IsPart reports whether k identifies a checkpoint part.
+func (k Key) IsPart() bool { return k.Artifact == "" }
+
+// KeyFromWire returns the key of the content that a holding describes.
+func KeyFromWire(c *pb.Checkpoint) Key {
+	if c.GetArtifact() == "" {
+		return PartKey(c)
+	}
+	return Key{Artifact: c.Artifact, Version: c.Epoch}
+}
+
+// Wire returns k in the form of the agent protocol, which keeps a version number in the field epoch.
+func (k Key) Wire() *pb.Checkpoint {
+	if k.IsPart() {
+		return &pb.Checkpoint{JobId: k.JobID, Epoch: k.Epoch, Step: k.Step, Rank: k.Rank, Revision: k.Revision}
+	}
+	return &pb.Checkpoint{Artifact: k.Artifact, Epoch: k.Version}
+}
+
+// FromWire returns a reference to the content that a holding describes. Only an assignment shows that a
+// version is used as weights, code or an environment; see Needs.
+func FromWire(c *pb.Checkpoint) Ref {
+	ref := Ref{Key: KeyFromWire(c), Digest: string(c.GetManifestSha256())}
+	switch {
+	case ref.IsPart():
+		ref.Kind = CheckpointPart
+	case taskconventions.IsWrittenFilesArtifact(ref.Artifact):
+		ref.Kind = WrittenFiles
+	default:
+		ref.Kind = ArtifactVersion
+	}
+	return ref
+}
+
+// String describes the content for users.
+func (r Ref) String() string {
+	switch r.Kind {
+	case CheckpointPart:
+		return fmt.Sprintf("the checkpoint of step %d", r.Step)
+	case Weights:
+		return fmt.Sprintf("the weights %s@%d", r.Artifact, r.Version)
+	case Code:
+		return "the job's code"
+	case Environment:
+		return "the job's environment"
+	case WrittenFiles:
+		return "the files of an earlier attempt"
+	}
+	return fmt.Sprintf("artifact %s@%d", r.Artifact, r.Version)
+}

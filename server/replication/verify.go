@@ -1,0 +1,65 @@
+package replication
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// Verify returns an error if the planner's results differ from those of a new planner, which gets the same
+// state, nodes and soft state and plans everything. It compares nothing while HasWork is true or a
+// deadline has passed, and then returns false. Tests and the simulation use it as the oracle.
+func (p *Planner) Verify(now Time) (compared bool, err error) {
+	if at := p.NextDeadline(now); p.HasWork() || at != 0 && at <= now.Elapsed {
+		return false, nil
+	}
+	fresh := p.planFromScratch(now)
+	for _, id := range fresh.nodes.sortedIDs {
+		got := p.EncodeHoldings(p.Holdings(id), NewProver(nil))
+		want := fresh.EncodeHoldings(fresh.Holdings(id), NewProver(nil))
+		if !proto.Equal(got, want) {
+			return true, fmt.Errorf("the holdings of node %s are %v, but a plan from scratch has %v", id, got, want)
+		}
+		if record := p.st.Node(id); record != nil && !proto.Equal(p.content.RemovalLoss(record), p.st.RemovalLoss(record)) {
+			return true, fmt.Errorf("the removal loss of node %s is %v, want %v", id, p.content.RemovalLoss(record), p.st.RemovalLoss(record))
+		}
+	}
+	if got, want := slices.Sorted(maps.Keys(p.jobs)), slices.Sorted(maps.Keys(fresh.jobs)); !slices.Equal(got, want) {
+		return true, fmt.Errorf("the jobs %v have plans, want %v", got, want)
+	}
+	isSame := func(a, b *pb.PruneCheckpoints) bool { return proto.Equal(a, b) }
+	if got, want := p.Prunes(len(p.jobs)), fresh.Prunes(len(p.jobs)); !slices.EqualFunc(got, want, isSame) {
+		return true, fmt.Errorf("the prunes are %v, but a plan from scratch has %v", got, want)
+	}
+	if got, want := p.content.Health(), state.NewContentIndex(p.st).Health(); !proto.Equal(got, want) {
+		return true, fmt.Errorf("the content health is %v, want %v", got, want)
+	}
+	return true, nil
+}
+
+// planFromScratch returns a new planner that has planned all content. Its soft state is that of p: the
+// stalled nodes, the step that each job copies, and the fetches that are under way.
+func (p *Planner) planFromScratch(now Time) *Planner {
+	fresh := NewPlanner(p.st)
+	for _, id := range p.nodes.sortedIDs {
+		fresh.SetConnected(id, p.nodes.get(id).connected)
+	}
+	fresh.stalls.stalled = p.stalls.stalled
+	for _, id := range slices.Sorted(maps.Keys(p.jobs)) {
+		fresh.setJobPlan(id, &jobPlan{copying: p.jobs[id].copying, fetches: p.jobs[id].fetches}, now)
+		fresh.staleJobs.push(id)
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(p.versions), compareKeys) {
+		fresh.setVersionPlan(key, &versionPlan{fetches: p.versions[key].fetches}, now)
+		fresh.staleVersions.push(key)
+	}
+	for done := false; !done; {
+		done = fresh.Plan(now)
+	}
+	return fresh
+}
