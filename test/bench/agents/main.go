@@ -19,6 +19,7 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/simagent"
 	"llmos/test/harness/rig"
 )
 
@@ -98,11 +99,11 @@ func (m *meter) startTasks(ctx context.Context, running int) error {
 		m.jobs++
 		_, err := cl.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: fmt.Sprint("agents-", m.jobs), Spec: &pb.JobSpec{GenerateName: "bench", Kind: pb.JobKind_JOB_KIND_BATCH,
 			Roles: []*pb.RoleSpec{{Name: "task", Count: int32(min(missing, maxTasksPerJob)), Command: []string{"sleep", "100000"},
-				Resources: &pb.Resources{CpuMilli: 128_000 / int64(m.o.tasks), MemoryBytes: 1 << 30}}}}})
+				Resources: &pb.Resources{CpuMilli: simagent.CPUMilli / int64(m.o.tasks), MemoryBytes: 1 << 30}}}}})
 		if err != nil {
 			return err
 		}
 	}
-	_, err = m.fleet.await(ctx, "tasks to run", workerRequest{}, func(t workerStatus) bool { return t.Tasks >= want })
+	_, err = m.fleet.await(ctx, "tasks to run", workerRequest{}, func(t simagent.Status) bool { return t.Running >= want })
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"llmos/proto/util/ctxtime"
+	"llmos/test/bench/simagent"
 	"llmos/test/harness/rig"
 )
 
@@ -138,7 +139,7 @@ func (m *meter) measure(ctx context.Context, agents int) (results, error) {
 func (m *meter) runPhases(ctx context.Context, agents int) (f results, err error) {
 	f.Agents, m.agents = agents, agents
 	there, err := m.fleet.await(ctx, "agents to be told what to run, and to connect to the other servers", workerRequest{Agents: agents},
-		func(t workerStatus) bool { return t.Settled == agents && t.Warm == agents })
+		func(t simagent.Status) bool { return t.Settled == agents && t.Warm == agents })
 	if err != nil {
 		return f, err
 	}
@@ -157,12 +158,12 @@ func (m *meter) runPhases(ctx context.Context, agents int) (f results, err error
 		}
 	}
 	w, profiled := m.newBaseline(leader), m.startProfile(ctx, "fill")
-	if err = m.startTasks(ctx, there.Tasks); err != nil {
+	if err = m.startTasks(ctx, there.Running); err != nil {
 		return f, err
 	}
 	f.FillS = time.Since(w.at).Seconds()
 	f.FillCPU, _ = w.seconds()
-	f.TaskMS = 1000 * (f.FillCPU - f.IdleCPU*f.FillS) / float64(agents*m.o.tasks-there.Tasks)
+	f.TaskMS = 1000 * (f.FillCPU - f.IdleCPU*f.FillS) / float64(agents*m.o.tasks-there.Running)
 	profiled()
 	fmt.Fprintf(os.Stderr, "%d tasks run\n", agents*m.o.tasks)
 	if f.TasksCPU, _, f.TasksMiB, err = m.measureIdle(ctx, "tasks"); err != nil {
@@ -185,16 +186,16 @@ func (m *meter) measureFailover(ctx context.Context, leader *rig.Process, f *res
 	w := m.newBaseline(nil)
 	defer m.startProfile(ctx, "back")()
 	back := workerRequest{Not: leader.Addr}
-	if _, err := m.fleet.await(ctx, "half of the agents to come back", back, func(t workerStatus) bool { return t.Settled >= f.Agents/2 }); err != nil {
+	if _, err := m.fleet.await(ctx, "half of the agents to come back", back, func(t simagent.Status) bool { return t.Settled >= f.Agents/2 }); err != nil {
 		return err
 	}
 	f.BackHalfS = time.Since(w.at).Seconds()
-	after, err := m.fleet.await(ctx, "all agents to come back", back, func(t workerStatus) bool { return t.Settled == f.Agents })
+	after, err := m.fleet.await(ctx, "all agents to come back", back, func(t simagent.Status) bool { return t.Settled == f.Agents })
 	if err != nil {
 		return err
 	}
 	f.BackS = time.Since(w.at).Seconds()
-	f.Asked = float64(after.Asked-before.Asked) / float64(f.Agents)
+	f.Asked = float64(after.Attempts-before.Attempts) / float64(f.Agents)
 	next, err := m.cluster.Leader(ctx)
 	if err != nil {
 		return err

@@ -10,6 +10,9 @@ import (
 	"os/exec"
 	"sync"
 	"time"
+
+	"llmos/test/bench/simagent"
+	"llmos/test/harness/rig"
 )
 
 // The agents are divided among worker processes. Each agent connects to every server, which would
@@ -19,42 +22,33 @@ const (
 	workerCommand = "part"
 )
 
-// workerConfig is the first message that a worker receives.
-type workerConfig struct {
-	Number    int
-	Servers   []string
-	Key, Cert []byte // CA key and certificate
-}
+const (
+	pollInterval = 100 * time.Millisecond
+	waitTimeout  = 5 * time.Minute
+)
 
-// workerRequest tells a worker to grow to its share of Agents and to report its status.
+// workerRequest tells a worker to grow to its share of Agents and to report its status. The requests
+// follow the worker's simagent.Config.
 type workerRequest struct {
 	Agents int
 	Not    string // address of a leader whose desired set is ignored
 }
 
-// workerStatus is the response to a workerRequest.
-type workerStatus struct {
-	Settled int // agents that have a session and the full desired set
-	Warm    int // agents that have opened all their standby connections
-	Tasks   int
-	Asked   int // total number of session attempts
-}
-
 // runWorker runs simulated agents and serves requests until standard input is closed.
 func runWorker() error {
 	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
-	var s workerConfig
+	var s simagent.Config
 	if err := in.Decode(&s); err != nil {
 		return err
 	}
-	c, err := newAgentGroup(s)
+	c, err := simagent.NewGroup(s)
 	for err == nil {
 		var q workerRequest
 		if err = in.Decode(&q); err == nil {
-			err = c.grow(context.Background(), q.Agents)
+			err = c.Grow(context.Background(), q.Agents)
 		}
 		if err == nil {
-			err = out.Encode(c.status(q.Not))
+			err = out.Encode(c.Status(q.Not))
 		}
 	}
 	if errors.Is(err, io.EOF) {
@@ -70,7 +64,7 @@ type worker struct {
 	out *json.Decoder
 }
 
-func startWorker(ctx context.Context, s workerConfig) (*worker, error) {
+func startWorker(ctx context.Context, s simagent.Config) (*worker, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -94,6 +88,25 @@ func startWorker(ctx context.Context, s workerConfig) (*worker, error) {
 // fleet is the set of all workers.
 type fleet []*worker
 
+// startFleet starts the worker processes, which initially have no agents.
+func startFleet(ctx context.Context, c *rig.Cluster) (fleet, error) {
+	config, err := simagent.ConfigFor(c)
+	if err != nil {
+		return nil, err
+	}
+	config.Groups = numWorkers
+	var f fleet
+	for config.Number = range numWorkers {
+		p, err := startWorker(ctx, config)
+		if err != nil {
+			f.close()
+			return nil, err
+		}
+		f = append(f, p)
+	}
+	return f, nil
+}
+
 func (f fleet) close() {
 	for _, p := range f {
 		_ = p.in.Close()
@@ -102,8 +115,8 @@ func (f fleet) close() {
 }
 
 // query sends q to all workers and returns the sum of their responses.
-func (f fleet) query(q workerRequest) (sum workerStatus, err error) {
-	answers, errs := make([]workerStatus, len(f)), make([]error, len(f))
+func (f fleet) query(q workerRequest) (sum simagent.Status, err error) {
+	answers, errs := make([]simagent.Status, len(f)), make([]error, len(f))
 	var asking sync.WaitGroup
 	for i, p := range f {
 		asking.Go(func() {
@@ -114,13 +127,13 @@ func (f fleet) query(q workerRequest) (sum workerStatus, err error) {
 	}
 	asking.Wait()
 	for _, a := range answers {
-		sum = workerStatus{sum.Settled + a.Settled, sum.Warm + a.Warm, sum.Tasks + a.Tasks, sum.Asked + a.Asked}
+		sum.Add(a)
 	}
 	return sum, errors.Join(errs...)
 }
 
 // await repeats q until the status satisfies good.
-func (f fleet) await(ctx context.Context, what string, q workerRequest, good func(workerStatus) bool) (workerStatus, error) {
+func (f fleet) await(ctx context.Context, what string, q workerRequest, good func(simagent.Status) bool) (simagent.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	tick := time.NewTicker(pollInterval)

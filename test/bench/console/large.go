@@ -12,6 +12,7 @@ import (
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/ctxtime"
+	"llmos/test/bench/simagent"
 	"llmos/test/harness/rig"
 )
 
@@ -38,7 +39,7 @@ func (e browserEnv) measureLargeCluster(ctx context.Context, nodes, jobs int, op
 	}
 	defer cl.Close()
 	begun := time.Now()
-	if err := joinAgents(ctx, c, cl, nodes); err != nil {
+	if _, err := simagent.Connect(ctx, c, nodes); err != nil {
 		return err
 	}
 	fmt.Fprintf(os.Stderr, "%d nodes after %v\n", nodes, time.Since(begun).Round(time.Second))
@@ -73,14 +74,14 @@ func submitJobs(ctx context.Context, cl *client.Client, nodes, jobs int) error {
 		_, err := cl.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: "r-" + s.Name, Spec: s})
 		return err
 	}
-	held := nodes * gpusPerNode / 4
+	held := nodes * simagent.GPUs / 4
 	if err := errors.Join(submit(spec("pretrain", int32(min(held, 1000)), 1, 0)), submit(spec("sweep", 1, 1, min(held, maxArraySize)))); err != nil {
 		return err
 	}
 	// The remaining jobs request all GPUs and stay pending. Array parents also count as jobs.
 	single := jobs / 10
 	for i, left := 0, jobs-single-held-jobs/maxArraySize-2; left > 0; i, left = i+1, left-maxArraySize {
-		if err := submit(spec(fmt.Sprintf("later%d", i), int32(nodes), gpusPerNode, min(left, maxArraySize))); err != nil {
+		if err := submit(spec(fmt.Sprintf("later%d", i), int32(nodes), simagent.GPUs, min(left, maxArraySize))); err != nil {
 			return err
 		}
 	}
@@ -94,7 +95,7 @@ func submitJobs(ctx context.Context, cl *client.Client, nodes, jobs int) error {
 	for i := range submitters {
 		wg.Go(func() {
 			for n := range numbers {
-				if failed[i] = submit(spec(fmt.Sprintf("fine-tune-%05d", n), int32(nodes), gpusPerNode, 0)); failed[i] != nil {
+				if failed[i] = submit(spec(fmt.Sprintf("fine-tune-%05d", n), int32(nodes), simagent.GPUs, 0)); failed[i] != nil {
 					return
 				}
 			}

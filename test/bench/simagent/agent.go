@@ -1,9 +1,8 @@
-package main
+package simagent
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"net"
 	"strings"
@@ -13,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
 
 	"llmos/agent/serverconn"
 	"llmos/proto/compat"
@@ -31,21 +31,22 @@ const (
 	windowBytes       = 1 << 20
 )
 
-// simAgent is a simulated agent. It maintains a session with the leader like a real agent, and
-// reports every assigned task as running without starting a process.
-type simAgent struct {
-	group  *agentGroup
+// agent maintains the session of a Host with the leader, like a real agent.
+type agent struct {
+	group  *Group
 	creds  *transport.Credentials
 	conns  *serverconn.ConnPool
-	node   *pb.Node
 	sample *pb.NodeSample
 	leader string
 	jitter time.Duration
 
-	tasks        map[string]*pb.TaskReport // running tasks by ID
-	syncedLeader atomic.Pointer[string]    // address of the leader that sent the full desired set, or nil
-	nodes        atomic.Uint32             // cluster size from the latest Welcome
-	numTasks     atomic.Int64              // number of running tasks
+	syncedLeader atomic.Pointer[string] // address of the leader that sent the full desired set, or nil
+	nodes        atomic.Uint32          // cluster size from the latest Welcome
+	counts       atomic.Pointer[Counts] // the host's latest counts
+
+	hostMu  sync.Mutex
+	host    *Host
+	session *session // the latest session, or nil
 }
 
 // loopbackNetwork dials from a loopback address that is unique to one agent, like a real host.
@@ -54,30 +55,36 @@ type loopbackNetwork struct{ net.Dialer }
 // WrapPacketConn returns udp unchanged.
 func (*loopbackNetwork) WrapPacketConn(udp net.PacketConn) net.PacketConn { return udp }
 
-func newSimAgent(c *agentGroup, number int) (*simAgent, error) {
-	id := fmt.Sprintf("n-%012x", number+1)
-	creds, err := c.issuer.credentials(id)
+func newAgent(g *Group, number int) (*agent, error) {
+	host := NewHost(number, hostsPerRack)
+	creds, err := g.issueCredentials(host.Node.Id)
 	if err != nil {
 		return nil, err
 	}
-	ip := net.IPv4(127, 1+byte(number>>16), byte(number>>8), byte(number))
-	creds.SetNetwork(&loopbackNetwork{net.Dialer{LocalAddr: &net.TCPAddr{IP: ip}}})
-	node := &pb.Node{Id: id, Name: fmt.Sprintf("gpu-%05d", number), Addr: ip.String() + ":1", BootId: "boot", CpuMilli: 128_000, MemoryBytes: 2 << 40,
-		PortMin: 20000, PortMax: 29999, NumaNodes: 1, Os: "Debian GNU/Linux 13 (trixie)", CpuModel: "Intel Xeon Platinum 8480C", Labels: map[string]string{"rack": fmt.Sprint(number / 8)}}
-	sample := &pb.NodeSample{MemoryAvailableBytes: 1 << 40, DiskFreeBytes: 1 << 42}
-	for i := range gpusPerNode {
-		gpu := fmt.Sprintf("GPU-%08x-5d1c-4a52-9f0b-%012x", number, i)
-		node.Devices = append(node.Devices, &pb.Device{Id: gpu, Kind: "gpu", Vendor: "nvidia", Model: "H100-80GB", MemoryBytes: 80 << 30, Health: pb.DeviceHealth_DEVICE_HEALTH_OK, Index: int32(i), NumaNode: -1})
-		sample.Devices = append(sample.Devices, &pb.DeviceSample{DeviceId: gpu, Percent: int32(90 + i), MemoryUsedBytes: 70 << 30, Celsius: 64, Milliwatt: 612_000})
-	}
+	creds.SetNetwork(&loopbackNetwork{net.Dialer{LocalAddr: &net.TCPAddr{IP: hostIP(number)}}})
 	conns := &serverconn.ConnPool{ClientCerts: creds.Certificate, Dial: func(addr string) (*grpc.ClientConn, error) {
 		return transport.NewGRPCClient(addr, creds, pb.MemberRole_MEMBER_ROLE_SERVER, grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes))
 	}}
-	return &simAgent{group: c, creds: creds, conns: conns, node: node, sample: sample, tasks: map[string]*pb.TaskReport{}}, nil
+	a := &agent{group: g, creds: creds, conns: conns, host: host, sample: host.sample()}
+	a.counts.Store(&Counts{})
+	return a, nil
+}
+
+// update changes the host, and sends the resulting reports.
+func (a *agent) update(change func(*Host)) {
+	a.hostMu.Lock()
+	defer a.hostMu.Unlock()
+	change(a.host)
+	if a.session != nil {
+		for _, r := range a.host.TakeReports() {
+			_ = a.session.send(&pb.AgentMessage{Message: &pb.AgentMessage_Reports{Reports: r}}) // the next session sends r again
+		}
+	}
+	a.counts.Store(new(a.host.Counts()))
 }
 
 // run maintains a session until ctx is done.
-func (a *simAgent) run(ctx context.Context) {
+func (a *agent) run(ctx context.Context) {
 	pause := minReconnectDelay
 	for ctx.Err() == nil {
 		if a.tryServers(ctx) {
@@ -88,7 +95,7 @@ func (a *simAgent) run(ctx context.Context) {
 	}
 }
 
-func (a *simAgent) tryServers(ctx context.Context) (lasted bool) {
+func (a *agent) tryServers(ctx context.Context) (lasted bool) {
 	asked := serverconn.NewLeaderSearch(a.conns.SortConnectedFirst(a.candidates()))
 	for addr, bereft, ok := asked.Next(); ok && ctx.Err() == nil; addr, bereft, ok = asked.Next() {
 		asking := ctx
@@ -112,12 +119,12 @@ func (a *simAgent) tryServers(ctx context.Context) (lasted bool) {
 	return false
 }
 
-func (a *simAgent) candidates() (addrs []string) {
+func (a *agent) candidates() (addrs []string) {
 	if a.leader != "" {
 		addrs = []string{a.leader}
 	}
-	for _, i := range rand.Perm(len(a.group.Servers)) {
-		if addr := a.group.Servers[i]; addr != a.leader {
+	for _, i := range rand.Perm(len(a.group.config.Servers)) {
+		if addr := a.group.config.Servers[i]; addr != a.leader {
 			addrs = append(addrs, addr)
 		}
 	}
@@ -125,7 +132,7 @@ func (a *simAgent) candidates() (addrs []string) {
 }
 
 // connect opens a session with one server and serves the session until it ends.
-func (a *simAgent) connect(ctx context.Context, addr string) (welcomed bool, err error) {
+func (a *agent) connect(ctx context.Context, addr string) (welcomed bool, err error) {
 	a.group.connecting <- struct{}{}
 	come := sync.OnceFunc(func() { <-a.group.connecting })
 	defer come()
@@ -143,12 +150,12 @@ func (a *simAgent) connect(ctx context.Context, addr string) (welcomed bool, err
 	if err != nil {
 		return false, err
 	}
-	s := &session{simAgent: a, stream: stream, addr: addr}
-	hello := &pb.Hello{Node: a.node, ClusterId: a.creds.Identity().ClusterID, Protocol: compat.ProtocolVersion, Host: a.node.Name, Folder: a.node.Id}
-	for _, t := range a.tasks {
-		hello.Tasks = append(hello.Tasks, t)
-	}
-	_ = s.send(&pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: hello}}) // Recv returns the cause of a failure
+	s := &session{agent: a, stream: stream, addr: addr}
+	a.update(func(h *Host) {
+		a.session = s
+		hello := h.Hello(a.creds.Identity().ClusterID)
+		_ = s.send(&pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: hello}}) // Recv returns the cause of a failure
+	})
 	for {
 		m, err := stream.Recv()
 		if err != nil {
@@ -169,13 +176,12 @@ func (a *simAgent) connect(ctx context.Context, addr string) (welcomed bool, err
 
 // session is an open stream to a server.
 type session struct {
-	*simAgent
+	*agent
 	addr              string
 	heartbeatInterval time.Duration
 	timeoutAllowance  time.Duration
 	lastMessage       atomic.Int64 // time of the last server message, in Unix nanoseconds
-	seq               uint64
-	mu                sync.Mutex // serializes sends on stream
+	mu                sync.Mutex   // serializes sends on stream
 	stream            grpc.BidiStreamingClient[pb.AgentMessage, pb.ServerMessage]
 }
 
@@ -188,22 +194,15 @@ func (s *session) send(m *pb.AgentMessage) error {
 // handle processes one message from the leader.
 func (s *session) handle(m *pb.ServerMessage) {
 	s.lastMessage.Store(time.Now().UnixNano())
-	var reports []*pb.TaskReport
-	for _, a := range m.GetDesired().GetAssignments() {
-		t := a.Task
-		if s.tasks[t.Id] != nil || t.Desired != pb.TaskDesired_TASK_DESIRED_RUN {
-			continue
+	s.update(func(h *Host) {
+		answersProbe := m.GetAcknowledge() != nil && len(h.unacked) == 0
+		if !answersProbe {
+			s.group.receivedBytes.Add(int64(proto.Size(m)))
 		}
-		s.tasks[t.Id] = &pb.TaskReport{TaskId: t.Id, Epoch: t.Epoch, State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: time.Now().UnixMilli()}
-		reports = append(reports, s.tasks[t.Id])
-	}
-	s.numTasks.Store(int64(len(s.tasks)))
+		h.Handle(m, time.Now())
+	})
 	if m.GetDesired().GetFull() {
 		s.syncedLeader.Store(&s.addr)
-	}
-	if len(reports) > 0 {
-		s.seq++
-		_ = s.send(&pb.AgentMessage{Message: &pb.AgentMessage_Reports{Reports: &pb.Reports{Seq: s.seq, Reports: reports}}}) // Recv returns the cause of a failure
 	}
 }
 
