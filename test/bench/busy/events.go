@@ -41,8 +41,8 @@ type event struct {
 	cleanUp func(*workload) error // may be nil
 }
 
-// events lists the events in the order in which they run. Departures are last, because the nodes do
-// not return.
+// events lists the events in the order in which they run. Events with lasting effects on the
+// nodes and on the placement of content are last.
 var events = []event{
 	{name: "idle", run: (*workload).stayIdle},
 	{name: "save", run: (*workload).saveGang, cleanUp: (*workload).checkLatestSave},
@@ -52,9 +52,9 @@ var events = []event{
 	{name: "squeue", run: (*workload).listOwnJobs},
 	{name: "status", run: (*workload).getStatus},
 	{name: "restart", run: (*workload).restartGang},
-	{name: "leader", run: (*workload).replaceLeader},
 	{name: "reclaim", prepare: (*workload).outlastMinRunTime, run: (*workload).reclaimQuota, cleanUp: (*workload).returnQuota},
-	{name: "rack", run: (*workload).departRack},
+	{name: "rack", run: (*workload).departRack, cleanUp: (*workload).checkDepartedNodes},
+	{name: "leader", run: (*workload).replaceLeader},
 	{name: "departing-entry", prepare: (*workload).stallGangDeparture, run: (*workload).commitUnrelatedEntries},
 	{name: "departing-nodes", prepare: (*workload).stallGangDeparture, run: (*workload).listNodes},
 }
@@ -242,6 +242,20 @@ func (w *workload) departRack() (int, error) {
 	err := w.settle("the rack's tasks to stop", func() bool { return runningTasks(busiest) == 0 })
 	after := w.counts()
 	return after.Stopped - before.Stopped + after.Fetched - before.Fetched, err
+}
+
+// checkDepartedNodes checks that no content is only on a departing node.
+func (w *workload) checkDepartedNodes() error {
+	list, err := w.admin.ListNodes(context.Background(), &pb.ListNodesRequest{})
+	if err != nil {
+		return err
+	}
+	for _, view := range list.Nodes {
+		if content := view.RemovalLoss.GetContent(); content != nil {
+			return fmt.Errorf("node %s still has the only copy of %v", view.Node.Name, content)
+		}
+	}
+	return nil
 }
 
 func runningTasks(agents []*agent) int {
