@@ -157,6 +157,7 @@ func (c *Controller) advanceSessions() {
 		// The old timestamp only triggers a scan, which can mark the node ready.
 		c.recordHeartbeat(id, c.now)
 		c.sendFullDesiredState(s)
+		s.resendHoldings = false // the state includes all acknowledged reports
 		c.planner.SetConnected(id, true)
 		s.mayRunStaleTasks = true
 		c.enableSchedulingIfClean(s)

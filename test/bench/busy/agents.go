@@ -75,6 +75,12 @@ func (c *cluster) sendToAgent(a *agent, sent *pb.ServerMessage) error {
 	c.lastActivity = c.now
 	a.isSynced = a.isSynced || m.GetDesired().GetFull()
 	a.Handle(m, c.Now())
+	for _, request := range a.TakeListRequests() {
+		c.after(commitLatency, func() error {
+			c.events = append(c.events, controller.GangListRequested{NodeID: a.Node.Id, Session: a.session, Request: request})
+			return nil
+		})
+	}
 	c.sendReports(a)
 	return nil
 }

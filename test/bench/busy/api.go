@@ -144,6 +144,8 @@ func (b *backend) QueueViews(context.Context) ([]*pb.QueueView, error) {
 	return b.cluster.leader.QueueViews(), nil
 }
 
+func (b *backend) ContentHealth() *pb.ContentHealth { return b.cluster.leader.ContentHealth() }
+
 func (b *backend) Servers() []*pb.ServerStatus {
 	return []*pb.ServerStatus{{Id: serverID, Voter: true, Leader: true, Reachable: true}}
 }

@@ -79,6 +79,9 @@ func (a *agent) update(change func(*Host)) {
 		for _, r := range a.host.TakeReports() {
 			_ = a.session.send(&pb.AgentMessage{Message: &pb.AgentMessage_Reports{Reports: r}}) // the next session sends r again
 		}
+		for _, r := range a.host.TakeListRequests() {
+			_ = a.session.send(&pb.AgentMessage{Message: &pb.AgentMessage_GangListRequest{GangListRequest: r}}) // no task waits for the answer
+		}
 	}
 	a.counts.Store(new(a.host.Counts()))
 }

@@ -6,16 +6,11 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // KeptSaves is the number of saves that a task keeps in its checkpoint directory.
 const KeptSaves = 3
-
-// contentKey identifies a checkpoint part or an artifact version.
-type contentKey struct {
-	artifact string
-	digest   string
-}
 
 // Digest returns a manifest digest that is unique to its arguments.
 func Digest(parts ...any) []byte {
@@ -27,15 +22,22 @@ func Digest(parts ...any) []byte {
 // A fetch takes no time. The host needs no record of held copies, because it stores no files.
 func (h *Host) applyHoldings(holdings *pb.Holdings) {
 	fetchedBefore := h.fetched
-	h.fetched = map[contentKey]bool{} // the list is complete, so it cancels the orders that it omits
+	if !holdings.Partial { // a complete list cancels the orders that it omits
+		h.fetched = map[stored.Key]bool{}
+	}
+	for _, content := range holdings.Removed {
+		delete(h.fetched, stored.KeyFromWire(content))
+	}
 	var copies []*pb.CheckpointReport
 	for _, holding := range holdings.Holdings {
+		key := stored.KeyFromWire(holding.Checkpoint)
 		if holding.Held {
+			delete(h.fetched, key)
 			continue
 		}
-		key := contentKey{holding.Checkpoint.Artifact, string(holding.Checkpoint.ManifestSha256)}
+		isNew := !fetchedBefore[key]
 		h.fetched[key] = true
-		if !fetchedBefore[key] {
+		if isNew {
 			h.counts.Fetched++
 			copies = append(copies, copyReport(holding))
 		}

@@ -13,6 +13,7 @@ import (
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // Every host has the same resources.
@@ -27,11 +28,13 @@ type Host struct {
 	Node *pb.Node
 
 	tasks   map[string]*task    // by task ID
-	fetched map[contentKey]bool // copies that the leader has not listed as held yet
+	fetched map[stored.Key]bool // copies that the leader has not listed as held yet
 	unsent  []*pb.Reports
 	unacked []*pb.Reports
 	seq     uint64 // of the last report that was sent in this session
 	counts  Counts
+
+	listRequests []*pb.GangListRequest // not sent yet
 }
 
 // Counts describes the work of one host or of several hosts.
@@ -88,7 +91,7 @@ func NewHost(number, hostsPerRack int) *Host {
 			NumaNode:    -1,
 		})
 	}
-	return &Host{Node: node, tasks: map[string]*task{}, fetched: map[contentKey]bool{}}
+	return &Host{Node: node, tasks: map[string]*task{}, fetched: map[stored.Key]bool{}}
 }
 
 // hostIP returns a loopback address that is unique to one host.
@@ -103,12 +106,13 @@ func (h *Host) Hello(clusterID string) *pb.Hello {
 	h.unacked = nil
 	h.seq = 0
 	hello := &pb.Hello{
-		Node:                h.Node,
-		ClusterId:           clusterID,
-		Protocol:            compat.ProtocolVersion,
-		Host:                h.Node.Name,
-		Folder:              h.Node.Id,
-		AcceptsDesiredParts: true,
+		Node:                   h.Node,
+		ClusterId:              clusterID,
+		Protocol:               compat.ProtocolVersion,
+		Host:                   h.Node.Name,
+		Folder:                 h.Node.Id,
+		AcceptsDesiredParts:    true,
+		AcceptsPartialHoldings: true,
 	}
 	for _, t := range h.sortedTasks() {
 		hello.Tasks = append(hello.Tasks, t.report)
@@ -150,6 +154,13 @@ func (h *Host) TakeReports() []*pb.Reports {
 		r.Seq = h.seq
 	}
 	h.unacked = append(h.unacked, taken...)
+	return taken
+}
+
+// TakeListRequests returns the requests for gang lists that the caller must send to the leader.
+func (h *Host) TakeListRequests() []*pb.GangListRequest {
+	taken := h.listRequests
+	h.listRequests = nil
 	return taken
 }
 

@@ -38,8 +38,8 @@ func (h *Host) runningTasks(jobID string) []*task {
 // Runs reports whether a task of the job is running on this host.
 func (h *Host) Runs(jobID string) bool { return len(h.runningTasks(jobID)) > 0 }
 
-// applyAssignments prepares, starts and stops tasks. It reads no gang-wide list of an assignment,
-// because only holdings order a simulated host to fetch content.
+// applyAssignments prepares, starts and stops tasks. A host requests a gang's list if no other node is
+// its source. The host does not wait for the list, because only holdings order it to fetch content.
 func (h *Host) applyAssignments(assignments []*pb.Assignment, now time.Time) {
 	var reports []*pb.TaskReport
 	for _, a := range assignments {
@@ -47,6 +47,9 @@ func (h *Host) applyAssignments(assignments []*pb.Assignment, now time.Time) {
 		if t == nil {
 			t = &task{record: a.Task, outputs: a.Outputs, worldSize: a.Attempt.GetWorldSize()}
 			h.tasks[a.Task.Id] = t
+			if a.GangList != nil && a.GangList.Source == nil && a.Task.LocalRank == 0 {
+				h.listRequests = append(h.listRequests, &pb.GangListRequest{JobId: a.Task.JobId, Epoch: a.Task.Epoch})
+			}
 		}
 		switch {
 		case t.report.GetEndedMs() != 0:
