@@ -44,6 +44,14 @@ var releaseScenarios = map[uint32][]string{
 		"job_control", "last_replicated", "lost", "multi_team", "node", "node_queues", "notify",
 		"pause", "pipeline", "pool", "queue", "resume_failure", "revise", "revision", "service",
 		"spares", "stop", "store", "submit", "sweep", "temporary", "token", "usage"},
+	// State version 9 changed admission, billing, pruning and the removal of nodes, so its list also
+	// has the scenarios about older commands.
+	9: {"access", "array", "artifact", "artifact_names", "change", "checkpoint", "checkpoint_tree",
+		"cron", "default_outputs", "departure", "depend", "evict", "gang", "give", "gpu_usage",
+		"hook_limit", "hooks", "job_control", "keeper_ranks", "keepers", "last_replicated", "lost",
+		"named_prunes", "node", "notify", "notify_indirect", "pipeline", "pool", "queue", "repair",
+		"results", "resume_failure", "revise", "revision", "schedule", "secret", "service", "spares",
+		"stop", "store", "submit", "sweep", "temporary", "usage"},
 }
 
 // releaseRandomLogs lists, for each state version, the generators from which
@@ -52,6 +60,12 @@ var releaseRandomLogs = map[uint32][]randomLog{
 	8: {
 		{"random_weights", drawRunCommand, []string{"new weights", "evaluates"}},
 		{"random_rejected_weights", drawRunCommand, []string{"rejected weights", "replica ended"}},
+	},
+	9: {
+		{"random_weights", drawRunCommand, []string{"new weights", "evaluates"}},
+		{"random_rejected_weights", drawRunCommand, []string{"rejected weights", "replica ended"}},
+		{"random_rejected_inner_job", drawPipelineCommand, []string{"unblocked", "rejected inner job"}},
+		{"random_revoked_key", drawPipelineCommand, []string{"ready", "revoked key"}},
 	},
 }
 

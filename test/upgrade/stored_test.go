@@ -91,6 +91,9 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	c.WaitForStdout("7", "checkpoints", "saves")
 	contents := []string{"server1", "agent1", "client"}
 	// addVersion6Objects takes the snapshot and the backup, so the newer objects must exist first.
+	if base.StateVersion >= 9 {
+		addVersion9Objects(t, c)
+	}
 	if base.StateVersion >= 8 {
 		addVersion8Objects(t, c)
 	}
@@ -223,6 +226,9 @@ func checkClusterFromFixtureIsIntact(t *testing.T, r release) {
 	c.MustRun("stop", "saves")
 	c.MustRun("wait", "waits")
 	c.MustRun("wait", "sweep")
+	if r.StateVersion >= 9 {
+		checkVersion9ObjectsAreIntact(t, c)
+	}
 	if r.StateVersion >= 8 {
 		checkVersion8ObjectsAreIntact(t, c)
 	}
