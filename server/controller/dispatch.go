@@ -41,9 +41,9 @@ type session struct {
 	departureIndex uint64                // log index of the state from which departure was computed
 	logHandover    *pb.LogHandover       // instruction last sent to the agent
 
-	mayRunStaleTasks bool     // the agent may run tasks without allocations; see hasStaleTasks
-	orphans          []string // IDs of orphan tasks that the agent was instructed to keep running
-	keepsOrphans     bool     // the node's record lists orphans that the agent has not reported in this session
+	mayRunStaleTasks bool        // the agent may run tasks without allocations; see hasStaleTasks
+	orphans          []string    // IDs of orphan tasks that the agent was instructed to keep running
+	unlistedOrphans  []*pb.Stray // orphans that the controller added to the latest registration
 }
 
 type sessionPhase int
@@ -58,13 +58,14 @@ const (
 
 // agentTask tracks what a session has sent and received about one task.
 type agentTask struct {
-	sentDesired pb.TaskDesired // last desired state sent; UNSPECIFIED if no assignment was sent
-	logKeepers  []string       // log keeper node IDs last sent
-	running     bool           // the hello message reported the task as running
-	ended       bool           // the agent's terminal report is committed
-	ready       bool           // the task is ready to start or has started; see start_barrier.go
-	gangReady   bool           // all tasks of the gang are ready
-	held        bool           // the last assignment held the task at the start barrier
+	sentDesired  pb.TaskDesired // last desired state sent; UNSPECIFIED if no assignment was sent
+	logKeepers   []string       // log keeper node IDs last sent
+	running      bool           // the hello message reported the task as running
+	ended        bool           // the agent's terminal report is committed
+	listedOrphan bool           // an inventory that lists the task as an orphan is committed
+	ready        bool           // the task is ready to start or has started; see start_barrier.go
+	gangReady    bool           // all tasks of the gang are ready
+	held         bool           // the last assignment held the task at the start barrier
 
 	image *pb.FoundImage // image that the agent resolved; nil if none was reported
 	// Image to switch to so that the gang matches; nil if no switch is needed.
@@ -100,7 +101,7 @@ func (c *Controller) openSession(ev SessionOpened) {
 		welcome.ServerAddrs = c.cfg.ServerAddrs()
 	}
 	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: welcome}})
-	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: reportHello, register: c.filterNodeByVersion(s.agentProtocol, c.keepKnownOrphans(s)), reports: reports})
+	c.queueRegistration(s, reportHello, reports)
 }
 
 func (c *Controller) dropSession(s *session) {
@@ -169,10 +170,11 @@ func (c *Controller) enableSchedulingIfClean(s *session) {
 
 // hasStaleTasks reports whether the agent still runs a task that has no allocation in the ledger,
 // for example because the node was removed and rejoined. Such a task is being stopped, and its
-// resources must not be reassigned until the task has ended.
+// resources must not be reassigned until the task has ended. An orphan is stale until its agent has
+// reported which resources the orphan uses.
 func (c *Controller) hasStaleTasks(s *session) bool {
 	for id, k := range s.tasks { // unordered: any match gives the same result
-		if k.running && !k.ended && c.st.Allocation(id) == nil && !isReportedOrphan(c.st.Node(s.node), id) {
+		if k.running && !k.ended && c.st.Allocation(id) == nil && !k.listedOrphan {
 			return true
 		}
 	}
@@ -202,7 +204,7 @@ func (c *Controller) sendFullDesiredState(s *session) {
 	d.Forget = c.forgetFinishedTasks(s)
 	s.holdings = c.currentHoldings(s.node)
 	d.Holdings, d.LogRules = c.prover.withProofs(s.holdings), c.logs.rules
-	s.orphans = findOrphanTasks(c.st, s.hello.GetTasks())
+	s.orphans = orphansToKeep(c.st, s.hello.GetTasks())
 	if d.Strays = s.orphans; len(s.orphans) > 0 {
 		c.nodesWithOrphans[s.node] = true
 	}
@@ -216,7 +218,7 @@ func (c *Controller) releaseOrphans() {
 		s := c.sessions[node]
 		if s == nil || s.phase != phaseLive || len(s.orphans) == 0 {
 			delete(c.nodesWithOrphans, node)
-		} else if !slices.Equal(s.orphans, findOrphanTasks(c.st, s.hello.GetTasks())) {
+		} else if !slices.Equal(s.orphans, orphansToKeep(c.st, s.hello.GetTasks())) {
 			c.sendFullDesiredState(s)
 		}
 	}

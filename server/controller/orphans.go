@@ -14,17 +14,22 @@ import (
 // An orphan is a running task that is missing from a restored state, because the task started after
 // the backup or after the last log entry of the surviving server. Agents keep orphans running.
 
-// findOrphanTasks returns the sorted IDs of the orphans among an agent's tasks. A task is not an
-// orphan if a later attempt of its job exists, because that attempt replaces the task. The result
-// is empty once an operator has requested that orphans be stopped.
-func findOrphanTasks(st *state.State, tasks []*pb.TaskReport) (out []string) {
+// isOrphan reports whether r describes a live task from before a restore that st does not contain.
+func isOrphan(st *state.State, r *pb.TaskReport) bool {
 	now := compat.ClusterGeneration(st.Cluster())
-	if now.Number <= 1 || st.Cluster().GetStopStrays() {
+	return now.Number > 1 && now.IsEarlierEpoch(r.Epoch) && !state.IsTaskTerminal(r.State) && st.Task(r.TaskId) == nil
+}
+
+// orphansToKeep returns the sorted IDs of the orphans that an agent must keep running. It omits a
+// task if a later attempt of its job exists, because that attempt replaces the task. The result is
+// empty once an operator has requested that orphans be stopped.
+func orphansToKeep(st *state.State, tasks []*pb.TaskReport) (out []string) {
+	if st.Cluster().GetStopStrays() {
 		return nil
 	}
 	for _, r := range tasks {
 		job, _, _ := strings.Cut(r.TaskId, ".e")
-		if now.IsEarlierEpoch(r.Epoch) && !state.IsTaskTerminal(r.State) && st.Task(r.TaskId) == nil && st.Job(job).GetEpoch() <= r.Epoch {
+		if isOrphan(st, r) && st.Job(job).GetEpoch() <= r.Epoch {
 			out = append(out, r.TaskId)
 		}
 	}
@@ -32,29 +37,39 @@ func findOrphanTasks(st *state.State, tasks []*pb.TaskReport) (out []string) {
 	return out
 }
 
-// isReportedOrphan reports whether the node lists the task as an orphan. The scheduler cannot use
-// the resources of a reported orphan.
-func isReportedOrphan(n *pb.Node, taskID string) bool {
-	return slices.ContainsFunc(n.GetStrays(), func(s *pb.Stray) bool { return s.TaskId == taskID })
+// findOrphan returns the entry of a task in the node's list of orphans, or nil.
+func findOrphan(n *pb.Node, taskID string) *pb.Stray {
+	for _, orphan := range n.GetStrays() {
+		if orphan.TaskId == taskID {
+			return orphan
+		}
+	}
+	return nil
 }
 
-// keepKnownOrphans returns the node of a hello message together with the recorded orphans that still
-// run. A restarted agent lists its orphans only after the leader has named them, and the node would
-// look empty until then.
-func (c *Controller) keepKnownOrphans(s *session) *pb.Node {
-	reported := s.hello.GetNode()
-	stored := c.st.Node(s.node)
-	if len(reported.GetStrays()) > 0 || len(stored.GetStrays()) == 0 {
-		return reported
-	}
-	running := findOrphanTasks(c.st, s.hello.GetTasks())
-	n := proto.CloneOf(reported)
-	for _, orphan := range stored.Strays {
-		if !slices.Contains(running, orphan.TaskId) {
+// unlistedOrphans returns the orphans that have not ended and that the agent's inventory omits. An
+// agent lists only the orphans that the leader has instructed it to keep. Without the others, a node
+// would look empty after a restore, after a restart of its agent, and while its orphans stop.
+func (c *Controller) unlistedOrphans(s *session) (orphans []*pb.Stray) {
+	for _, r := range s.hello.GetTasks() {
+		k := s.tasks[r.TaskId]
+		if k == nil || k.ended || !isOrphan(c.st, r) || findOrphan(s.inventory, r.TaskId) != nil {
 			continue
 		}
+		recorded := findOrphan(c.st.Node(s.node), r.TaskId)
+		orphans = append(orphans, &pb.Stray{TaskId: r.TaskId, DeviceIds: recorded.GetDeviceIds()})
+	}
+	return orphans
+}
+
+// withOrphans returns n with additional orphans, whose devices are blocked. It does not modify n.
+func withOrphans(n *pb.Node, orphans []*pb.Stray) *pb.Node {
+	if n == nil || len(orphans) == 0 {
+		return n
+	}
+	n = proto.CloneOf(n)
+	for _, orphan := range orphans {
 		n.Strays = append(n.Strays, orphan)
-		s.keepsOrphans = true
 		for _, d := range n.Devices {
 			if slices.Contains(orphan.DeviceIds, d.Id) && d.Health == pb.DeviceHealth_DEVICE_HEALTH_OK {
 				d.Health = pb.DeviceHealth_DEVICE_HEALTH_BLOCKED
@@ -63,4 +78,22 @@ func (c *Controller) keepKnownOrphans(s *session) *pb.Node {
 		}
 	}
 	return n
+}
+
+// recordListedOrphans records that the state has the devices of orphans that the agent has listed.
+func (s *session) recordListedOrphans(orphans []*pb.Stray) {
+	for _, orphan := range orphans {
+		if k := s.tasks[orphan.TaskId]; k != nil {
+			k.listedOrphan = true
+		}
+	}
+}
+
+// hasEndedUnlistedOrphan reports whether the node's record lists an orphan that has ended, and that
+// the agent's inventory omits. The agent sends no new inventory for such an orphan.
+func (s *session) hasEndedUnlistedOrphan() bool {
+	return slices.ContainsFunc(s.unlistedOrphans, func(orphan *pb.Stray) bool {
+		k := s.tasks[orphan.TaskId]
+		return k == nil || k.ended
+	})
 }

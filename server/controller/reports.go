@@ -29,6 +29,8 @@ type queuedReport struct {
 	reports     []*pb.TaskReport // may be empty
 	checkpoints []*pb.CheckpointReport
 	unproven    []*pb.Checkpoint // reported content that is rejected without a command
+
+	listedOrphans []*pb.Stray // the orphans in register that the agent itself has listed
 }
 
 type reportKind int
@@ -147,13 +149,15 @@ func (l *reportQueue) proposalDone(c *Controller, ev ProposalDone, applied bool)
 		s.minStateIndex = max(s.minStateIndex, l.appliedIndex)
 		for _, t := range e.reports {
 			s.recordTaskEnd(t)
-			// The agent sends no inventory if the orphan has ended before the agent could list it.
-			if s.keepsOrphans && state.IsTaskTerminal(t.State) && isReportedOrphan(c.st.Node(s.node), t.TaskId) {
-				c.reportInventory(s, s.inventory)
-			}
+		}
+		if s.hasEndedUnlistedOrphan() {
+			c.queueRegistration(s, reportInventory, nil)
 		}
 		if s.id != e.session {
 			continue
+		}
+		if own[0].GetFault() == nil {
+			s.recordListedOrphans(e.listedOrphans)
 		}
 		switch e.kind {
 		case reportHello:

@@ -41,8 +41,15 @@ func (c *Controller) filterNodeByVersion(agent uint32, n *pb.Node) *pb.Node {
 // reportInventory queues an agent's description of its node.
 func (c *Controller) reportInventory(s *session, n *pb.Node) {
 	s.inventory = n
-	s.keepsOrphans = false
-	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: reportInventory, register: c.filterNodeByVersion(s.agentProtocol, n)})
+	c.queueRegistration(s, reportInventory, nil)
+}
+
+// queueRegistration queues the node record that follows from the agent's latest inventory.
+func (c *Controller) queueRegistration(s *session, kind reportKind, reports []*pb.TaskReport) {
+	s.unlistedOrphans = c.unlistedOrphans(s)
+	node := withOrphans(s.inventory, s.unlistedOrphans)
+	node = c.filterNodeByVersion(s.agentProtocol, node)
+	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: kind, register: node, listedOrphans: s.inventory.GetStrays(), reports: reports})
 }
 
 // reportInventoriesAgain records the fields of the nodes that an earlier state version had to omit.
