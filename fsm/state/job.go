@@ -154,6 +154,12 @@ func (s *State) UnfinishedJobs() iter.Seq[*pb.Job] { return valuesWithPrefix(s.u
 // FinishedJobs iterates over the finished jobs in order of finish time. Array tasks are omitted.
 func (s *State) FinishedJobs() iter.Seq[*pb.Job] { return s.jobsFromIndex(s.finishedByTime, nil) }
 
+// FinishedJobsFrom iterates over the finished jobs in submission order, starting at the position of
+// at. The job at need not exist in s.
+func (s *State) FinishedJobsFrom(at *pb.Job) iter.Seq2[string, *pb.Job] {
+	return s.finishedByOrder.Root().AscendFrom(submitOrderKey(at))
+}
+
 // FinishedCount returns the number of finished jobs, including child jobs.
 func (s *State) FinishedCount() int { return s.jobs.Len() - s.unfinished.Len() }
 

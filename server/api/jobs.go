@@ -31,6 +31,7 @@ type clusterService struct {
 	log               *slog.Logger
 	whatIfTimeout     time.Duration // overrides the constant of the same name if nonzero; for tests
 	activeSeriesReads atomic.Int32  // GetSeries calls in progress
+	slurmJobs         jobreport.SlurmIndex
 }
 
 // SubmitJob validates a job and commits it. Repeating a request ID returns the same job. If
@@ -238,7 +239,11 @@ func (s *clusterService) ListJobs(ctx context.Context, req *pb.ListJobsRequest) 
 	resolve := func(name string, filter func(*pb.Job) bool) (string, error) {
 		return auth.PreferOwnJob(ctx, st, name, filter)
 	}
-	return jobreport.ListJobs(s.b.Archive(), st, req, auth.JobVisibilityFilter(ctx), resolve, func(v *pb.JobView) {
+	var slurm *jobreport.SlurmQuery
+	if req.GetSlurm() != nil {
+		slurm = s.slurmJobs.Query(st, req.Slurm, start.UnixMilli())
+	}
+	return jobreport.ListJobs(s.b.Archive(), st, req, slurm, auth.JobVisibilityFilter(ctx), resolve, func(v *pb.JobView) {
 		if auth.RedactJobEnv(ctx, v); req.GetStoredOnly() {
 			return
 		}

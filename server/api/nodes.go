@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"math"
+	"slices"
 	"sync"
 
 	"llmos/fsm/access"
@@ -39,7 +40,12 @@ func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest
 		return nil, err
 	}
 	servers := sync.OnceValue(s.b.Servers)
-	for n := range st.Nodes() {
+	nodes := st.Nodes()
+	if filter := req.GetSlurm(); filter != nil {
+		resp.PartitionLabels = partitionLabels(st)
+		nodes = slices.Values(filterNodes(st, filter, resp.PartitionLabels))
+	}
+	for n := range nodes {
 		if n.Id <= req.GetAfter() {
 			continue
 		}

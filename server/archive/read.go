@@ -229,6 +229,12 @@ type ListOptions struct {
 	// If positive, jobs that finished before this Unix time may be omitted without being read.
 	FinishedSinceMS int64
 	Filter          func(*pb.Job) bool // selects the jobs to return; nil selects all
+	// RecordFilter also selects the jobs to return, and can read their attempts and tasks. It may be nil.
+	RecordFilter func(*state.ArchivedJob) bool
+}
+
+func (p *ListOptions) selects(e *state.ArchivedJob) bool {
+	return (p.Filter == nil || p.Filter(e.Job)) && (p.RecordFilter == nil || p.RecordFilter(e))
 }
 
 // ListJobs returns the next page of jobs in submission order. p.After does not have to be in the
@@ -262,7 +268,7 @@ func (a *Archive) ListJobs(p ListOptions) (jobs []*state.ArchivedJob, err error)
 				continue
 			}
 			_, err = r.forEachInRun(at, p.Reverse, true, func(e *state.ArchivedJob) bool {
-				if side := bytes.Compare(submitOrderKey(e.Job), from); (p.Filter == nil || p.Filter(e.Job)) && (from == nil || p.Reverse && side < 0 || !p.Reverse && side > 0) {
+				if side := bytes.Compare(submitOrderKey(e.Job), from); p.selects(e) && (from == nil || p.Reverse && side < 0 || !p.Reverse && side > 0) {
 					jobs = append(jobs, e)
 				}
 				return len(jobs) < p.Limit

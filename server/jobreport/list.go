@@ -23,8 +23,8 @@ const (
 
 // ListJobs returns one page of live and archived jobs in submission order. visible selects the jobs
 // that the caller may see. decorate adds data from outside the state to each view, before the view
-// counts toward the page size.
-func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job) bool,
+// counts toward the page size. slurm is the query for req.Slurm, or nil if that field is not set.
+func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, slurm *SlurmQuery, visible func(*pb.Job) bool,
 	resolve NameResolver, decorate func(*pb.JobView)) (*pb.ListJobsResponse, error) {
 	if req.GetLimit() < 0 {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid limit %d: must not be negative", req.GetLimit()).At("limit", 0)
@@ -42,25 +42,37 @@ func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visi
 		req = proto.CloneOf(req)
 		req.All = true
 	}
+	mayView := visible
 	visible = newJobFilter(st, req, visible)
 	p := archive.ListOptions{Reverse: req.GetNewest(), OmitChildren: req.GetGathered(), Limit: limit + 1, FinishedSinceMS: req.GetFinishedSinceMs(), Filter: visible}
 	var err error
 	if p.After, err = resolveCursorJob(a, st, req); err != nil {
 		return nil, err
 	}
-	views, err := selectJobs(a, st, req, resolve, p)
+	views, err := selectJobs(a, st, req, slurm, resolve, p)
 	if err != nil {
 		return nil, err
 	}
 	page := &pb.ListJobsResponse{Index: st.Index()}
 	count, size := 0, 0
+	listedArrays := map[string]bool{}
 	for v := range views {
+		if slurm != nil && !slurm.matches(v) {
+			continue
+		}
 		if count == limit || size > maxPageBytes {
 			page.More = true
 			break
 		}
 		count++
-		for _, v := range append(serviceReplicaViews(st, v.Job, req), v) {
+		related := serviceReplicaViews(st, v.Job, req)
+		if slurm != nil {
+			v.SlurmReason = slurm.pendingReason(v.Job)
+			if related, err = unlistedArrayView(a, st, v.Job, listedArrays, mayView); err != nil {
+				return nil, err
+			}
+		}
+		for _, v := range append(related, v) {
 			decorate(v)
 			if req.GetBrief() {
 				v.Tasks, v.Allocations = nil, nil
@@ -76,9 +88,14 @@ func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visi
 }
 
 // selectJobs iterates over the live and archived jobs that follow p.After and pass p.Filter.
-func selectJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, resolve NameResolver, p archive.ListOptions) (iter.Seq[*pb.JobView], error) {
+func selectJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, slurm *SlurmQuery, resolve NameResolver, p archive.ListOptions) (iter.Seq[*pb.JobView], error) {
 	if len(req.GetJobs()) > 0 {
 		return selectNamedJobs(a, st, req.Jobs, resolve, p)
+	}
+	live := liveJobsFrom(st, p.After, req)
+	if slurm != nil {
+		live = slurm.candidates(p.After, req, live)
+		p.RecordFilter = func(e *state.ArchivedJob) bool { return slurm.matches(buildArchivedJobView(st, e)) }
 	}
 	var old []*state.ArchivedJob
 	if req.GetAll() {
@@ -87,7 +104,7 @@ func selectJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, re
 			return nil, archiveReadError(err)
 		}
 	}
-	return mergeLiveAndArchived(st, old, p.After, req, p.Filter), nil
+	return mergeLiveAndArchived(st, live, old, req, p.Filter), nil
 }
 
 func archiveReadError(err error) error {
@@ -130,11 +147,34 @@ func serviceReplicaViews(st *state.State, job *pb.Job, req *pb.ListJobsRequest) 
 	return views
 }
 
-// mergeLiveAndArchived iterates over the requested jobs from the state and the archived jobs in
+// unlistedArrayView returns the view of the array that contains job, unless listed has the array.
+// It adds the job's parent to listed.
+func unlistedArrayView(a *archive.Archive, st *state.State, job *pb.Job, listed map[string]bool, visible func(*pb.Job) bool) ([]*pb.JobView, error) {
+	if job.Parent == "" || listed[job.Parent] {
+		return nil, nil
+	}
+	listed[job.Parent] = true
+	parent := st.Job(job.Parent)
+	if parent == nil {
+		e, err := a.FindJob(job.Parent)
+		if err != nil {
+			return nil, archiveReadError(err)
+		}
+		if e != nil && e.Job.Id == job.Parent {
+			parent = e.Job
+		}
+	}
+	if parent.GetSpec().GetArray() == nil || !visible(parent) {
+		return nil, nil
+	}
+	return []*pb.JobView{BuildJobView(st, parent)}, nil
+}
+
+// mergeLiveAndArchived iterates over the requested jobs in live and the archived jobs in
 // old, merged by submission order.
-func mergeLiveAndArchived(st *state.State, old []*state.ArchivedJob, from *pb.Job, req *pb.ListJobsRequest, visible func(*pb.Job) bool) iter.Seq[*pb.JobView] {
+func mergeLiveAndArchived(st *state.State, live iter.Seq[*pb.Job], old []*state.ArchivedJob, req *pb.ListJobsRequest, visible func(*pb.Job) bool) iter.Seq[*pb.JobView] {
 	return func(yield func(*pb.JobView) bool) {
-		for job := range liveJobsFrom(st, from, req) {
+		for job := range live {
 			for len(old) > 0 {
 				order := compareSubmitOrder(old[0].Job, job)
 				if order > 0 != req.GetNewest() && order != 0 {

@@ -15,17 +15,14 @@ import (
 
 // This file maps partitions, features and GPU types to the queues and nodes of llmos.
 
-// partitionLabel is the node label whose values are partitions, in addition to the queues.
-const partitionLabel = "partition"
-
 const mib = 1 << 20
 
-// listNodes returns the nodes in the natural order of their names.
-func (c *command) listNodes(ctx context.Context) ([]*pb.NodeView, error) {
-	resp, err := call(ctx, c, (*client.Client).ListNodes, &pb.ListNodesRequest{})
-	nodes := resp.GetNodes()
-	slices.SortFunc(nodes, func(a, b *pb.NodeView) int { return compareHosts(a.Node.Name, b.Node.Name) })
-	return nodes, err
+// listNodes returns the nodes in the natural order of their names. The filter may be nil. Servers before
+// state version 10 ignore the filter, so the caller must also apply it.
+func (c *command) listNodes(ctx context.Context, filter *pb.SlurmNodeFilter) (*pb.ListNodesResponse, error) {
+	resp, err := call(ctx, c, (*client.Client).ListNodes, &pb.ListNodesRequest{Slurm: filter})
+	slices.SortFunc(resp.GetNodes(), func(a, b *pb.NodeView) int { return compareHosts(a.Node.Name, b.Node.Name) })
+	return resp, err
 }
 
 // listPlannedNodes returns a node for each host that the pools could add. The nodes have no state, so they
@@ -51,7 +48,7 @@ func compareHosts(a, b string) int {
 	return cmp.Or(cmp.Compare(strings.TrimRight(a, digits), strings.TrimRight(b, digits)), cmp.Compare(len(a), len(b)), cmp.Compare(a, b))
 }
 
-// partition is a leaf queue, or the nodes with one value of partitionLabel.
+// partition is a leaf queue, or the nodes with one value of slurm.PartitionLabel.
 type partition struct {
 	name      string
 	queue     *pb.Queue // nil if the partition is only a label
@@ -60,14 +57,19 @@ type partition struct {
 	nodes     []*pb.NodeView
 }
 
-func (c *command) listPartitions(ctx context.Context, nodes []*pb.NodeView) (all []*partition, _ error) {
+// listPartitions divides nodes into partitions. labels has the partition labels of the nodes that a
+// filter has omitted, and may have others.
+func (c *command) listPartitions(ctx context.Context, nodes []*pb.NodeView, labels []string) (all []*partition, _ error) {
 	resp, err := call(ctx, c, (*client.Client).ListQueues, &pb.ListQueuesRequest{})
 	if err != nil {
 		return nil, err
 	}
 	labelled := map[string][]*pb.NodeView{}
+	for _, name := range labels {
+		labelled[name] = nil
+	}
 	for _, n := range nodes {
-		if name := n.Node.Labels[partitionLabel]; name != "" {
+		if name := n.Node.Labels[slurm.PartitionLabel]; name != "" {
 			labelled[name] = append(labelled[name], n)
 		}
 	}
@@ -77,7 +79,7 @@ func (c *command) listPartitions(ctx context.Context, nodes []*pb.NodeView) (all
 			continue
 		}
 		p := &partition{name: q.Name, queue: q, nodes: nodes}
-		if own := labelled[q.Name]; own != nil {
+		if own, found := labelled[q.Name]; found {
 			p.isLabel, p.nodes = true, own
 			delete(labelled, q.Name)
 		}
@@ -135,7 +137,7 @@ func (c *command) selectPartition(ctx context.Context, v slurm.Values, s *nodeSe
 	if len(names) == 0 && v["account"] == "" {
 		return "", nil
 	}
-	all, err := c.listPartitions(ctx, s.nodes)
+	all, err := c.listPartitions(ctx, s.nodes, nil)
 	if err != nil {
 		return "", err
 	}
@@ -159,7 +161,7 @@ func (c *command) selectPartition(ctx context.Context, v slurm.Values, s *nodeSe
 	}
 	if len(labels) > 0 {
 		v["partition"] = strings.Join(labels, ",")
-		s.restrict(labelMatch(partitionLabel, labels...), func(n *pb.Node) bool { return slices.Contains(labels, n.Labels[partitionLabel]) })
+		s.restrict(labelMatch(slurm.PartitionLabel, labels...), func(n *pb.Node) bool { return slices.Contains(labels, n.Labels[slurm.PartitionLabel]) })
 	}
 	return queue, nil
 }
@@ -198,7 +200,7 @@ func (s *nodeSelection) selectByName(v slurm.Values, all []*pb.NodeView, r *slur
 func (s *nodeSelection) leastBusy(n int, except []string) (names []string) {
 	free := func(n *pb.NodeView) []int {
 		c := capacityOf(n, nil)
-		return []int{digit(isSchedulable(n.Node)), c.Free.GPUs, c.Total.GPUs, c.Free.CPUs}
+		return []int{digit(slurm.IsSchedulable(n.Node)), c.Free.GPUs, c.Total.GPUs, c.Free.CPUs}
 	}
 	for _, node := range slices.SortedStableFunc(slices.Values(s.nodes), func(a, b *pb.NodeView) int { return slices.Compare(free(b), free(a)) }) {
 		if len(names) < n && node.Node.State != pb.NodeState_NODE_STATE_UNSPECIFIED && !slices.Contains(except, node.Node.Name) {
@@ -287,8 +289,4 @@ func capacityOf(n *pb.NodeView, models []string) slurm.Capacity {
 		}
 	}
 	return c
-}
-
-func isSchedulable(n *pb.Node) bool {
-	return n.State == pb.NodeState_NODE_STATE_READY && n.Drain == nil && n.Unfit == ""
 }

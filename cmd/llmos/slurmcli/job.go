@@ -43,32 +43,7 @@ func stateIndex(name string) int {
 	return -1
 }
 
-func (j *job) state() string {
-	switch j.State {
-	case pb.JobState_JOB_STATE_PENDING:
-		return "PENDING"
-	case pb.JobState_JOB_STATE_RUNNING, pb.JobState_JOB_STATE_STOPPING:
-		if j.view.Attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
-			return "COMPLETING"
-		}
-		return "RUNNING"
-	case pb.JobState_JOB_STATE_SUCCEEDED:
-		return "COMPLETED"
-	case pb.JobState_JOB_STATE_CANCELLED:
-		return "CANCELLED"
-	}
-	switch j.EndReason.GetKind() {
-	case pb.EndKind_END_KIND_TIME_LIMIT:
-		return "TIMEOUT"
-	case pb.EndKind_END_KIND_OUT_OF_MEMORY:
-		return "OUT_OF_MEMORY"
-	case pb.EndKind_END_KIND_NODE_FAILED, pb.EndKind_END_KIND_INFRASTRUCTURE_FAILED:
-		return "NODE_FAIL"
-	case pb.EndKind_END_KIND_PREEMPTED, pb.EndKind_END_KIND_DRAINED:
-		return "PREEMPTED"
-	}
-	return "FAILED"
-}
+func (j *job) state() string { return slurm.JobState(j.view) }
 
 func (j *job) isPending() bool  { return j.State == pb.JobState_JOB_STATE_PENDING }
 func (j *job) isFinished() bool { return client.Finished(j.State) }
@@ -110,15 +85,13 @@ func (j *job) arrayIndex() string {
 	return cmp.Or(j.indices, strconv.Itoa(int(j.ArrayIndex)))
 }
 
-func (j *job) name() string {
-	return cmp.Or(j.option("job-name"), j.Spec.GetName(), j.Spec.GetGenerateName())
-}
+func (j *job) name() string { return slurm.JobName(j.Spec) }
 
 func (j *job) partition() string {
 	return slurm.Partition(j.Spec.GetSlurm().GetOptions(), cmp.Or(j.Spec.GetQueue(), jobinput.DefaultQueueName))
 }
 
-func (j *job) qos() string { return cmp.Or(j.option("qos"), "normal") }
+func (j *job) qos() string { return slurm.JobQOS(j.Spec) }
 
 func (j *job) uid() string { return strconv.Itoa(int(j.Spec.GetSlurm().GetUid())) }
 func (j *job) gid() string { return strconv.Itoa(int(j.Spec.GetSlurm().GetGid())) }

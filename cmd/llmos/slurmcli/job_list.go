@@ -1,6 +1,7 @@
 package slurmcli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,10 +18,16 @@ import (
 	"llmos/proto/slurm"
 )
 
-// listJobs returns the requested jobs in submission order. It omits arrays, services and cron jobs,
-// whose elements, replicas and runs are jobs of their own.
-func (c *command) listJobs(ctx context.Context, req *pb.ListJobsRequest) (jobs []*job, _ error) {
+// listJobs returns the requested jobs that match f, in submission order. It omits arrays, services and
+// cron jobs, whose elements, replicas and runs are jobs of their own.
+func (c *command) listJobs(ctx context.Context, req *pb.ListJobsRequest, f jobFilter) (jobs []*job, err error) {
+	if f.own {
+		if f.owner, err = c.callerID(ctx); err != nil {
+			return nil, err
+		}
+	}
 	req.StoredOnly = true
+	req.Slurm = f.toProto()
 	arrays := map[string]*pb.Job{}
 	list := func(ctx context.Context, req *pb.ListJobsRequest, _ ...grpc.CallOption) (*pb.ListJobsResponse, error) {
 		return call(ctx, c, (*client.Client).ListJobs, req)
@@ -31,17 +38,24 @@ func (c *command) listJobs(ctx context.Context, req *pb.ListJobsRequest) (jobs [
 	}
 	for _, v := range views {
 		if spec := v.Job.Spec; spec.Array != nil {
-			arrays[v.Job.Id] = v.Job
-		} else if spec.Cron == nil && v.Job.Serving == nil {
+			arrays[v.Job.Id] = cmp.Or(arrays[v.Job.Id], v.Job) // several pages can have the array
+		} else if !isParent(v.Job) {
 			jobs = append(jobs, &job{Job: v.Job, view: v, array: arrays[v.Job.Parent], user: spec.Slurm.GetUser(), now: c.now})
 		}
 	}
 	setPendingReasons(jobs)
 	c.nameOwners(ctx, jobs)
-	return jobs, c.nameHosts(ctx, jobs)
+	if err := c.nameHosts(ctx, jobs); err != nil {
+		return nil, err
+	}
+	return c.filterJobs(ctx, f, jobs), nil
 }
 
-// setPendingReasons sets Slurm's reason codes. `llmos why` has the scheduler's own explanation.
+// isParent reports whether j is an array, a cron job or a service.
+func isParent(j *pb.Job) bool { return j.Spec.Array != nil || j.Spec.Cron != nil || j.Serving != nil }
+
+// setPendingReasons sets Slurm's reason codes. `llmos why` has the scheduler's own explanation. A server
+// that ignores the filter sends no codes, so they are derived from its unfiltered list.
 func setPendingReasons(jobs []*job) {
 	running, isBehind := map[*pb.Job]int32{}, map[string]bool{}
 	for _, j := range jobs {
@@ -50,20 +64,13 @@ func setPendingReasons(jobs []*job) {
 		}
 	}
 	for _, j := range jobs {
-		switch limit := j.array.GetSpec().GetArray().GetParallel(); {
-		case !j.isPending():
-		case j.Held:
-			j.reason = "JobHeldUser"
-		case len(j.BlockedBy) > 0:
-			j.reason = "Dependency"
-		case j.RetryMs > j.now.UnixMilli():
-			j.reason = "BeginTime"
-		case limit > 0 && running[j.array] >= limit:
-			j.reason = "JobArrayTaskLimit"
-		case isBehind[j.Spec.Queue]:
-			j.reason = "Priority"
-		default:
-			j.reason, isBehind[j.Spec.Queue] = "Resources", true
+		if !j.isPending() {
+			continue
+		}
+		j.reason = cmp.Or(j.view.SlurmReason, slurm.BlockedReason(j.Job, j.array, running[j.array], j.now.UnixMilli()))
+		if j.reason == "" {
+			j.reason = slurm.QueuedReason(isBehind[j.Spec.Queue])
+			isBehind[j.Spec.Queue] = true
 		}
 	}
 }
@@ -91,28 +98,31 @@ func (c *command) ownerNames(ctx context.Context, jobs []*job) map[string]*strin
 	return names
 }
 
+// nameHosts sets the hosts of the jobs that have started.
 func (c *command) nameHosts(ctx context.Context, jobs []*job) error {
+	started := slices.DeleteFunc(slices.Clone(jobs), (*job).isPending)
 	names := map[string]string{}
-	for _, j := range jobs {
-		if j.isPending() || len(j.view.Tasks) == 0 {
-			continue
+	for _, j := range started {
+		for _, t := range j.view.Tasks {
+			names[t.NodeId] = t.NodeId // a removed node has no name
 		}
-		if len(names) == 0 {
-			nodes, err := c.listNodes(ctx)
-			if err != nil {
-				return err
-			}
-			for _, n := range nodes {
-				names[n.Node.Id] = n.Node.Name
-			}
-		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	resp, err := c.listNodes(ctx, &pb.SlurmNodeFilter{Nodes: slices.Collect(maps.Keys(names))})
+	if err != nil {
+		return err
+	}
+	for _, n := range resp.Nodes {
+		names[n.Node.Id] = cmp.Or(n.Node.Name, n.Node.Id)
+	}
+	for _, j := range started {
 		seen := map[string]bool{}
 		for _, t := range j.view.Tasks {
-			if names[t.NodeId] == "" { // the node was removed
-				names[t.NodeId] = t.NodeId
-			}
 			if !seen[t.NodeId] {
-				seen[t.NodeId], j.hosts = true, append(j.hosts, names[t.NodeId])
+				seen[t.NodeId] = true
+				j.hosts = append(j.hosts, names[t.NodeId])
 			}
 		}
 	}
@@ -183,8 +193,37 @@ func withoutSteps(ids []string) []string {
 // jobFilter selects jobs by the options that several commands share. An empty list matches every job.
 type jobFilter struct {
 	users, names, partitions, accounts, qos, hosts []string
-	states                                         []int // positions in jobStates
-	own                                            bool  // matches the caller's jobs, in addition to the jobs of users
+	states                                         []int  // positions in jobStates
+	own                                            bool   // matches the caller's jobs, in addition to the jobs of users
+	owner                                          string // the caller's ID; listJobs sets it if own is true
+	submittedBeforeMS                              int64  // 0 means no limit
+}
+
+func (f *jobFilter) toProto() *pb.SlurmJobFilter {
+	filter := &pb.SlurmJobFilter{
+		Users:             validUTF8(f.users),
+		Names:             validUTF8(f.names),
+		Partitions:        validUTF8(f.partitions),
+		Accounts:          validUTF8(f.accounts),
+		Qos:               validUTF8(f.qos),
+		Nodes:             validUTF8(f.hosts),
+		SubmittedBeforeMs: f.submittedBeforeMS,
+	}
+	if f.own {
+		filter.Owners = []string{f.owner}
+	}
+	for _, i := range f.states {
+		filter.States = append(filter.States, jobStates[i][0])
+	}
+	return filter
+}
+
+// validUTF8 replaces the bytes that a request cannot encode.
+func validUTF8(values []string) (valid []string) {
+	for _, value := range values {
+		valid = append(valid, strings.ToValidUTF8(value, "\uFFFD"))
+	}
+	return valid
 }
 
 // newJobFilter reads the filter options, which have different names in different commands.
@@ -222,13 +261,14 @@ func (c *command) onlyOwnJobs(ctx context.Context, f *jobFilter) error {
 	return err
 }
 
-// filterJobs returns the jobs that match f.
-func (c *command) filterJobs(ctx context.Context, f jobFilter, jobs []*job) ([]*job, error) {
+// filterJobs returns the jobs that match f. Servers before state version 10 ignore the filter in the request.
+func (c *command) filterJobs(ctx context.Context, f jobFilter, jobs []*job) []*job {
 	has := func(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
 	jobs = slices.DeleteFunc(jobs, func(j *job) bool {
 		return !has(f.names, j.name()) || !has(f.accounts, j.option("account")) || !has(f.qos, j.qos()) ||
 			len(f.partitions) > 0 && !slices.ContainsFunc(strings.Split(j.partition(), ","), func(p string) bool { return has(f.partitions, p) }) ||
 			len(f.states) > 0 && !slices.Contains(f.states, stateIndex(j.state())) ||
+			f.submittedBeforeMS != 0 && j.SubmittedMs >= f.submittedBeforeMS ||
 			len(f.hosts) > 0 && !slices.ContainsFunc(j.hosts, func(host string) bool { return has(f.hosts, host) })
 	})
 	return c.filterByUser(ctx, f, jobs)
@@ -236,15 +276,9 @@ func (c *command) filterJobs(ctx context.Context, f jobFilter, jobs []*job) ([]*
 
 // filterByUser applies the filter's users. A name matches the Unix account that submitted a job, or
 // the llmos user who owns the job.
-func (c *command) filterByUser(ctx context.Context, f jobFilter, jobs []*job) (selected []*job, err error) {
+func (c *command) filterByUser(ctx context.Context, f jobFilter, jobs []*job) (selected []*job) {
 	if !f.hasUsers() || len(jobs) == 0 {
-		return jobs, nil
-	}
-	var caller string
-	if f.own {
-		if caller, err = c.callerID(ctx); err != nil {
-			return nil, err
-		}
+		return jobs
 	}
 	var owners map[string]*string
 	if len(f.users) > 0 {
@@ -254,11 +288,11 @@ func (c *command) filterByUser(ctx context.Context, f jobFilter, jobs []*job) (s
 		isNamed := slices.ContainsFunc(f.users, func(name string) bool {
 			return name == j.user || name == *owners[j.User] || j.Spec.Slurm != nil && name == j.uid()
 		})
-		if isNamed || f.own && j.User == caller {
+		if isNamed || f.own && j.User == f.owner {
 			selected = append(selected, j)
 		}
 	}
-	return selected, nil
+	return selected
 }
 
 // steps returns the batch script and the steps of a job's latest attempt.

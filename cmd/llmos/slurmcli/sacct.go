@@ -264,12 +264,8 @@ func (c *command) listAccountedJobs(ctx context.Context, ids []string) ([]*job, 
 			return nil, err
 		}
 	}
-	jobs, err := c.listJobs(ctx, &pb.ListJobsRequest{Jobs: withoutSteps(ids), FinishedSinceMs: max(1, start.UnixMilli())})
-	if err != nil {
-		return nil, err
-	}
-	jobs, err = c.filterJobs(ctx, filter, jobs)
-	return slices.DeleteFunc(jobs, func(j *job) bool { return j.SubmittedMs/1000 > end.Unix() }), err
+	filter.submittedBeforeMS = (end.Unix() + 1) * 1000
+	return c.listJobs(ctx, &pb.ListJobsRequest{Jobs: withoutSteps(ids), FinishedSinceMs: max(1, start.UnixMilli())}, filter)
 }
 
 // records returns the rows of a job and its steps. If ids names steps of the job, it omits the others.

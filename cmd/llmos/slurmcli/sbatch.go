@@ -139,7 +139,7 @@ func (c *command) waitForBatchJob(ctx context.Context, id string) error {
 	if err := c.cluster.WatchJob(ctx, id, func(*pb.JobView) error { return nil }); err != nil {
 		return err
 	}
-	jobs, err := c.listJobs(ctx, &pb.ListJobsRequest{Jobs: []string{id}})
+	jobs, err := c.listJobs(ctx, &pb.ListJobsRequest{Jobs: []string{id}}, jobFilter{})
 	if err != nil {
 		return err
 	}

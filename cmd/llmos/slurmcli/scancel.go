@@ -41,11 +41,7 @@ func (c *command) scancel(ctx context.Context) error {
 			return err
 		}
 	}
-	jobs, err := c.listJobs(ctx, &pb.ListJobsRequest{Jobs: withoutSteps(ids)})
-	if err != nil {
-		return err
-	}
-	jobs, err = c.filterJobs(ctx, filter, jobs)
+	jobs, err := c.listJobs(ctx, &pb.ListJobsRequest{Jobs: withoutSteps(ids)}, filter)
 	if err != nil {
 		return err
 	}

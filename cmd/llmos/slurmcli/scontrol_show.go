@@ -87,7 +87,7 @@ func (c *command) showJobs(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	jobs, err := c.listRecentJobs(ctx, ids, true)
+	jobs, err := c.listRecentJobs(ctx, ids, true, jobFilter{})
 	if err == nil && len(jobs) == 0 {
 		c.printf("No jobs in the system\n")
 	}
@@ -141,7 +141,7 @@ func (c *command) showSteps(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	jobs, err := c.listRecentJobs(ctx, ids, false)
+	jobs, err := c.listRecentJobs(ctx, ids, false, jobFilter{})
 	for _, r := range c.runningSteps(ctx, jobs) {
 		if id, s := r.job.id()+stepSuffix(r.step), r.step; !strings.Contains(name, ".") || slices.Contains(ids, id) {
 			c.printRecord(fmt.Sprintf("StepId=%s UserId=%s StartTime=%s TimeLimit=UNLIMITED", id, r.job.uid(), formatTime(s.StartedMs, "Unknown")),
@@ -153,9 +153,12 @@ func (c *command) showSteps(ctx context.Context, name string) error {
 }
 
 func (c *command) showNodes(ctx context.Context, list string) error {
-	nodes, partitions, err1 := c.describePartitions(ctx)
-	hosts, err2 := slurm.ExpandHosts(list)
-	if err := cmp.Or(err1, err2); err != nil {
+	hosts, err := slurm.ExpandHosts(list)
+	if err != nil {
+		return err
+	}
+	nodes, partitions, err := c.describePartitions(ctx, &pb.SlurmNodeFilter{Nodes: validUTF8(hosts)})
+	if err != nil {
 		return err
 	}
 	for _, host := range hosts {
@@ -185,7 +188,7 @@ func describeNode(n *pb.NodeView, partitions []*partition) []string {
 	if n.Tasks > 0 {
 		allocated = tres(used, 0)
 	}
-	state, _ := nodeState(n)
+	state, _ := slurm.NodeState(n)
 	state = cmp.Or(map[string]string{"drained": "IDLE+DRAIN", "draining": "MIXED+DRAIN", "down*": "DOWN+NOT_RESPONDING"}[state], strings.ToUpper(state))
 	return []string{
 		"NodeName=" + node.Name + " CoresPerSocket=1",
@@ -204,7 +207,11 @@ func describeNode(n *pb.NodeView, partitions []*partition) []string {
 }
 
 func (c *command) showPartitions(ctx context.Context, name string) error {
-	_, partitions, err := c.describePartitions(ctx)
+	filter := &pb.SlurmNodeFilter{}
+	if name != "" {
+		filter.Partitions = validUTF8([]string{name})
+	}
+	_, partitions, err := c.describePartitions(ctx, filter)
 	if err == nil && name != "" && findPartition(partitions, name) == nil {
 		c.printf("Partition %s not found\n", safeField(name))
 		return exitCode(1)

@@ -16,24 +16,6 @@ import (
 	"llmos/server/jobinput"
 )
 
-// nodeState returns the long and short names of a node's state.
-func nodeState(n *pb.NodeView) (long, short string) {
-	c := capacityOf(n, nil)
-	switch isDrained := n.Node.Drain != nil || n.Node.Unfit != ""; {
-	case n.Node.State != pb.NodeState_NODE_STATE_READY:
-		return "down*", "down*"
-	case isDrained && n.Tasks > 0:
-		return "draining", "drng"
-	case isDrained:
-		return "drained", "drain"
-	case n.Tasks == 0:
-		return "idle", "idle"
-	case c.Free.CPUs <= 0:
-		return "allocated", "alloc"
-	}
-	return "mixed", "mix"
-}
-
 func nodeReason(n *pb.Node) string {
 	if n.State != pb.NodeState_NODE_STATE_READY {
 		return "Not responding"
@@ -76,7 +58,7 @@ func (g *nodeGroup) counts(cpus bool) string {
 		if c := capacityOf(n, nil); cpus {
 			size, free = c.Total.CPUs, c.Free.CPUs
 		}
-		if allocated, total = allocated+size-free, total+size; isSchedulable(n.Node) {
+		if allocated, total = allocated+size-free, total+size; slurm.IsSchedulable(n.Node) {
 			idle += free
 		}
 	}
@@ -131,8 +113,8 @@ func sinfoFields() []field[*nodeGroup] {
 		{'r', "root", "ROOT", text("no")},
 		{'R', "partitionname", "PARTITION", func(g *nodeGroup) string { return g.name }},
 		{'s', "size", "JOB_SIZE", text("1-infinite")},
-		{'t', "statecompact", "STATE", first(func(n *pb.NodeView) string { _, short := nodeState(n); return short })},
-		{'T', "statelong", "STATE", first(func(n *pb.NodeView) string { long, _ := nodeState(n); return long })},
+		{'t', "statecompact", "STATE", first(func(n *pb.NodeView) string { _, short := slurm.NodeState(n); return short })},
+		{'T', "statelong", "STATE", first(func(n *pb.NodeView) string { long, _ := slurm.NodeState(n); return long })},
 		{'u', "user", "USER", first(func(n *pb.NodeView) string { return cmp.Or(n.Node.Drain.GetUser(), "Unknown") })},
 		{'w', "weight", "WEIGHT", text("1")},
 		{'X', "sockets", "SOCKETS", cpus},
@@ -159,13 +141,14 @@ func (p *partition) availability() string {
 	return "up"
 }
 
-// describePartitions returns the nodes, and the partitions with the caller's default marked.
-func (c *command) describePartitions(ctx context.Context) ([]*pb.NodeView, []*partition, error) {
-	nodes, err := c.listNodes(ctx)
+// describePartitions returns the nodes that listNodes returns for filter, and all partitions with those
+// nodes. It marks the caller's default partition.
+func (c *command) describePartitions(ctx context.Context, filter *pb.SlurmNodeFilter) ([]*pb.NodeView, []*partition, error) {
+	listed, err := c.listNodes(ctx, filter)
 	if err != nil {
 		return nil, nil, err
 	}
-	partitions, err := c.listPartitions(ctx, nodes)
+	partitions, err := c.listPartitions(ctx, listed.Nodes, listed.PartitionLabels)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -175,7 +158,7 @@ func (c *command) describePartitions(ctx context.Context) ([]*pb.NodeView, []*pa
 	if p := findPartition(partitions, cmp.Or(queue, jobinput.DefaultQueueName)); p != nil {
 		p.isDefault = true
 	}
-	return nodes, partitions, err
+	return listed.Nodes, partitions, err
 }
 
 // sinfoFormat returns the default format for the options, with columns that fit the longest names.
@@ -205,7 +188,19 @@ func (c *command) sinfoFormat(nodes []*pb.NodeView, partitions []*partition) str
 
 func (c *command) sinfo(ctx context.Context) error {
 	v, fields := c.options, sinfoFields()
-	nodes, partitions, err := c.describePartitions(ctx)
+	hosts, err := slurm.ExpandHosts(v["nodes"])
+	if err != nil {
+		return err
+	}
+	filter := &pb.SlurmNodeFilter{
+		Nodes:         validUTF8(hosts),
+		Partitions:    validUTF8(v.List("partition")),
+		States:        validUTF8(v.List("states")),
+		Dead:          v.Has("dead"),
+		Responding:    v.Has("responding"),
+		Unschedulable: v.Has("list-reasons"),
+	}
+	nodes, partitions, err := c.describePartitions(ctx, filter)
 	if err != nil {
 		return err
 	}
@@ -213,9 +208,8 @@ func (c *command) sinfo(ctx context.Context) error {
 	if v.Has("format") {
 		v["format"] = format
 	}
-	t, err1 := chooseTable(c, format, fields)
-	hosts, err2 := slurm.ExpandHosts(v["nodes"])
-	if err := cmp.Or(err1, err2); err != nil {
+	t, err := chooseTable(c, format, fields)
+	if err != nil {
 		return err
 	}
 	var rows []*nodeGroup
@@ -224,11 +218,11 @@ func (c *command) sinfo(ctx context.Context) error {
 		if names := v.List("partition"); len(names) > 0 && !slices.Contains(names, p.name) {
 			continue
 		}
-		if len(p.nodes) == 0 && !v.Has("Node", "list-reasons", "nodes", "states") {
+		if len(p.nodes) == 0 && !v.Has("Node", "list-reasons", "nodes", "states", "dead", "responding") {
 			rows = append(rows, &nodeGroup{partition: p})
 		}
 		for _, n := range p.nodes {
-			if len(hosts) > 0 && !slices.Contains(hosts, n.Node.Name) || !c.showsNode(n) {
+			if len(hosts) > 0 && !slices.Contains(hosts, n.Node.Name) || !slurm.MatchesNodeState(filter, n) {
 				continue
 			}
 			row := &nodeGroup{p, []*pb.NodeView{n}}
@@ -265,17 +259,4 @@ func (c *command) groupKey(t table[*nodeGroup], row *nodeGroup) string {
 		}
 	}
 	return strings.Join(key, "\x00")
-}
-
-// showsNode applies the options that select nodes by their state.
-func (c *command) showsNode(n *pb.NodeView) bool {
-	v, isReady := c.options, n.Node.State == pb.NodeState_NODE_STATE_READY
-	if v.Has("dead") && isReady || v.Has("responding") && !isReady || v.Has("list-reasons") && isSchedulable(n.Node) {
-		return false
-	}
-	long, short := nodeState(n)
-	return !v.Has("states") || slices.ContainsFunc(v.List("states"), func(name string) bool {
-		name = strings.ToLower(name)
-		return name == "all" || name == short || strings.HasPrefix(long, name) || long == "mixed" && strings.HasPrefix(name, "alloc")
-	})
 }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
 )
@@ -90,19 +91,33 @@ func squeueFields() []field[*job] {
 	}
 }
 
-// listRecentJobs returns the named jobs, or else all unfinished jobs and with finished the jobs that
-// have finished recently. Like Slurm, it fails if the only named job is unknown.
-func (c *command) listRecentJobs(ctx context.Context, ids []string, finished bool) ([]*job, error) {
+// listRecentJobs applies f to the named jobs, or else to all unfinished jobs and with finished the jobs
+// that have finished recently. Like Slurm, it fails if the only named job is unknown.
+func (c *command) listRecentJobs(ctx context.Context, ids []string, finished bool, f jobFilter) ([]*job, error) {
 	req := &pb.ListJobsRequest{Jobs: withoutSteps(ids)}
 	if finished && len(ids) == 0 {
 		req.FinishedSinceMs = c.now.Add(-minJobAge).UnixMilli()
 	}
-	jobs, err := c.listJobs(ctx, req)
+	jobs, err := c.listJobs(ctx, req, f)
 	if err == nil && len(ids) == 1 && len(jobs) == 0 {
-		fmt.Fprintln(os.Stderr, "slurm_load_jobs error: Invalid job id specified")
-		return nil, exitCode(1)
+		err = c.checkJobExists(ctx, req.Jobs[0])
 	}
 	return slices.DeleteFunc(jobs, func(j *job) bool { return !finished && j.isFinished() }), err
+}
+
+// checkJobExists prints Slurm's error and fails if id selects no job, whatever the filters are.
+func (c *command) checkJobExists(ctx context.Context, id string) error {
+	// An array precedes its elements, so the limit has room for both.
+	req := &pb.ListJobsRequest{Jobs: []string{id}, StoredOnly: true, Brief: true, Limit: 2}
+	resp, err := call(ctx, c, (*client.Client).ListJobs, req)
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(resp.Jobs, func(v *pb.JobView) bool { return !isParent(v.Job) }) {
+		fmt.Fprintln(os.Stderr, "slurm_load_jobs error: Invalid job id specified")
+		return exitCode(1)
+	}
+	return nil
 }
 
 func (c *command) squeue(ctx context.Context) error {
@@ -119,11 +134,7 @@ func (c *command) squeue(ctx context.Context) error {
 		return err
 	}
 	wantsFinished := v.Has("states") && (len(filter.states) == 0 || slices.ContainsFunc(filter.states, func(i int) bool { return i >= stateIndex("CD") && i < stateIndex("CG") }))
-	jobs, err := c.listRecentJobs(ctx, ids, wantsFinished)
-	if err != nil {
-		return err
-	}
-	jobs, err = c.filterJobs(ctx, filter, jobs)
+	jobs, err := c.listRecentJobs(ctx, ids, wantsFinished, filter)
 	if err != nil {
 		return err
 	}

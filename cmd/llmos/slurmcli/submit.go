@@ -96,11 +96,11 @@ func (c *command) buildSpec(ctx context.Context, v slurm.Values, fields string) 
 	if err != nil {
 		return nil, err
 	}
-	nodes, err := c.listNodes(ctx)
+	listed, err := c.listNodes(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	nodes = append(nodes, c.listPlannedNodes(ctx)...)
+	nodes := append(listed.Nodes, c.listPlannedNodes(ctx)...)
 	selection := &nodeSelection{nodes: nodes}
 	queue, err := c.selectPartition(ctx, v, selection)
 	if err == nil {
@@ -155,7 +155,7 @@ func layOut(r slurm.Resources, s *nodeSelection) (shares []slurm.Share, models [
 	}
 	capacities := make([]slurm.Capacity, len(s.nodes))
 	for i, n := range s.nodes {
-		if capacities[i] = capacityOf(n, models); !isSchedulable(n.Node) {
+		if capacities[i] = capacityOf(n, models); !slurm.IsSchedulable(n.Node) {
 			capacities[i].Free = slurm.Share{}
 		}
 	}

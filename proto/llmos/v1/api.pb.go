@@ -673,7 +673,9 @@ type JobView struct {
 	// thousandths of a device.
 	ChildrenGpuMilli int64 `protobuf:"varint,1602,opt,name=children_gpu_milli,json=childrenGpuMilli,proto3" json:"children_gpu_milli,omitempty"`
 	// IDs of the services that the job owns, including archived services. Not set by ListJobs.
-	ServiceIds    []string `protobuf:"bytes,1700,rep,name=service_ids,json=serviceIds,proto3" json:"service_ids,omitempty"`
+	ServiceIds []string `protobuf:"bytes,1700,rep,name=service_ids,json=serviceIds,proto3" json:"service_ids,omitempty"`
+	// Slurm's reason code for a pending job, such as Priority. Set only by ListJobs with slurm.
+	SlurmReason   string `protobuf:"bytes,2300,opt,name=slurm_reason,json=slurmReason,proto3" json:"slurm_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -839,6 +841,13 @@ func (x *JobView) GetServiceIds() []string {
 		return x.ServiceIds
 	}
 	return nil
+}
+
+func (x *JobView) GetSlurmReason() string {
+	if x != nil {
+		return x.SlurmReason
+	}
+	return ""
 }
 
 // Problem is something that llmos observed in a job whose state alone looks healthy.
@@ -1114,7 +1123,10 @@ type ListJobsRequest struct {
 	// Omit pending reasons, progress and metrics. A page can then hold 20,000 jobs.
 	StoredOnly bool `protobuf:"varint,1802,opt,name=stored_only,json=storedOnly,proto3" json:"stored_only,omitempty"`
 	// Return only jobs that have all of these labels, each given as NAME=VALUE. At most 64.
-	Label         []string `protobuf:"bytes,2200,rep,name=label,proto3" json:"label,omitempty"`
+	Label []string `protobuf:"bytes,2200,rep,name=label,proto3" json:"label,omitempty"`
+	// Return only the jobs that match this filter, as Slurm's commands list them. The list omits
+	// services and cron jobs. A page has an array job only together with an element of the array.
+	Slurm         *SlurmJobFilter `protobuf:"bytes,2300,opt,name=slurm,proto3" json:"slurm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1261,6 +1273,129 @@ func (x *ListJobsRequest) GetLabel() []string {
 	return nil
 }
 
+func (x *ListJobsRequest) GetSlurm() *SlurmJobFilter {
+	if x != nil {
+		return x.Slurm
+	}
+	return nil
+}
+
+// SlurmJobFilter selects jobs by the options of squeue, sacct and scancel. A job must match one entry
+// of each list that is not empty. Servers before state version 10 ignore the filter.
+type SlurmJobFilter struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Names or IDs of the Unix accounts that submitted the jobs, or of the users who own the jobs.
+	Users []string `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
+	// IDs of users whose jobs match in addition to the jobs of users.
+	Owners     []string `protobuf:"bytes,2,rep,name=owners,proto3" json:"owners,omitempty"`
+	Names      []string `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	Partitions []string `protobuf:"bytes,4,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	Accounts   []string `protobuf:"bytes,5,rep,name=accounts,proto3" json:"accounts,omitempty"`
+	Qos        []string `protobuf:"bytes,6,rep,name=qos,proto3" json:"qos,omitempty"`
+	// Slurm's long state names, such as PENDING. A finished job must also match all or
+	// finished_since_ms in the request.
+	States []string `protobuf:"bytes,7,rep,name=states,proto3" json:"states,omitempty"`
+	// Names or IDs of the nodes of a job's latest attempt. A pending job has no nodes.
+	Nodes []string `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// Omit the jobs that were submitted at or after this time, in Unix milliseconds. 0 means no limit.
+	SubmittedBeforeMs int64 `protobuf:"varint,9,opt,name=submitted_before_ms,json=submittedBeforeMs,proto3" json:"submitted_before_ms,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *SlurmJobFilter) Reset() {
+	*x = SlurmJobFilter{}
+	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SlurmJobFilter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SlurmJobFilter) ProtoMessage() {}
+
+func (x *SlurmJobFilter) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SlurmJobFilter.ProtoReflect.Descriptor instead.
+func (*SlurmJobFilter) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *SlurmJobFilter) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *SlurmJobFilter) GetOwners() []string {
+	if x != nil {
+		return x.Owners
+	}
+	return nil
+}
+
+func (x *SlurmJobFilter) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *SlurmJobFilter) GetPartitions() []string {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+func (x *SlurmJobFilter) GetAccounts() []string {
+	if x != nil {
+		return x.Accounts
+	}
+	return nil
+}
+
+func (x *SlurmJobFilter) GetQos() []string {
+	if x != nil {
+		return x.Qos
+	}
+	return nil
+}
+
+func (x *SlurmJobFilter) GetStates() []string {
+	if x != nil {
+		return x.States
+	}
+	return nil
+}
+
+func (x *SlurmJobFilter) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *SlurmJobFilter) GetSubmittedBeforeMs() int64 {
+	if x != nil {
+		return x.SubmittedBeforeMs
+	}
+	return 0
+}
+
 type ListJobsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Jobs          []*JobView             `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`    // The matching jobs, without events.
@@ -1272,7 +1407,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	mi := &file_llmos_v1_api_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1419,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	mi := &file_llmos_v1_api_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1432,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListJobsResponse) GetJobs() []*JobView {
@@ -1331,7 +1466,7 @@ type StopJobRequest struct {
 
 func (x *StopJobRequest) Reset() {
 	*x = StopJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[13]
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1343,7 +1478,7 @@ func (x *StopJobRequest) String() string {
 func (*StopJobRequest) ProtoMessage() {}
 
 func (x *StopJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[13]
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1356,7 +1491,7 @@ func (x *StopJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobRequest.ProtoReflect.Descriptor instead.
 func (*StopJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StopJobRequest) GetJobId() string {
@@ -1385,7 +1520,7 @@ type StopJobResponse struct {
 
 func (x *StopJobResponse) Reset() {
 	*x = StopJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1397,7 +1532,7 @@ func (x *StopJobResponse) String() string {
 func (*StopJobResponse) ProtoMessage() {}
 
 func (x *StopJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1410,7 +1545,7 @@ func (x *StopJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobResponse.ProtoReflect.Descriptor instead.
 func (*StopJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StopJobResponse) GetJobId() string {
@@ -1448,7 +1583,7 @@ type StopJobsRequest struct {
 
 func (x *StopJobsRequest) Reset() {
 	*x = StopJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1595,7 @@ func (x *StopJobsRequest) String() string {
 func (*StopJobsRequest) ProtoMessage() {}
 
 func (x *StopJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1608,7 @@ func (x *StopJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobsRequest.ProtoReflect.Descriptor instead.
 func (*StopJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StopJobsRequest) GetJobIds() []string {
@@ -1506,7 +1641,7 @@ type StopJobsResponse struct {
 
 func (x *StopJobsResponse) Reset() {
 	*x = StopJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1518,7 +1653,7 @@ func (x *StopJobsResponse) String() string {
 func (*StopJobsResponse) ProtoMessage() {}
 
 func (x *StopJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1531,7 +1666,7 @@ func (x *StopJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobsResponse.ProtoReflect.Descriptor instead.
 func (*StopJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StopJobsResponse) GetJobs() []*StopJobResponse {
@@ -1553,7 +1688,7 @@ type ExplainJobRequest struct {
 
 func (x *ExplainJobRequest) Reset() {
 	*x = ExplainJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1565,7 +1700,7 @@ func (x *ExplainJobRequest) String() string {
 func (*ExplainJobRequest) ProtoMessage() {}
 
 func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1578,7 +1713,7 @@ func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainJobRequest.ProtoReflect.Descriptor instead.
 func (*ExplainJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ExplainJobRequest) GetJobId() string {
@@ -1632,7 +1767,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1644,7 +1779,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1657,7 +1792,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Explanation) GetJobId() string {
@@ -1781,7 +1916,7 @@ type FailureGroup struct {
 
 func (x *FailureGroup) Reset() {
 	*x = FailureGroup{}
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1793,7 +1928,7 @@ func (x *FailureGroup) String() string {
 func (*FailureGroup) ProtoMessage() {}
 
 func (x *FailureGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1806,7 +1941,7 @@ func (x *FailureGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureGroup.ProtoReflect.Descriptor instead.
 func (*FailureGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FailureGroup) GetJobId() string {
@@ -1867,7 +2002,7 @@ type PlanJobRequest struct {
 
 func (x *PlanJobRequest) Reset() {
 	*x = PlanJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1879,7 +2014,7 @@ func (x *PlanJobRequest) String() string {
 func (*PlanJobRequest) ProtoMessage() {}
 
 func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1892,7 +2027,7 @@ func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobRequest.ProtoReflect.Descriptor instead.
 func (*PlanJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlanJobRequest) GetSpec() *JobSpec {
@@ -1928,7 +2063,7 @@ type PlanJobResponse struct {
 
 func (x *PlanJobResponse) Reset() {
 	*x = PlanJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1940,7 +2075,7 @@ func (x *PlanJobResponse) String() string {
 func (*PlanJobResponse) ProtoMessage() {}
 
 func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1953,7 +2088,7 @@ func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobResponse.ProtoReflect.Descriptor instead.
 func (*PlanJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlanJobResponse) GetStartsNow() bool {
@@ -2026,7 +2161,7 @@ type PlannedTask struct {
 
 func (x *PlannedTask) Reset() {
 	*x = PlannedTask{}
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2038,7 +2173,7 @@ func (x *PlannedTask) String() string {
 func (*PlannedTask) ProtoMessage() {}
 
 func (x *PlannedTask) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2051,7 +2186,7 @@ func (x *PlannedTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedTask.ProtoReflect.Descriptor instead.
 func (*PlannedTask) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlannedTask) GetNodeId() string {
@@ -2099,7 +2234,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2246,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2259,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListQueuesRequest) GetStale() bool {
@@ -2143,7 +2278,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2155,7 +2290,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2168,7 +2303,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListQueuesResponse) GetQueues() []*QueueView {
@@ -2206,7 +2341,7 @@ type QueueView struct {
 
 func (x *QueueView) Reset() {
 	*x = QueueView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2218,7 +2353,7 @@ func (x *QueueView) String() string {
 func (*QueueView) ProtoMessage() {}
 
 func (x *QueueView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2231,7 +2366,7 @@ func (x *QueueView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueView.ProtoReflect.Descriptor instead.
 func (*QueueView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *QueueView) GetQueue() *Queue {
@@ -2314,7 +2449,7 @@ type SetQueuesRequest struct {
 
 func (x *SetQueuesRequest) Reset() {
 	*x = SetQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2326,7 +2461,7 @@ func (x *SetQueuesRequest) String() string {
 func (*SetQueuesRequest) ProtoMessage() {}
 
 func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2339,7 +2474,7 @@ func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesRequest.ProtoReflect.Descriptor instead.
 func (*SetQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SetQueuesRequest) GetQueues() []*Queue {
@@ -2367,7 +2502,7 @@ type SetQueuesResponse struct {
 
 func (x *SetQueuesResponse) Reset() {
 	*x = SetQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +2514,7 @@ func (x *SetQueuesResponse) String() string {
 func (*SetQueuesResponse) ProtoMessage() {}
 
 func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +2527,7 @@ func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesResponse.ProtoReflect.Descriptor instead.
 func (*SetQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetQueuesResponse) GetIndex() uint64 {
@@ -2419,7 +2554,7 @@ type ListUsageRequest struct {
 
 func (x *ListUsageRequest) Reset() {
 	*x = ListUsageRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2431,7 +2566,7 @@ func (x *ListUsageRequest) String() string {
 func (*ListUsageRequest) ProtoMessage() {}
 
 func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2444,7 +2579,7 @@ func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
 func (*ListUsageRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListUsageRequest) GetFromDay() int64 {
@@ -2470,7 +2605,7 @@ type ListUsageResponse struct {
 
 func (x *ListUsageResponse) Reset() {
 	*x = ListUsageResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2482,7 +2617,7 @@ func (x *ListUsageResponse) String() string {
 func (*ListUsageResponse) ProtoMessage() {}
 
 func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2495,7 +2630,7 @@ func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
 func (*ListUsageResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListUsageResponse) GetDays() []*UsageDay {
@@ -2514,7 +2649,7 @@ type PlanReservationRequest struct {
 
 func (x *PlanReservationRequest) Reset() {
 	*x = PlanReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2526,7 +2661,7 @@ func (x *PlanReservationRequest) String() string {
 func (*PlanReservationRequest) ProtoMessage() {}
 
 func (x *PlanReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2539,7 +2674,7 @@ func (x *PlanReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReservationRequest.ProtoReflect.Descriptor instead.
 func (*PlanReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PlanReservationRequest) GetReservation() *Reservation {
@@ -2563,7 +2698,7 @@ type PlanReservationResponse struct {
 
 func (x *PlanReservationResponse) Reset() {
 	*x = PlanReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2575,7 +2710,7 @@ func (x *PlanReservationResponse) String() string {
 func (*PlanReservationResponse) ProtoMessage() {}
 
 func (x *PlanReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2588,7 +2723,7 @@ func (x *PlanReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReservationResponse.ProtoReflect.Descriptor instead.
 func (*PlanReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PlanReservationResponse) GetStoppedJobIds() []string {
@@ -2621,7 +2756,7 @@ type CreateReservationRequest struct {
 
 func (x *CreateReservationRequest) Reset() {
 	*x = CreateReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2633,7 +2768,7 @@ func (x *CreateReservationRequest) String() string {
 func (*CreateReservationRequest) ProtoMessage() {}
 
 func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2646,7 +2781,7 @@ func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationRequest.ProtoReflect.Descriptor instead.
 func (*CreateReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CreateReservationRequest) GetReservation() *Reservation {
@@ -2665,7 +2800,7 @@ type CreateReservationResponse struct {
 
 func (x *CreateReservationResponse) Reset() {
 	*x = CreateReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2677,7 +2812,7 @@ func (x *CreateReservationResponse) String() string {
 func (*CreateReservationResponse) ProtoMessage() {}
 
 func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2690,7 +2825,7 @@ func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationResponse.ProtoReflect.Descriptor instead.
 func (*CreateReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CreateReservationResponse) GetIndex() uint64 {
@@ -2709,7 +2844,7 @@ type RemoveReservationRequest struct {
 
 func (x *RemoveReservationRequest) Reset() {
 	*x = RemoveReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2721,7 +2856,7 @@ func (x *RemoveReservationRequest) String() string {
 func (*RemoveReservationRequest) ProtoMessage() {}
 
 func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2734,7 +2869,7 @@ func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationRequest.ProtoReflect.Descriptor instead.
 func (*RemoveReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RemoveReservationRequest) GetName() string {
@@ -2753,7 +2888,7 @@ type RemoveReservationResponse struct {
 
 func (x *RemoveReservationResponse) Reset() {
 	*x = RemoveReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +2900,7 @@ func (x *RemoveReservationResponse) String() string {
 func (*RemoveReservationResponse) ProtoMessage() {}
 
 func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +2913,7 @@ func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationResponse.ProtoReflect.Descriptor instead.
 func (*RemoveReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RemoveReservationResponse) GetIndex() uint64 {
@@ -2796,7 +2931,7 @@ type ListReservationsRequest struct {
 
 func (x *ListReservationsRequest) Reset() {
 	*x = ListReservationsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2808,7 +2943,7 @@ func (x *ListReservationsRequest) String() string {
 func (*ListReservationsRequest) ProtoMessage() {}
 
 func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2821,7 +2956,7 @@ func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsRequest.ProtoReflect.Descriptor instead.
 func (*ListReservationsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
 }
 
 type ListReservationsResponse struct {
@@ -2833,7 +2968,7 @@ type ListReservationsResponse struct {
 
 func (x *ListReservationsResponse) Reset() {
 	*x = ListReservationsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +2980,7 @@ func (x *ListReservationsResponse) String() string {
 func (*ListReservationsResponse) ProtoMessage() {}
 
 func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +2993,7 @@ func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsResponse.ProtoReflect.Descriptor instead.
 func (*ListReservationsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListReservationsResponse) GetReservations() []*Reservation {
@@ -2885,7 +3020,7 @@ type EffectiveQueueRules struct {
 
 func (x *EffectiveQueueRules) Reset() {
 	*x = EffectiveQueueRules{}
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2897,7 +3032,7 @@ func (x *EffectiveQueueRules) String() string {
 func (*EffectiveQueueRules) ProtoMessage() {}
 
 func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2910,7 +3045,7 @@ func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectiveQueueRules.ProtoReflect.Descriptor instead.
 func (*EffectiveQueueRules) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *EffectiveQueueRules) GetPriorityMax() int32 {
@@ -2966,7 +3101,7 @@ type ServerSecurity struct {
 
 func (x *ServerSecurity) Reset() {
 	*x = ServerSecurity{}
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2978,7 +3113,7 @@ func (x *ServerSecurity) String() string {
 func (*ServerSecurity) ProtoMessage() {}
 
 func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2991,7 +3126,7 @@ func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerSecurity.ProtoReflect.Descriptor instead.
 func (*ServerSecurity) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ServerSecurity) GetHost() string {
@@ -3065,7 +3200,7 @@ type CheckSecurityRequest struct {
 
 func (x *CheckSecurityRequest) Reset() {
 	*x = CheckSecurityRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3077,7 +3212,7 @@ func (x *CheckSecurityRequest) String() string {
 func (*CheckSecurityRequest) ProtoMessage() {}
 
 func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3090,7 +3225,7 @@ func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSecurityRequest.ProtoReflect.Descriptor instead.
 func (*CheckSecurityRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
 }
 
 // SecurityReport is the result of CheckSecurity.
@@ -3105,7 +3240,7 @@ type SecurityReport struct {
 
 func (x *SecurityReport) Reset() {
 	*x = SecurityReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3117,7 +3252,7 @@ func (x *SecurityReport) String() string {
 func (*SecurityReport) ProtoMessage() {}
 
 func (x *SecurityReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3130,7 +3265,7 @@ func (x *SecurityReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityReport.ProtoReflect.Descriptor instead.
 func (*SecurityReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SecurityReport) GetFindings() []*SecurityFinding {
@@ -3173,7 +3308,7 @@ type SecurityFinding struct {
 
 func (x *SecurityFinding) Reset() {
 	*x = SecurityFinding{}
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3185,7 +3320,7 @@ func (x *SecurityFinding) String() string {
 func (*SecurityFinding) ProtoMessage() {}
 
 func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3198,7 +3333,7 @@ func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityFinding.ProtoReflect.Descriptor instead.
 func (*SecurityFinding) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SecurityFinding) GetId() string {
@@ -3265,7 +3400,7 @@ type GetSchedulerConfigRequest struct {
 
 func (x *GetSchedulerConfigRequest) Reset() {
 	*x = GetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3277,7 +3412,7 @@ func (x *GetSchedulerConfigRequest) String() string {
 func (*GetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3290,7 +3425,7 @@ func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
 }
 
 type SetSchedulerConfigRequest struct {
@@ -3302,7 +3437,7 @@ type SetSchedulerConfigRequest struct {
 
 func (x *SetSchedulerConfigRequest) Reset() {
 	*x = SetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3314,7 +3449,7 @@ func (x *SetSchedulerConfigRequest) String() string {
 func (*SetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3327,7 +3462,7 @@ func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetSchedulerConfigRequest) GetConfig() *SchedulerConfig {
@@ -3347,7 +3482,7 @@ type SetSchedulerConfigResponse struct {
 
 func (x *SetSchedulerConfigResponse) Reset() {
 	*x = SetSchedulerConfigResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3359,7 +3494,7 @@ func (x *SetSchedulerConfigResponse) String() string {
 func (*SetSchedulerConfigResponse) ProtoMessage() {}
 
 func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3372,7 +3507,7 @@ func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigResponse.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SetSchedulerConfigResponse) GetIndex() uint64 {
@@ -3408,7 +3543,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3420,7 +3555,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3433,7 +3568,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DrainNodeRequest) GetNodeId() string {
@@ -3484,7 +3619,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3496,7 +3631,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3509,7 +3644,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DrainNodeResponse) GetIndex() uint64 {
@@ -3552,7 +3687,7 @@ type ListCheckpointsRequest struct {
 
 func (x *ListCheckpointsRequest) Reset() {
 	*x = ListCheckpointsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3564,7 +3699,7 @@ func (x *ListCheckpointsRequest) String() string {
 func (*ListCheckpointsRequest) ProtoMessage() {}
 
 func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3577,7 +3712,7 @@ func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListCheckpointsRequest) GetJobId() string {
@@ -3618,7 +3753,7 @@ type ListCheckpointsResponse struct {
 
 func (x *ListCheckpointsResponse) Reset() {
 	*x = ListCheckpointsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3630,7 +3765,7 @@ func (x *ListCheckpointsResponse) String() string {
 func (*ListCheckpointsResponse) ProtoMessage() {}
 
 func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3643,7 +3778,7 @@ func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListCheckpointsResponse) GetJobId() string {
@@ -3719,7 +3854,7 @@ type CheckpointProtection struct {
 
 func (x *CheckpointProtection) Reset() {
 	*x = CheckpointProtection{}
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3731,7 +3866,7 @@ func (x *CheckpointProtection) String() string {
 func (*CheckpointProtection) ProtoMessage() {}
 
 func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3744,7 +3879,7 @@ func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointProtection.ProtoReflect.Descriptor instead.
 func (*CheckpointProtection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CheckpointProtection) GetNodeLoss() *ProtectedCheckpoint {
@@ -3784,7 +3919,7 @@ type ProtectedCheckpoint struct {
 
 func (x *ProtectedCheckpoint) Reset() {
 	*x = ProtectedCheckpoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3796,7 +3931,7 @@ func (x *ProtectedCheckpoint) String() string {
 func (*ProtectedCheckpoint) ProtoMessage() {}
 
 func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3809,7 +3944,7 @@ func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProtectedCheckpoint.ProtoReflect.Descriptor instead.
 func (*ProtectedCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ProtectedCheckpoint) GetStep() int64 {
@@ -3872,7 +4007,7 @@ type CheckpointView struct {
 
 func (x *CheckpointView) Reset() {
 	*x = CheckpointView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3884,7 +4019,7 @@ func (x *CheckpointView) String() string {
 func (*CheckpointView) ProtoMessage() {}
 
 func (x *CheckpointView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3897,7 +4032,7 @@ func (x *CheckpointView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointView.ProtoReflect.Descriptor instead.
 func (*CheckpointView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CheckpointView) GetEpoch() uint64 {
@@ -3994,7 +4129,7 @@ type GetForecastRequest struct {
 
 func (x *GetForecastRequest) Reset() {
 	*x = GetForecastRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4006,7 +4141,7 @@ func (x *GetForecastRequest) String() string {
 func (*GetForecastRequest) ProtoMessage() {}
 
 func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4019,7 +4154,7 @@ func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForecastRequest.ProtoReflect.Descriptor instead.
 func (*GetForecastRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetForecastRequest) GetJobId() string {
@@ -4047,7 +4182,7 @@ type Forecast struct {
 
 func (x *Forecast) Reset() {
 	*x = Forecast{}
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4059,7 +4194,7 @@ func (x *Forecast) String() string {
 func (*Forecast) ProtoMessage() {}
 
 func (x *Forecast) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4072,7 +4207,7 @@ func (x *Forecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forecast.ProtoReflect.Descriptor instead.
 func (*Forecast) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Forecast) GetJobId() string {
@@ -4117,7 +4252,7 @@ type ForecastSeries struct {
 
 func (x *ForecastSeries) Reset() {
 	*x = ForecastSeries{}
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4264,7 @@ func (x *ForecastSeries) String() string {
 func (*ForecastSeries) ProtoMessage() {}
 
 func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4142,7 +4277,7 @@ func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastSeries.ProtoReflect.Descriptor instead.
 func (*ForecastSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ForecastSeries) GetResource() string {
@@ -4222,7 +4357,7 @@ type ForecastPoint struct {
 
 func (x *ForecastPoint) Reset() {
 	*x = ForecastPoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4234,7 +4369,7 @@ func (x *ForecastPoint) String() string {
 func (*ForecastPoint) ProtoMessage() {}
 
 func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4247,7 +4382,7 @@ func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastPoint.ProtoReflect.Descriptor instead.
 func (*ForecastPoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ForecastPoint) GetTimeMs() int64 {
@@ -4289,7 +4424,7 @@ type WatchChangesRequest struct {
 
 func (x *WatchChangesRequest) Reset() {
 	*x = WatchChangesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4301,7 +4436,7 @@ func (x *WatchChangesRequest) String() string {
 func (*WatchChangesRequest) ProtoMessage() {}
 
 func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4314,7 +4449,7 @@ func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
 func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WatchChangesRequest) GetAfterIndex() uint64 {
@@ -4344,7 +4479,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4356,7 +4491,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4369,7 +4504,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Changes) GetIndex() uint64 {
@@ -4421,7 +4556,7 @@ type UpdateJobsRequest struct {
 
 func (x *UpdateJobsRequest) Reset() {
 	*x = UpdateJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4433,7 +4568,7 @@ func (x *UpdateJobsRequest) String() string {
 func (*UpdateJobsRequest) ProtoMessage() {}
 
 func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4446,7 +4581,7 @@ func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *UpdateJobsRequest) GetJobIds() []string {
@@ -4481,7 +4616,7 @@ type UpdateJobsResponse struct {
 
 func (x *UpdateJobsResponse) Reset() {
 	*x = UpdateJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4493,7 +4628,7 @@ func (x *UpdateJobsResponse) String() string {
 func (*UpdateJobsResponse) ProtoMessage() {}
 
 func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4506,7 +4641,7 @@ func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *UpdateJobsResponse) GetJobs() []*JobView {
@@ -4542,7 +4677,7 @@ type GetSeriesRequest struct {
 
 func (x *GetSeriesRequest) Reset() {
 	*x = GetSeriesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4554,7 +4689,7 @@ func (x *GetSeriesRequest) String() string {
 func (*GetSeriesRequest) ProtoMessage() {}
 
 func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4567,7 +4702,7 @@ func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetSeriesRequest) GetJobId() string {
@@ -4621,7 +4756,7 @@ type GetSeriesResponse struct {
 
 func (x *GetSeriesResponse) Reset() {
 	*x = GetSeriesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4633,7 +4768,7 @@ func (x *GetSeriesResponse) String() string {
 func (*GetSeriesResponse) ProtoMessage() {}
 
 func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4646,7 +4781,7 @@ func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetSeriesResponse) GetFromMs() int64 {
@@ -4689,7 +4824,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4701,7 +4836,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4714,7 +4849,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Series) GetName() string {
@@ -4796,7 +4931,7 @@ type ListRunsRequest struct {
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4808,7 +4943,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4821,7 +4956,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListRunsRequest) GetJobIds() []string {
@@ -4863,7 +4998,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4875,7 +5010,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4888,7 +5023,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListRunsResponse) GetRuns() []*Run {
@@ -4950,7 +5085,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4962,7 +5097,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4975,7 +5110,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Run) GetJobId() string {
@@ -5043,7 +5178,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5055,7 +5190,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5068,7 +5203,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetReportRequest) GetJobId() string {
@@ -5107,7 +5242,7 @@ type JobReport struct {
 
 func (x *JobReport) Reset() {
 	*x = JobReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5119,7 +5254,7 @@ func (x *JobReport) String() string {
 func (*JobReport) ProtoMessage() {}
 
 func (x *JobReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5132,7 +5267,7 @@ func (x *JobReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobReport.ProtoReflect.Descriptor instead.
 func (*JobReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *JobReport) GetJobId() string {
@@ -5229,7 +5364,7 @@ type TimePart struct {
 
 func (x *TimePart) Reset() {
 	*x = TimePart{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5241,7 +5376,7 @@ func (x *TimePart) String() string {
 func (*TimePart) ProtoMessage() {}
 
 func (x *TimePart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5254,7 +5389,7 @@ func (x *TimePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimePart.ProtoReflect.Descriptor instead.
 func (*TimePart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *TimePart) GetName() string {
@@ -5296,7 +5431,7 @@ type TimeLoss struct {
 
 func (x *TimeLoss) Reset() {
 	*x = TimeLoss{}
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5308,7 +5443,7 @@ func (x *TimeLoss) String() string {
 func (*TimeLoss) ProtoMessage() {}
 
 func (x *TimeLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5321,7 +5456,7 @@ func (x *TimeLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeLoss.ProtoReflect.Descriptor instead.
 func (*TimeLoss) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *TimeLoss) GetEpoch() uint64 {
@@ -5369,7 +5504,7 @@ type WatchJobRequest struct {
 
 func (x *WatchJobRequest) Reset() {
 	*x = WatchJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5381,7 +5516,7 @@ func (x *WatchJobRequest) String() string {
 func (*WatchJobRequest) ProtoMessage() {}
 
 func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5394,7 +5529,7 @@ func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WatchJobRequest) GetJobId() string {
@@ -5422,14 +5557,16 @@ type ListNodesRequest struct {
 	// Maximum number of nodes to return, up to 1,000. 0 means all nodes.
 	Limit int32 `protobuf:"varint,565,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Pagination cursor: return the nodes after this node ID.
-	After         string `protobuf:"bytes,566,opt,name=after,proto3" json:"after,omitempty"`
+	After string `protobuf:"bytes,566,opt,name=after,proto3" json:"after,omitempty"`
+	// Return only the nodes that match this filter. Ignored if node is set.
+	Slurm         *SlurmNodeFilter `protobuf:"bytes,2300,opt,name=slurm,proto3" json:"slurm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5441,7 +5578,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5454,7 +5591,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListNodesRequest) GetStale() bool {
@@ -5490,6 +5627,105 @@ func (x *ListNodesRequest) GetAfter() string {
 		return x.After
 	}
 	return ""
+}
+
+func (x *ListNodesRequest) GetSlurm() *SlurmNodeFilter {
+	if x != nil {
+		return x.Slurm
+	}
+	return nil
+}
+
+// SlurmNodeFilter selects nodes by the options of sinfo. A node must match one entry of each list
+// that is not empty. Servers before state version 10 ignore the filter.
+type SlurmNodeFilter struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Names or IDs. Unknown nodes are omitted.
+	Nodes []string `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// Values of the node label "partition", or queues.
+	Partitions []string `protobuf:"bytes,2,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	// Slurm's state names, as in sinfo --states.
+	States []string `protobuf:"bytes,3,rep,name=states,proto3" json:"states,omitempty"`
+	// Return only nodes that are not ready.
+	Dead bool `protobuf:"varint,4,opt,name=dead,proto3" json:"dead,omitempty"`
+	// Return only nodes that are ready.
+	Responding bool `protobuf:"varint,5,opt,name=responding,proto3" json:"responding,omitempty"`
+	// Return only nodes that accept no new tasks.
+	Unschedulable bool `protobuf:"varint,6,opt,name=unschedulable,proto3" json:"unschedulable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SlurmNodeFilter) Reset() {
+	*x = SlurmNodeFilter{}
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SlurmNodeFilter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SlurmNodeFilter) ProtoMessage() {}
+
+func (x *SlurmNodeFilter) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SlurmNodeFilter.ProtoReflect.Descriptor instead.
+func (*SlurmNodeFilter) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
+}
+
+func (x *SlurmNodeFilter) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *SlurmNodeFilter) GetPartitions() []string {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+func (x *SlurmNodeFilter) GetStates() []string {
+	if x != nil {
+		return x.States
+	}
+	return nil
+}
+
+func (x *SlurmNodeFilter) GetDead() bool {
+	if x != nil {
+		return x.Dead
+	}
+	return false
+}
+
+func (x *SlurmNodeFilter) GetResponding() bool {
+	if x != nil {
+		return x.Responding
+	}
+	return false
+}
+
+func (x *SlurmNodeFilter) GetUnschedulable() bool {
+	if x != nil {
+		return x.Unschedulable
+	}
+	return false
 }
 
 // NodeView is a node and its current usage.
@@ -5528,7 +5764,7 @@ type NodeView struct {
 
 func (x *NodeView) Reset() {
 	*x = NodeView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5540,7 +5776,7 @@ func (x *NodeView) String() string {
 func (*NodeView) ProtoMessage() {}
 
 func (x *NodeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5553,7 +5789,7 @@ func (x *NodeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeView.ProtoReflect.Descriptor instead.
 func (*NodeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *NodeView) GetNode() *Node {
@@ -5653,14 +5889,17 @@ type ListNodesResponse struct {
 	Index uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // State index at which the data was read.
 	More  bool                   `protobuf:"varint,565,opt,name=more,proto3" json:"more,omitempty"` // True if more results exist beyond the limit.
 	// True if the cluster has several users, or if security.multi_team is on.
-	MultiUser     bool `protobuf:"varint,1200,opt,name=multi_user,json=multiUser,proto3" json:"multi_user,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MultiUser bool `protobuf:"varint,1200,opt,name=multi_user,json=multiUser,proto3" json:"multi_user,omitempty"`
+	// Sorted values of the label "partition" on all nodes, including omitted nodes. Set only if the
+	// request sets slurm.
+	PartitionLabels []string `protobuf:"bytes,2300,rep,name=partition_labels,json=partitionLabels,proto3" json:"partition_labels,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5672,7 +5911,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5685,7 +5924,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListNodesResponse) GetNodes() []*NodeView {
@@ -5716,6 +5955,13 @@ func (x *ListNodesResponse) GetMultiUser() bool {
 	return false
 }
 
+func (x *ListNodesResponse) GetPartitionLabels() []string {
+	if x != nil {
+		return x.PartitionLabels
+	}
+	return nil
+}
+
 type RemoveNodeRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -5731,7 +5977,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5743,7 +5989,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5756,7 +6002,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() string {
@@ -5792,7 +6038,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5804,7 +6050,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5817,7 +6063,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
@@ -5851,7 +6097,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5863,7 +6109,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5876,7 +6122,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -5917,7 +6163,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5929,7 +6175,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5942,7 +6188,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -5992,7 +6238,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6004,7 +6250,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6017,7 +6263,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -6206,7 +6452,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6218,7 +6464,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6231,7 +6477,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -6565,7 +6811,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6577,7 +6823,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6590,7 +6836,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -6636,7 +6882,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6648,7 +6894,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6661,7 +6907,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -6683,7 +6929,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6695,7 +6941,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6708,7 +6954,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -6754,7 +7000,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6766,7 +7012,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6779,7 +7025,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -6813,7 +7059,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6825,7 +7071,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6838,7 +7084,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -6883,7 +7129,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6895,7 +7141,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6908,7 +7154,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -6988,7 +7234,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7000,7 +7246,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7013,7 +7259,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -7089,7 +7335,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\arefused\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\arefused\"<\n" +
 	"\rGetJobRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xa7\x06\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xcb\x06\n" +
 	"\aJobView\x12\x1f\n" +
 	"\x03job\x18\x01 \x01(\v2\r.llmos.v1.JobR\x03job\x12+\n" +
 	"\aattempt\x18\x02 \x01(\v2\x11.llmos.v1.AttemptR\aattempt\x12$\n" +
@@ -7112,7 +7358,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\ametrics\x18\xc1\f \x01(\v2\x17.llmos.v1.MetricSummaryR\ametrics\x12-\n" +
 	"\x12children_gpu_milli\x18\xc2\f \x01(\x03R\x10childrenGpuMilli\x12 \n" +
 	"\vservice_ids\x18\xa4\r \x03(\tR\n" +
-	"serviceIds\"p\n" +
+	"serviceIds\x12\"\n" +
+	"\fslurm_reason\x18\xfc\x11 \x01(\tR\vslurmReason\"p\n" +
 	"\aProblem\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.llmos.v1.ProblemKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x12\n" +
@@ -7131,7 +7378,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04step\x18\x03 \x01(\x03R\x04step\x12\x1d\n" +
 	"\n" +
 	"front_step\x18\x04 \x01(\x03R\tfrontStep\x12\x15\n" +
-	"\x05cause\x18\xb4\x06 \x01(\tR\x05cause\"\xb2\x03\n" +
+	"\x05cause\x18\xb4\x06 \x01(\tR\x05cause\"\xe3\x03\n" +
 	"\x0fListJobsRequest\x12\x10\n" +
 	"\x03all\x18\x01 \x01(\bR\x03all\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x14\n" +
@@ -7149,7 +7396,20 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x11finished_since_ms\x18\x89\x0e \x01(\x03R\x0ffinishedSinceMs\x12 \n" +
 	"\vstored_only\x18\x8a\x0e \x01(\bR\n" +
 	"storedOnly\x12\x15\n" +
-	"\x05label\x18\x98\x11 \x03(\tR\x05label\"c\n" +
+	"\x05label\x18\x98\x11 \x03(\tR\x05label\x12/\n" +
+	"\x05slurm\x18\xfc\x11 \x01(\v2\x18.llmos.v1.SlurmJobFilterR\x05slurm\"\x80\x02\n" +
+	"\x0eSlurmJobFilter\x12\x14\n" +
+	"\x05users\x18\x01 \x03(\tR\x05users\x12\x16\n" +
+	"\x06owners\x18\x02 \x03(\tR\x06owners\x12\x14\n" +
+	"\x05names\x18\x03 \x03(\tR\x05names\x12\x1e\n" +
+	"\n" +
+	"partitions\x18\x04 \x03(\tR\n" +
+	"partitions\x12\x1a\n" +
+	"\baccounts\x18\x05 \x03(\tR\baccounts\x12\x10\n" +
+	"\x03qos\x18\x06 \x03(\tR\x03qos\x12\x16\n" +
+	"\x06states\x18\a \x03(\tR\x06states\x12\x14\n" +
+	"\x05nodes\x18\b \x03(\tR\x05nodes\x12.\n" +
+	"\x13submitted_before_ms\x18\t \x01(\x03R\x11submittedBeforeMs\"c\n" +
 	"\x10ListJobsResponse\x12%\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x11.llmos.v1.JobViewR\x04jobs\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x12\n" +
@@ -7465,13 +7725,25 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0fWatchJobRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1f\n" +
 	"\vafter_index\x18\x02 \x01(\x04R\n" +
-	"afterIndex\"\x82\x01\n" +
+	"afterIndex\"\xb4\x01\n" +
 	"\x10ListNodesRequest\x12\x14\n" +
 	"\x05stale\x18\x01 \x01(\bR\x05stale\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\bR\x06detail\x12\x12\n" +
 	"\x04node\x18n \x01(\tR\x04node\x12\x15\n" +
 	"\x05limit\x18\xb5\x04 \x01(\x05R\x05limit\x12\x15\n" +
-	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"\xac\x04\n" +
+	"\x05after\x18\xb6\x04 \x01(\tR\x05after\x120\n" +
+	"\x05slurm\x18\xfc\x11 \x01(\v2\x19.llmos.v1.SlurmNodeFilterR\x05slurm\"\xb9\x01\n" +
+	"\x0fSlurmNodeFilter\x12\x14\n" +
+	"\x05nodes\x18\x01 \x03(\tR\x05nodes\x12\x1e\n" +
+	"\n" +
+	"partitions\x18\x02 \x03(\tR\n" +
+	"partitions\x12\x16\n" +
+	"\x06states\x18\x03 \x03(\tR\x06states\x12\x12\n" +
+	"\x04dead\x18\x04 \x01(\bR\x04dead\x12\x1e\n" +
+	"\n" +
+	"responding\x18\x05 \x01(\bR\n" +
+	"responding\x12$\n" +
+	"\runschedulable\x18\x06 \x01(\bR\runschedulable\"\xac\x04\n" +
 	"\bNodeView\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x12/\n" +
 	"\aaccount\x18\x02 \x01(\v2\x15.llmos.v1.NodeAccountR\aaccount\x12\x14\n" +
@@ -7486,13 +7758,14 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\vkept_reason\x18\xf5\a \x01(\tR\n" +
 	"keptReason\x12(\n" +
 	"\x0fsandbox_problem\x18\xb0\t \x01(\tR\x0esandboxProblem\x129\n" +
-	"\fremoval_loss\x18\xb4\x10 \x01(\v2\x15.llmos.v1.RemovalLossR\vremovalLoss\"\x88\x01\n" +
+	"\fremoval_loss\x18\xb4\x10 \x01(\v2\x15.llmos.v1.RemovalLossR\vremovalLoss\"\xb4\x01\n" +
 	"\x11ListNodesResponse\x12(\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x12.llmos.v1.NodeViewR\x05nodes\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
 	"\x04more\x18\xb5\x04 \x01(\bR\x04more\x12\x1e\n" +
 	"\n" +
-	"multi_user\x18\xb0\t \x01(\bR\tmultiUser\"\\\n" +
+	"multi_user\x18\xb0\t \x01(\bR\tmultiUser\x12*\n" +
+	"\x10partition_labels\x18\xfc\x11 \x03(\tR\x0fpartitionLabels\"\\\n" +
 	"\x11RemoveNodeRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x17\n" +
 	"\x06revoke\x18\x9c\x04 \x01(\bR\x06revoke\x12\x15\n" +
@@ -7736,7 +8009,7 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 90)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
 var file_llmos_v1_api_proto_goTypes = []any{
 	(ProblemKind)(0),                   // 0: llmos.v1.ProblemKind
 	(SecuritySeverity)(0),              // 1: llmos.v1.SecuritySeverity
@@ -7753,408 +8026,412 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*ReplicaView)(nil),                // 12: llmos.v1.ReplicaView
 	(*Stall)(nil),                      // 13: llmos.v1.Stall
 	(*ListJobsRequest)(nil),            // 14: llmos.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),           // 15: llmos.v1.ListJobsResponse
-	(*StopJobRequest)(nil),             // 16: llmos.v1.StopJobRequest
-	(*StopJobResponse)(nil),            // 17: llmos.v1.StopJobResponse
-	(*StopJobsRequest)(nil),            // 18: llmos.v1.StopJobsRequest
-	(*StopJobsResponse)(nil),           // 19: llmos.v1.StopJobsResponse
-	(*ExplainJobRequest)(nil),          // 20: llmos.v1.ExplainJobRequest
-	(*Explanation)(nil),                // 21: llmos.v1.Explanation
-	(*FailureGroup)(nil),               // 22: llmos.v1.FailureGroup
-	(*PlanJobRequest)(nil),             // 23: llmos.v1.PlanJobRequest
-	(*PlanJobResponse)(nil),            // 24: llmos.v1.PlanJobResponse
-	(*PlannedTask)(nil),                // 25: llmos.v1.PlannedTask
-	(*ListQueuesRequest)(nil),          // 26: llmos.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),         // 27: llmos.v1.ListQueuesResponse
-	(*QueueView)(nil),                  // 28: llmos.v1.QueueView
-	(*SetQueuesRequest)(nil),           // 29: llmos.v1.SetQueuesRequest
-	(*SetQueuesResponse)(nil),          // 30: llmos.v1.SetQueuesResponse
-	(*ListUsageRequest)(nil),           // 31: llmos.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),          // 32: llmos.v1.ListUsageResponse
-	(*PlanReservationRequest)(nil),     // 33: llmos.v1.PlanReservationRequest
-	(*PlanReservationResponse)(nil),    // 34: llmos.v1.PlanReservationResponse
-	(*CreateReservationRequest)(nil),   // 35: llmos.v1.CreateReservationRequest
-	(*CreateReservationResponse)(nil),  // 36: llmos.v1.CreateReservationResponse
-	(*RemoveReservationRequest)(nil),   // 37: llmos.v1.RemoveReservationRequest
-	(*RemoveReservationResponse)(nil),  // 38: llmos.v1.RemoveReservationResponse
-	(*ListReservationsRequest)(nil),    // 39: llmos.v1.ListReservationsRequest
-	(*ListReservationsResponse)(nil),   // 40: llmos.v1.ListReservationsResponse
-	(*EffectiveQueueRules)(nil),        // 41: llmos.v1.EffectiveQueueRules
-	(*ServerSecurity)(nil),             // 42: llmos.v1.ServerSecurity
-	(*CheckSecurityRequest)(nil),       // 43: llmos.v1.CheckSecurityRequest
-	(*SecurityReport)(nil),             // 44: llmos.v1.SecurityReport
-	(*SecurityFinding)(nil),            // 45: llmos.v1.SecurityFinding
-	(*GetSchedulerConfigRequest)(nil),  // 46: llmos.v1.GetSchedulerConfigRequest
-	(*SetSchedulerConfigRequest)(nil),  // 47: llmos.v1.SetSchedulerConfigRequest
-	(*SetSchedulerConfigResponse)(nil), // 48: llmos.v1.SetSchedulerConfigResponse
-	(*DrainNodeRequest)(nil),           // 49: llmos.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 50: llmos.v1.DrainNodeResponse
-	(*ListCheckpointsRequest)(nil),     // 51: llmos.v1.ListCheckpointsRequest
-	(*ListCheckpointsResponse)(nil),    // 52: llmos.v1.ListCheckpointsResponse
-	(*CheckpointProtection)(nil),       // 53: llmos.v1.CheckpointProtection
-	(*ProtectedCheckpoint)(nil),        // 54: llmos.v1.ProtectedCheckpoint
-	(*CheckpointView)(nil),             // 55: llmos.v1.CheckpointView
-	(*GetForecastRequest)(nil),         // 56: llmos.v1.GetForecastRequest
-	(*Forecast)(nil),                   // 57: llmos.v1.Forecast
-	(*ForecastSeries)(nil),             // 58: llmos.v1.ForecastSeries
-	(*ForecastPoint)(nil),              // 59: llmos.v1.ForecastPoint
-	(*WatchChangesRequest)(nil),        // 60: llmos.v1.WatchChangesRequest
-	(*Changes)(nil),                    // 61: llmos.v1.Changes
-	(*UpdateJobsRequest)(nil),          // 62: llmos.v1.UpdateJobsRequest
-	(*UpdateJobsResponse)(nil),         // 63: llmos.v1.UpdateJobsResponse
-	(*GetSeriesRequest)(nil),           // 64: llmos.v1.GetSeriesRequest
-	(*GetSeriesResponse)(nil),          // 65: llmos.v1.GetSeriesResponse
-	(*Series)(nil),                     // 66: llmos.v1.Series
-	(*ListRunsRequest)(nil),            // 67: llmos.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 68: llmos.v1.ListRunsResponse
-	(*Run)(nil),                        // 69: llmos.v1.Run
-	(*GetReportRequest)(nil),           // 70: llmos.v1.GetReportRequest
-	(*JobReport)(nil),                  // 71: llmos.v1.JobReport
-	(*TimePart)(nil),                   // 72: llmos.v1.TimePart
-	(*TimeLoss)(nil),                   // 73: llmos.v1.TimeLoss
-	(*WatchJobRequest)(nil),            // 74: llmos.v1.WatchJobRequest
-	(*ListNodesRequest)(nil),           // 75: llmos.v1.ListNodesRequest
-	(*NodeView)(nil),                   // 76: llmos.v1.NodeView
-	(*ListNodesResponse)(nil),          // 77: llmos.v1.ListNodesResponse
-	(*RemoveNodeRequest)(nil),          // 78: llmos.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 79: llmos.v1.RemoveNodeResponse
-	(*ContentHealth)(nil),              // 80: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),           // 81: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 82: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 83: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 84: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 85: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 86: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 87: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 88: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 89: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 90: llmos.v1.CreateJoinTokenResponse
-	nil,                                // 91: llmos.v1.Run.ParametersEntry
-	nil,                                // 92: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                    // 93: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 94: llmos.v1.Fault
-	(*Job)(nil),                        // 95: llmos.v1.Job
-	(*Attempt)(nil),                    // 96: llmos.v1.Attempt
-	(*Task)(nil),                       // 97: llmos.v1.Task
-	(*Allocation)(nil),                 // 98: llmos.v1.Allocation
-	(*Progress)(nil),                   // 99: llmos.v1.Progress
-	(*Event)(nil),                      // 100: llmos.v1.Event
-	(*ServiceView)(nil),                // 101: llmos.v1.ServiceView
-	(*MetricSummary)(nil),              // 102: llmos.v1.MetricSummary
-	(JobState)(0),                      // 103: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 104: llmos.v1.ReplicaStatus
-	(*Queue)(nil),                      // 105: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 106: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 107: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 108: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 109: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 110: llmos.v1.SchedulerConfig
-	(*ContentSummary)(nil),             // 111: llmos.v1.ContentSummary
-	(*HookFailure)(nil),                // 112: llmos.v1.HookFailure
-	(*RemovalLoss)(nil),                // 113: llmos.v1.RemovalLoss
-	(*JobStoreStatus)(nil),             // 114: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 115: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 116: llmos.v1.JobChange
-	(MetricGoal)(0),                    // 117: llmos.v1.MetricGoal
-	(*Node)(nil),                       // 118: llmos.v1.Node
-	(*NodeAccount)(nil),                // 119: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 120: llmos.v1.NodeSample
-	(*PoolView)(nil),                   // 121: llmos.v1.PoolView
-	(*HookStatus)(nil),                 // 122: llmos.v1.HookStatus
-	(MemberRole)(0),                    // 123: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 124: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 125: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 126: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 127: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 128: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 129: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),             // 130: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),          // 131: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),           // 132: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),       // 133: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 134: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 135: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 136: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 137: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 138: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 139: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 140: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 141: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 142: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 143: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 144: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 145: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 146: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 147: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 148: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 149: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 150: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 151: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 152: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 153: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 154: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 155: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 156: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 157: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 158: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 159: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 160: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 161: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 162: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 163: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 164: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 165: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 166: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 167: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 168: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 169: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 170: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 171: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 172: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 173: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 174: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 175: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 176: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 177: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 178: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 179: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 180: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 181: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 182: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 183: llmos.v1.ReportTrafficResponse
+	(*SlurmJobFilter)(nil),             // 15: llmos.v1.SlurmJobFilter
+	(*ListJobsResponse)(nil),           // 16: llmos.v1.ListJobsResponse
+	(*StopJobRequest)(nil),             // 17: llmos.v1.StopJobRequest
+	(*StopJobResponse)(nil),            // 18: llmos.v1.StopJobResponse
+	(*StopJobsRequest)(nil),            // 19: llmos.v1.StopJobsRequest
+	(*StopJobsResponse)(nil),           // 20: llmos.v1.StopJobsResponse
+	(*ExplainJobRequest)(nil),          // 21: llmos.v1.ExplainJobRequest
+	(*Explanation)(nil),                // 22: llmos.v1.Explanation
+	(*FailureGroup)(nil),               // 23: llmos.v1.FailureGroup
+	(*PlanJobRequest)(nil),             // 24: llmos.v1.PlanJobRequest
+	(*PlanJobResponse)(nil),            // 25: llmos.v1.PlanJobResponse
+	(*PlannedTask)(nil),                // 26: llmos.v1.PlannedTask
+	(*ListQueuesRequest)(nil),          // 27: llmos.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),         // 28: llmos.v1.ListQueuesResponse
+	(*QueueView)(nil),                  // 29: llmos.v1.QueueView
+	(*SetQueuesRequest)(nil),           // 30: llmos.v1.SetQueuesRequest
+	(*SetQueuesResponse)(nil),          // 31: llmos.v1.SetQueuesResponse
+	(*ListUsageRequest)(nil),           // 32: llmos.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),          // 33: llmos.v1.ListUsageResponse
+	(*PlanReservationRequest)(nil),     // 34: llmos.v1.PlanReservationRequest
+	(*PlanReservationResponse)(nil),    // 35: llmos.v1.PlanReservationResponse
+	(*CreateReservationRequest)(nil),   // 36: llmos.v1.CreateReservationRequest
+	(*CreateReservationResponse)(nil),  // 37: llmos.v1.CreateReservationResponse
+	(*RemoveReservationRequest)(nil),   // 38: llmos.v1.RemoveReservationRequest
+	(*RemoveReservationResponse)(nil),  // 39: llmos.v1.RemoveReservationResponse
+	(*ListReservationsRequest)(nil),    // 40: llmos.v1.ListReservationsRequest
+	(*ListReservationsResponse)(nil),   // 41: llmos.v1.ListReservationsResponse
+	(*EffectiveQueueRules)(nil),        // 42: llmos.v1.EffectiveQueueRules
+	(*ServerSecurity)(nil),             // 43: llmos.v1.ServerSecurity
+	(*CheckSecurityRequest)(nil),       // 44: llmos.v1.CheckSecurityRequest
+	(*SecurityReport)(nil),             // 45: llmos.v1.SecurityReport
+	(*SecurityFinding)(nil),            // 46: llmos.v1.SecurityFinding
+	(*GetSchedulerConfigRequest)(nil),  // 47: llmos.v1.GetSchedulerConfigRequest
+	(*SetSchedulerConfigRequest)(nil),  // 48: llmos.v1.SetSchedulerConfigRequest
+	(*SetSchedulerConfigResponse)(nil), // 49: llmos.v1.SetSchedulerConfigResponse
+	(*DrainNodeRequest)(nil),           // 50: llmos.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 51: llmos.v1.DrainNodeResponse
+	(*ListCheckpointsRequest)(nil),     // 52: llmos.v1.ListCheckpointsRequest
+	(*ListCheckpointsResponse)(nil),    // 53: llmos.v1.ListCheckpointsResponse
+	(*CheckpointProtection)(nil),       // 54: llmos.v1.CheckpointProtection
+	(*ProtectedCheckpoint)(nil),        // 55: llmos.v1.ProtectedCheckpoint
+	(*CheckpointView)(nil),             // 56: llmos.v1.CheckpointView
+	(*GetForecastRequest)(nil),         // 57: llmos.v1.GetForecastRequest
+	(*Forecast)(nil),                   // 58: llmos.v1.Forecast
+	(*ForecastSeries)(nil),             // 59: llmos.v1.ForecastSeries
+	(*ForecastPoint)(nil),              // 60: llmos.v1.ForecastPoint
+	(*WatchChangesRequest)(nil),        // 61: llmos.v1.WatchChangesRequest
+	(*Changes)(nil),                    // 62: llmos.v1.Changes
+	(*UpdateJobsRequest)(nil),          // 63: llmos.v1.UpdateJobsRequest
+	(*UpdateJobsResponse)(nil),         // 64: llmos.v1.UpdateJobsResponse
+	(*GetSeriesRequest)(nil),           // 65: llmos.v1.GetSeriesRequest
+	(*GetSeriesResponse)(nil),          // 66: llmos.v1.GetSeriesResponse
+	(*Series)(nil),                     // 67: llmos.v1.Series
+	(*ListRunsRequest)(nil),            // 68: llmos.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),           // 69: llmos.v1.ListRunsResponse
+	(*Run)(nil),                        // 70: llmos.v1.Run
+	(*GetReportRequest)(nil),           // 71: llmos.v1.GetReportRequest
+	(*JobReport)(nil),                  // 72: llmos.v1.JobReport
+	(*TimePart)(nil),                   // 73: llmos.v1.TimePart
+	(*TimeLoss)(nil),                   // 74: llmos.v1.TimeLoss
+	(*WatchJobRequest)(nil),            // 75: llmos.v1.WatchJobRequest
+	(*ListNodesRequest)(nil),           // 76: llmos.v1.ListNodesRequest
+	(*SlurmNodeFilter)(nil),            // 77: llmos.v1.SlurmNodeFilter
+	(*NodeView)(nil),                   // 78: llmos.v1.NodeView
+	(*ListNodesResponse)(nil),          // 79: llmos.v1.ListNodesResponse
+	(*RemoveNodeRequest)(nil),          // 80: llmos.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 81: llmos.v1.RemoveNodeResponse
+	(*ContentHealth)(nil),              // 82: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),           // 83: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),               // 84: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),              // 85: llmos.v1.ClusterStatus
+	(*Upgrade)(nil),                    // 86: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 87: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 88: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 89: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 90: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 91: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 92: llmos.v1.CreateJoinTokenResponse
+	nil,                                // 93: llmos.v1.Run.ParametersEntry
+	nil,                                // 94: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                    // 95: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 96: llmos.v1.Fault
+	(*Job)(nil),                        // 97: llmos.v1.Job
+	(*Attempt)(nil),                    // 98: llmos.v1.Attempt
+	(*Task)(nil),                       // 99: llmos.v1.Task
+	(*Allocation)(nil),                 // 100: llmos.v1.Allocation
+	(*Progress)(nil),                   // 101: llmos.v1.Progress
+	(*Event)(nil),                      // 102: llmos.v1.Event
+	(*ServiceView)(nil),                // 103: llmos.v1.ServiceView
+	(*MetricSummary)(nil),              // 104: llmos.v1.MetricSummary
+	(JobState)(0),                      // 105: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 106: llmos.v1.ReplicaStatus
+	(*Queue)(nil),                      // 107: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 108: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 109: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 110: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 111: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 112: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),             // 113: llmos.v1.ContentSummary
+	(*HookFailure)(nil),                // 114: llmos.v1.HookFailure
+	(*RemovalLoss)(nil),                // 115: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),             // 116: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 117: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 118: llmos.v1.JobChange
+	(MetricGoal)(0),                    // 119: llmos.v1.MetricGoal
+	(*Node)(nil),                       // 120: llmos.v1.Node
+	(*NodeAccount)(nil),                // 121: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 122: llmos.v1.NodeSample
+	(*PoolView)(nil),                   // 123: llmos.v1.PoolView
+	(*HookStatus)(nil),                 // 124: llmos.v1.HookStatus
+	(MemberRole)(0),                    // 125: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 126: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 127: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 128: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 129: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 130: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 131: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),             // 132: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),          // 133: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),           // 134: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),       // 135: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 136: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 137: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 138: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 139: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 140: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 141: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 142: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 143: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 144: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 145: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 146: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 147: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 148: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 149: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 150: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 151: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 152: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 153: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 154: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 155: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 156: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 157: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 158: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 159: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 160: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 161: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 162: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 163: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 164: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 165: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 166: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 167: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 168: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 169: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 170: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 171: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 172: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 173: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 174: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 175: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 176: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 177: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 178: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 179: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 180: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 181: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 182: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 183: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 184: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 185: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	93,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	95,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
 	3,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
 	8,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
 	5,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	94,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	95,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	96,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	97,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	98,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	99,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	100, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	101, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	96,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	97,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	98,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	99,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	100, // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	101, // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	102, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	103, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
 	12,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
 	13,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
 	11,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
-	102, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	104, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
 	0,   // 16: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	103, // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	104, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	103, // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
-	10,  // 20: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	17,  // 21: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
-	103, // 22: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	100, // 23: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	53,  // 24: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
-	11,  // 25: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
-	22,  // 26: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
-	21,  // 27: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	93,  // 28: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	25,  // 29: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	21,  // 30: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	21,  // 31: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	28,  // 32: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	105, // 33: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	106, // 34: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	41,  // 35: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	105, // 36: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	107, // 37: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	108, // 38: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	108, // 39: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	108, // 40: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	109, // 41: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	45,  // 42: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	1,   // 43: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	110, // 44: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	111, // 45: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	112, // 46: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	113, // 47: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	55,  // 48: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	100, // 49: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	114, // 50: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	53,  // 51: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	54,  // 52: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	54,  // 53: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	2,   // 54: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	115, // 55: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	58,  // 56: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	59,  // 57: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	59,  // 58: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	116, // 59: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	10,  // 60: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	66,  // 61: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	117, // 62: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	69,  // 63: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	117, // 64: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	103, // 65: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	91,  // 66: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	102, // 67: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	11,  // 68: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	72,  // 69: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	73,  // 70: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	72,  // 71: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	118, // 72: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	119, // 73: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	120, // 74: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	98,  // 75: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	100, // 76: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	111, // 77: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	113, // 78: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
-	76,  // 79: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	111, // 80: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	113, // 81: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	111, // 82: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	111, // 83: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	111, // 84: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	42,  // 85: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	82,  // 86: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	84,  // 87: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	100, // 88: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	80,  // 89: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	92,  // 90: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	121, // 91: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	122, // 92: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	123, // 93: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	124, // 94: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	125, // 95: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 96: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	6,   // 97: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	9,   // 98: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	14,  // 99: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	16,  // 100: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	18,  // 101: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	126, // 102: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	62,  // 103: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	20,  // 104: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	74,  // 105: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	60,  // 106: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	127, // 107: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	64,  // 108: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	67,  // 109: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	70,  // 110: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	128, // 111: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	129, // 112: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	75,  // 113: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	78,  // 114: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	81,  // 115: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	89,  // 116: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	23,  // 117: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	26,  // 118: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	29,  // 119: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	31,  // 120: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	35,  // 121: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	33,  // 122: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
-	37,  // 123: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	39,  // 124: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	130, // 125: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	131, // 126: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	132, // 127: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	46,  // 128: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	47,  // 129: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	43,  // 130: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	49,  // 131: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	133, // 132: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	51,  // 133: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	134, // 134: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	135, // 135: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	136, // 136: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	137, // 137: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	138, // 138: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	139, // 139: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	140, // 140: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	141, // 141: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	142, // 142: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	143, // 143: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	144, // 144: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	56,  // 145: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	145, // 146: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	146, // 147: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	147, // 148: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	148, // 149: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	149, // 150: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	4,   // 151: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	150, // 152: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	151, // 153: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	152, // 154: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	85,  // 155: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	88,  // 156: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	86,  // 157: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	153, // 158: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	129, // 159: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	154, // 160: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	5,   // 161: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	7,   // 162: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	10,  // 163: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	15,  // 164: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	17,  // 165: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	19,  // 166: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	155, // 167: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	63,  // 168: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	21,  // 169: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	10,  // 170: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	61,  // 171: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	156, // 172: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	65,  // 173: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	68,  // 174: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	71,  // 175: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	157, // 176: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	158, // 177: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	77,  // 178: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	79,  // 179: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	83,  // 180: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	90,  // 181: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	24,  // 182: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	27,  // 183: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	30,  // 184: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	32,  // 185: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	36,  // 186: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	34,  // 187: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	38,  // 188: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	40,  // 189: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	159, // 190: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	160, // 191: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	161, // 192: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	110, // 193: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	48,  // 194: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	44,  // 195: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	50,  // 196: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	162, // 197: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	52,  // 198: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	163, // 199: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	164, // 200: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	165, // 201: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	166, // 202: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	167, // 203: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	168, // 204: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	169, // 205: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	170, // 206: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	171, // 207: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	172, // 208: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	173, // 209: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	57,  // 210: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	174, // 211: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	175, // 212: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	176, // 213: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	177, // 214: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	178, // 215: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	5,   // 216: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	179, // 217: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	180, // 218: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	181, // 219: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	84,  // 220: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	84,  // 221: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	87,  // 222: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	182, // 223: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	158, // 224: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	183, // 225: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	161, // [161:226] is the sub-list for method output_type
-	96,  // [96:161] is the sub-list for method input_type
-	96,  // [96:96] is the sub-list for extension type_name
-	96,  // [96:96] is the sub-list for extension extendee
-	0,   // [0:96] is the sub-list for field type_name
+	105, // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	106, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	105, // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	15,  // 20: llmos.v1.ListJobsRequest.slurm:type_name -> llmos.v1.SlurmJobFilter
+	10,  // 21: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
+	18,  // 22: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
+	105, // 23: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	102, // 24: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	54,  // 25: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
+	11,  // 26: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
+	23,  // 27: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
+	22,  // 28: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
+	95,  // 29: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	26,  // 30: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	22,  // 31: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	22,  // 32: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	29,  // 33: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	107, // 34: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	108, // 35: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	42,  // 36: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	107, // 37: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	109, // 38: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	110, // 39: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	110, // 40: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	110, // 41: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	111, // 42: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	46,  // 43: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	1,   // 44: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	112, // 45: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	113, // 46: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	114, // 47: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	115, // 48: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	56,  // 49: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	102, // 50: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	116, // 51: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	54,  // 52: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	55,  // 53: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	55,  // 54: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	2,   // 55: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	117, // 56: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	59,  // 57: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	60,  // 58: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	60,  // 59: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	118, // 60: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	10,  // 61: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	67,  // 62: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	119, // 63: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	70,  // 64: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	119, // 65: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	105, // 66: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	93,  // 67: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	104, // 68: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	11,  // 69: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	73,  // 70: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	74,  // 71: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	73,  // 72: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	77,  // 73: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
+	120, // 74: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	121, // 75: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	122, // 76: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	100, // 77: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	102, // 78: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	113, // 79: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	115, // 80: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	78,  // 81: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	113, // 82: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	115, // 83: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	113, // 84: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	113, // 85: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	113, // 86: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	43,  // 87: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	84,  // 88: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	86,  // 89: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	102, // 90: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	82,  // 91: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	94,  // 92: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	123, // 93: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	124, // 94: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	125, // 95: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	126, // 96: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	127, // 97: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 98: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	6,   // 99: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	9,   // 100: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	14,  // 101: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	17,  // 102: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	19,  // 103: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	128, // 104: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	63,  // 105: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	21,  // 106: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	75,  // 107: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	61,  // 108: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	129, // 109: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	65,  // 110: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	68,  // 111: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	71,  // 112: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	130, // 113: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	131, // 114: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	76,  // 115: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	80,  // 116: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	83,  // 117: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	91,  // 118: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	24,  // 119: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	27,  // 120: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	30,  // 121: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	32,  // 122: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	36,  // 123: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	34,  // 124: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
+	38,  // 125: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	40,  // 126: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	132, // 127: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	133, // 128: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	134, // 129: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	47,  // 130: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	48,  // 131: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	44,  // 132: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	50,  // 133: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	135, // 134: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	52,  // 135: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	136, // 136: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	137, // 137: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	138, // 138: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	139, // 139: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	140, // 140: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	141, // 141: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	142, // 142: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	143, // 143: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	144, // 144: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	145, // 145: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	146, // 146: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	57,  // 147: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	147, // 148: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	148, // 149: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	149, // 150: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	150, // 151: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	151, // 152: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	4,   // 153: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	152, // 154: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	153, // 155: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	154, // 156: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	87,  // 157: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	90,  // 158: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	88,  // 159: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	155, // 160: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	131, // 161: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	156, // 162: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	5,   // 163: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	7,   // 164: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	10,  // 165: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	16,  // 166: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	18,  // 167: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	20,  // 168: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	157, // 169: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	64,  // 170: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	22,  // 171: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	10,  // 172: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	62,  // 173: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	158, // 174: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	66,  // 175: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	69,  // 176: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	72,  // 177: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	159, // 178: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	160, // 179: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	79,  // 180: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	81,  // 181: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	85,  // 182: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	92,  // 183: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	25,  // 184: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	28,  // 185: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	31,  // 186: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	33,  // 187: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	37,  // 188: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	35,  // 189: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	39,  // 190: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	41,  // 191: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	161, // 192: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	162, // 193: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	163, // 194: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	112, // 195: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	49,  // 196: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	45,  // 197: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	51,  // 198: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	164, // 199: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	53,  // 200: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	165, // 201: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	166, // 202: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	167, // 203: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	168, // 204: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	169, // 205: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	170, // 206: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	171, // 207: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	172, // 208: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	173, // 209: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	174, // 210: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	175, // 211: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	58,  // 212: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	176, // 213: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	177, // 214: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	178, // 215: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	179, // 216: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	180, // 217: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	5,   // 218: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	181, // 219: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	182, // 220: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	183, // 221: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	86,  // 222: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	86,  // 223: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	89,  // 224: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	184, // 225: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	160, // 226: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	185, // 227: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	163, // [163:228] is the sub-list for method output_type
+	98,  // [98:163] is the sub-list for method input_type
+	98,  // [98:98] is the sub-list for extension type_name
+	98,  // [98:98] is the sub-list for extension extendee
+	0,   // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -8178,14 +8455,14 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_workdir_proto_init()
-	file_llmos_v1_api_proto_msgTypes[61].OneofWrappers = []any{}
+	file_llmos_v1_api_proto_msgTypes[62].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   90,
+			NumMessages:   92,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
