@@ -19,7 +19,7 @@ func addVersion9Objects(t *testing.T, c *fixture.Cluster) {
 	}
 	// The job stays pending, so the upgraded cluster must deliver the secret.
 	c.MustRun("run", "--name", "personal", "--cpu", "10m", "--after", "saves:any", "--secret", "TOKEN=own-token",
-		"--", "sh", "-c", `test "$TOKEN" = `+personalSecret)
+		"--", "sh", "-c", "grep -qx "+personalSecret+" $LLMOS_SECRETS/TOKEN")
 }
 
 // checkVersion9ObjectsAreIntact checks the objects of addVersion9Objects. The job saves must have
