@@ -15,11 +15,12 @@ type reportQueue struct {
 	proposalSlot
 	queue            []*queuedReport
 	inflight         []*queuedReport
-	inflightCommands int // number of commands in the in-flight proposal
+	inflightCommands int           // number of commands in the in-flight proposal
+	dueAt            time.Duration // earliest time by which a queued report must be proposed
 }
 
 // queuedReport is one agent message to commit, or the controller's own report of a node's missing
-// tasks.
+// tasks or rejected save.
 type queuedReport struct {
 	node        string
 	session     uint64
@@ -38,18 +39,59 @@ const (
 	reportInventory
 	reportTaskUpdates
 	reportMissing
+	reportRejectedSave
 )
 
 // Limits on a report proposal and on queued reports. Reports beyond the queue limits are not
 // acknowledged, so the agent sends them again in its next session.
 const (
-	maxReportsPerProposal = 4096 // task and checkpoint reports
+	maxReportsPerProposal = 512  // task and checkpoint reports; bounds the time to apply one log entry
 	maxEntriesPerProposal = 512  // agent messages
 	maxUnackedPerSession  = 4096 // unacknowledged report batches
 	maxQueuedReports      = 1 << 20
 )
 
-func (r *reportQueue) add(e *queuedReport) { r.queue = append(r.queue, e) }
+// The state machine hashes a list of all ranks for each log entry that has a shard of a gang. The shards of a
+// large gang therefore wait for each other, for a time that grows with the gang: 102 ms at 4,096 ranks.
+const (
+	minCoalescedRanks = 256
+	coalescingPerRank = 25 * time.Microsecond
+)
+
+// add queues a report that must not wait.
+func (l *reportQueue) add(e *queuedReport) { l.addDueAt(e, 0) }
+
+func (l *reportQueue) addDueAt(e *queuedReport, at time.Duration) {
+	if len(l.queue) == 0 || at < l.dueAt {
+		l.dueAt = at
+	}
+	l.queue = append(l.queue, e)
+}
+
+// isDue reports whether the queued reports must be proposed now.
+func (l *reportQueue) isDue(now time.Duration) bool {
+	return len(l.queue) > 0 && (now >= l.dueAt || len(l.queue) >= maxEntriesPerProposal)
+}
+
+// enqueueAgentReport queues an agent's message. The message waits for others only if it reports nothing but
+// the checkpoints of large gangs.
+func (c *Controller) enqueueAgentReport(e *queuedReport) {
+	var smallest int32
+	for i, r := range e.checkpoints {
+		ranks := c.st.Attempt(r.Checkpoint.GetJobId(), r.Checkpoint.GetEpoch()).GetWorldSize()
+		if r.Checkpoint.GetArtifact() != "" {
+			ranks = 0
+		}
+		if i == 0 || ranks < smallest {
+			smallest = ranks
+		}
+	}
+	if len(e.reports) > 0 || smallest < minCoalescedRanks {
+		c.reports.add(e)
+		return
+	}
+	c.reports.addDueAt(e, c.now+time.Duration(smallest)*coalescingPerRank)
+}
 
 func (c *Controller) handleReports(ev ReportsReceived) {
 	s := c.currentSession(ev.NodeID, ev.Session)
@@ -74,7 +116,7 @@ func (c *Controller) handleReports(ev ReportsReceived) {
 		return
 	}
 	s.queuedSeq = ev.Seq
-	c.reports.add(e)
+	c.enqueueAgentReport(e)
 }
 
 func (c *Controller) ackReports(s *session) {
@@ -84,7 +126,7 @@ func (c *Controller) ackReports(s *session) {
 
 // run batches the queued reports into one proposal.
 func (l *reportQueue) run(c *Controller) {
-	if len(l.queue) == 0 || !l.canPropose(c, false) {
+	if !l.isDue(c.now) || !l.canPropose(c, false) {
 		return
 	}
 	n, reports := 0, 0
@@ -102,7 +144,12 @@ func (l *reportQueue) run(c *Controller) {
 	c.propose(l, commands)
 }
 
-func (l *reportQueue) nextWakeup(*Controller) time.Duration { return 0 }
+func (l *reportQueue) nextWakeup(c *Controller) time.Duration {
+	if len(l.queue) == 0 {
+		return 0
+	}
+	return earliestAfter(c.now, l.dueAt)
+}
 
 // size returns the number of task and checkpoint reports in q.
 func (q *queuedReport) size() int { return len(q.reports) + len(q.checkpoints) + len(q.unproven) }
@@ -131,14 +178,23 @@ func (l *reportQueue) proposalDone(c *Controller, ev ProposalDone, applied bool)
 	l.inflight = nil
 	if !applied || len(ev.Results) != l.inflightCommands {
 		l.queue = append(inflight, l.queue...)
+		l.dueAt = 0
 		return
 	}
 	results := ev.Results
 	var acked []*session // sessions to acknowledge, in report arrival order
+	rejectedJobs := map[string]bool{}
 	for _, e := range inflight {
 		n := len(e.toCommands())
 		own := results[:n]
 		results = results[n:]
+		for i, r := range e.checkpoints {
+			fault := own[n-len(e.checkpoints)+i].GetFault()
+			if fault != nil && isOwnSave(c.st, e.node, r) && !rejectedJobs[r.Checkpoint.JobId] {
+				rejectedJobs[r.Checkpoint.JobId] = true // a job keeps only its latest rejection
+				l.add(rejectedSaveReport(e.node, r.Checkpoint, fault))
+			}
+		}
 		s := c.sessions[e.node]
 		if s == nil {
 			continue
@@ -180,6 +236,27 @@ func (l *reportQueue) proposalDone(c *Controller, ev ProposalDone, applied bool)
 	for _, s := range acked {
 		c.ackReports(s)
 	}
+}
+
+// isOwnSave reports whether r announces a checkpoint that a task of the node has saved. The checkpoint of an
+// earlier attempt counts only if it is ahead of the job, because a node also reports pruned checkpoints.
+func isOwnSave(st *state.State, node string, r *pb.CheckpointReport) bool {
+	k := r.Checkpoint
+	if r.Lost || k.GetArtifact() != "" || len(k.GetManifestSha256()) == 0 {
+		return false
+	}
+	if st.Task(state.TaskID(k.JobId, k.Epoch, k.Rank)).GetNodeId() != node {
+		return false
+	}
+	job := st.Job(k.JobId)
+	return k.Epoch == job.GetEpoch() || k.Step > job.GetSavedStep()
+}
+
+// rejectedSaveReport returns the report that records the rejection of a save as a job event. The rejected
+// command cannot add the event, because it changes nothing.
+func rejectedSaveReport(node string, k *pb.Checkpoint, fault *pb.Fault) *queuedReport {
+	rejected := &pb.Checkpoint{JobId: k.JobId, Epoch: k.Epoch, Rank: k.Rank, Step: k.Step, Name: k.Name, Fault: fault.Message}
+	return &queuedReport{node: node, kind: reportRejectedSave, checkpoints: []*pb.CheckpointReport{{Checkpoint: rejected}}}
 }
 
 // recordTaskEnd marks a task as ended in the session if the committed report t has a terminal
