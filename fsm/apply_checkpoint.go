@@ -14,7 +14,6 @@ import (
 // Limits on the checkpoint records of a job.
 const (
 	maxCheckpointsKept     = limits.Checkpoints
-	maxCheckpointsPerJob   = 65_536 // one record per step and rank
 	maxCheckpointNameBytes = 255
 	maxCheckpointFiles     = 1 << 20
 	manifestDigestBytes    = sha256.Size
@@ -53,6 +52,12 @@ func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 		}
 	}
 	task, f := a.findReportingTask(job, c.NodeId, input)
+	if refused && a.txn.Supports(stateversion.LateRejections) {
+		// An event changes no checkpoint, so the epoch needs no fence.
+		if own := a.txn.Task(state.TaskID(job.Id, input.Epoch, input.Rank)); own.GetNodeId() == c.NodeId {
+			task, f = own, nil
+		}
+	}
 	if f != nil {
 		return f
 	}
@@ -123,13 +128,8 @@ func checkCheckpoint(c *pb.Checkpoint) *pb.Fault {
 // storeCheckpoint stores a new checkpoint, replacing any older record for the same step, revision
 // and rank.
 func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoint, inMemory bool) *pb.Fault {
-	if a.txn.CheckpointCount(job.Id) >= maxCheckpointsPerJob {
-		if f := a.pruneJobCheckpoints(job, nil); f != nil {
-			return f
-		}
-		if a.txn.CheckpointCount(job.Id) >= maxCheckpointsPerJob {
-			return limitError("lower checkpoint.keep to store fewer checkpoints", "job %s has reached the limit of %d checkpoint shards", job.Id, maxCheckpointsPerJob)
-		}
+	if f := a.freeCheckpointRecord(job); f != nil {
+		return f
 	}
 	next := a.newCheckpointRecord(job, nodeID, input, inMemory)
 	if next.Tree != nil {

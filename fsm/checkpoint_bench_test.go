@@ -1,23 +1,28 @@
+//go:build linux
+
 package fsm
 
 import (
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	pb "llmos/proto/llmos/v1"
 )
 
-// gangBenchmark measures the phases of a gang's life, and reports the time that each takes per rank.
+// gangBenchmark measures the phases of a gang's life, and reports the CPU time that each takes per rank.
 type gangBenchmark struct {
 	*testGang
 	layout   string
 	perEntry int // commands in one log entry
 	random   *rand.Rand
 	elapsed  map[string]time.Duration // by phase
-	longest  time.Duration            // of one Apply
+	longest  map[string]time.Duration // of one Apply, by phase
 }
 
 // BenchmarkShardedSave measures the saves, copies, losses and restart of a gang with 8 ranks per node. In the
@@ -25,18 +30,20 @@ type gangBenchmark struct {
 // "entries", every rank stores a single entry.
 func BenchmarkShardedSave(b *testing.B) {
 	for _, layout := range []string{"trees", "shared", "entries"} {
-		for _, perEntry := range []int{1, 64, 512} {
+		for _, perEntry := range []int{8, 64, 512} {
 			for _, ranks := range []int32{200, 2000, 4096} {
 				b.Run(fmt.Sprintf("%s/entry=%d/ranks=%d", layout, perEntry, ranks), func(b *testing.B) {
-					m := &gangBenchmark{layout: layout, perEntry: perEntry, random: rand.New(rand.NewPCG(1, 1)), elapsed: map[string]time.Duration{}}
+					m := &gangBenchmark{layout: layout, perEntry: perEntry, random: rand.New(rand.NewPCG(1, 1))}
+					m.elapsed = map[string]time.Duration{}
+					m.longest = map[string]time.Duration{}
 					for b.Loop() {
 						m.testGang = newTestGang(b, StateVersion, ranks, 8, &pb.JobSpec{Checkpoint: &pb.CheckpointSpec{Path: "ckpt", Keep: 2}})
 						m.run()
 					}
 					for phase, elapsed := range m.elapsed { // unordered: the testing package sorts the metrics
 						b.ReportMetric(elapsed.Seconds()*1e6/float64(b.N)/float64(ranks), phase+"-µs/rank")
+						b.ReportMetric(m.longest[phase].Seconds()*1e3, phase+"-max-ms")
 					}
-					b.ReportMetric(m.longest.Seconds()*1e3, "longest-ms")
 				})
 			}
 		}
@@ -56,9 +63,9 @@ func (m *gangBenchmark) run() {
 	}
 	m.measure("copy", copies)
 	m.measure("prune", []*pb.Command{m.prune()})
-	m.measure("restart", m.taskReports(pb.TaskState_TASK_STATE_FAILED))
-	m.measure("restart", []*pb.Command{m.placement()})
-	m.measure("restart", m.taskReports(pb.TaskState_TASK_STATE_RUNNING))
+	m.measure("fail", m.taskReports(pb.TaskState_TASK_STATE_FAILED))
+	m.measure("place", []*pb.Command{m.placement()})
+	m.measure("start", m.taskReports(pb.TaskState_TASK_STATE_RUNNING))
 	m.measure("resumed", m.save(4, 1, false))
 	m.measure("lose", losses)
 	if got := m.job().SavedStep; got != 4 {
@@ -92,13 +99,23 @@ func (m *gangBenchmark) save(step int64, revision uint32, isLeaderFirst bool) (c
 }
 
 func (m *gangBenchmark) measure(phase string, commands []*pb.Command) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
 	for entry := range slices.Chunk(commands, m.perEntry) {
-		start := time.Now()
+		start := m.threadCPUTime()
 		m.mustApply(entry...)
-		elapsed := time.Since(start)
+		elapsed := m.threadCPUTime() - start
 		m.elapsed[phase] += elapsed
-		m.longest = max(m.longest, elapsed)
+		m.longest[phase] = max(m.longest[phase], elapsed)
 	}
+}
+
+func (m *gangBenchmark) threadCPUTime() time.Duration {
+	var now unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &now); err != nil {
+		m.tb.Fatal(err)
+	}
+	return time.Duration(now.Nano())
 }
 
 // BenchmarkSavedSteps reads three saves of 2,000 ranks.

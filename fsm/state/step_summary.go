@@ -133,12 +133,16 @@ func (t *Txn) summarizePart(old, c, before, after *pb.Checkpoint) {
 		t.stepSummaries.Remove(summaryKey(old))
 	}
 	if before != after && !isSameReport(before, after) {
-		for _, s := range t.stepSummaries.ValuesWithPrefix(summaryPrefix(id.JobId, id.Epoch, summaryOfTree), -1) {
+		var changed []stepSummary
+		for _, s := range t.stepSummaries.Root().WithPrefix(summaryPrefix(id.JobId, id.Epoch, summaryOfTree)) {
 			if m := FindTreeMember(s.main.Tree.Members, id.Rank); m != nil && m.Revision == id.Revision {
 				s.add(after, m.Required)
 				s.remove(before, m.Required)
-				t.putTreeSummary(s)
+				changed = append(changed, s)
 			}
+		}
+		for _, s := range changed {
+			t.putTreeSummary(s)
 		}
 	}
 	if isLeadingPart(c) {

@@ -151,4 +151,7 @@ const (
 )
 
 // State version 10, which is not released yet.
-const ()
+const (
+	DropOldestSave = 10 // at the limit of checkpoint shards, the oldest step is deleted and the new save is stored
+	LateRejections = 10 // the rejected checkpoint of an earlier attempt is recorded as an event
+)

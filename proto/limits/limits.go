@@ -38,6 +38,10 @@ const (
 	ConditionDepth  = 16          // fsm
 )
 
+// CheckpointShards is the number of checkpoint records of one job, which has one record per step and
+// rank (fsm).
+const CheckpointShards = 65_536
+
 // Limits per role of a job.
 const (
 	Ports        = 64   // fsm

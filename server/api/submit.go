@@ -247,7 +247,9 @@ func buildSubmitCommands(ctx context.Context, st *state.State, now int64, req *p
 
 // newSubmitResponse builds the response for a committed job.
 func newSubmitResponse(st *state.State, spec *pb.JobSpec, res *pb.Result) *pb.SubmitJobResponse {
-	return &pb.SubmitJobResponse{JobId: res.JobId, JobNumber: res.JobNumber, Index: res.Index, RepeatedRequest: res.RepeatedRequest, Revision: res.Revision, Warnings: unenforcedLimitWarnings(st, spec)}
+	resp := &pb.SubmitJobResponse{JobId: res.JobId, JobNumber: res.JobNumber, Index: res.Index, RepeatedRequest: res.RepeatedRequest, Revision: res.Revision}
+	resp.Warnings = append(unenforcedLimitWarnings(st, spec), shardLimitWarnings(spec)...)
+	return resp
 }
 
 // nameConflictWarnings returns a warning for each name of a service that another queue used first.
