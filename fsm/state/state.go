@@ -160,6 +160,14 @@ func (s *State) SamePolicy(other *State) bool {
 	return s.queues == other.queues && s.reservations == other.reservations && s.config == other.config
 }
 
+// SameWork reports whether two states share the same jobs, attempts, tasks, nodes, cluster record and policy.
+// It compares pointers. An entry that changes only stored content, keys or users keeps all of these.
+func (s *State) SameWork(other *State) bool {
+	sameJobs := s.jobs == other.jobs && s.attempts == other.attempts && s.tasks == other.tasks
+	sameNodes := s.nodes == other.nodes && s.accounts == other.accounts
+	return sameJobs && sameNodes && s.cluster == other.cluster && s.SamePolicy(other)
+}
+
 var clusterKey = []byte("cluster")
 
 // jobsFromIndex iterates over the jobs whose IDs are stored in index under keys that start with

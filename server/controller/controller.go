@@ -294,8 +294,10 @@ func (c *Controller) applyStateChanges(found stateChanges) {
 		c.liveness.disconnectCheckAt = c.now
 	}
 	c.markServicesDirty(found)
+	arrived := slices.ContainsFunc(found.newJobs, c.arrivalNeedsPass)
+	c.planning.idlePasses.isUserWaiting = c.planning.idlePasses.isUserWaiting || arrived
 	switch {
-	case found.needsPass || (found.jobsChanged && len(c.view.pendingWithAffinity) > 0) || slices.ContainsFunc(found.newJobs, c.arrivalNeedsPass):
+	case found.needsPass || (found.jobsChanged && len(c.view.pendingWithAffinity) > 0) || arrived:
 		c.planning.passNeeded = true
 	case found.jobsChanged: // a newly started job may need an earlier timed pass
 		c.planning.nextPassAt = earlierNonZero(c.planning.nextPassAt, c.nextTimedPass(len(c.view.pending)+c.view.backlog.size() > 0))

@@ -81,7 +81,10 @@ func toSchedulerNodeStatus(s pb.NodeState) scheduler.NodeStatus {
 
 func toSchedulerJob(st *state.State, j *pb.Job) scheduler.Job {
 	v := schedulerinput.JobFromSpec(j.Spec)
-	v.Inputs, v.Checkpoint = toSchedulerInputs(st, j.Spec), newestCheckpointLocation(st, j)
+	v.Inputs = toSchedulerInputs(st, j.Spec)
+	if j.State == pb.JobState_JOB_STATE_PENDING { // the location is as large as the gang, and only a placement reads it
+		v.Checkpoint = newestCheckpointLocation(st, j)
+	}
 	v.ID, v.Submit, v.Ordinal, v.Attempt, v.User = j.Id, j.SubmitIndex, j.SubmitOrdinal, compat.ClusterGeneration(st.Cluster()).NextNumberAfter(j.Epoch), j.User
 	v.Group, v.Claim, v.MovedToFrontAt = j.Parent, toSchedulerClaim(j.Claim), j.FirstIndex
 	if parent := st.Job(j.Parent); parent != nil {
@@ -204,6 +207,7 @@ func toSchedulerRunning(st *state.State, j *pb.Job, a *pb.Attempt) scheduler.Run
 	v.Counts = state.AttemptRoleCounts(spec, a)
 	if isElasticSpec(spec) || v.Unbounded {
 		job := toSchedulerJob(st, j)
+		job.Checkpoint = newestCheckpointLocation(st, j)
 		job.Avoid = avoidedNodeIDs(j, st.TimeMS())
 		v.Job = &job
 	}

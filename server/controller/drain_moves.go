@@ -109,7 +109,7 @@ func (t *timerScan) awaitsOtherMaintenance(service *pb.Job, n *pb.Node) bool {
 	if name == "" || !t.hasLastReplicas(n.Id, service.Id) {
 		return false
 	}
-	return slices.ContainsFunc(t.c.view.sortedNodes, func(other *nodeEntry) bool {
+	return slices.ContainsFunc(t.c.view.drainedNodes, func(other *nodeEntry) bool {
 		if other.id == n.Id || other.node.Drain.GetMaintenance() != name {
 			return false
 		}

@@ -70,6 +70,7 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 	}
 	if c.syncView(); c.planning.blockedKinds.skipped[jobID] {
 		c.planning.passNeeded = true
+		c.planning.idlePasses.isUserWaiting = true
 		c.planning.run(c)
 	}
 	if c.planning.lastPlan != nil {

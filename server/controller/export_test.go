@@ -19,7 +19,7 @@ func (c *Controller) CheckViewMatchesState() error {
 		name      string
 		got, want []*jobEntry
 	}{{"unfinished", c.view.unfinished, fresh.unfinished}, {"pending", c.view.pending, fresh.pending},
-		{"running", c.view.running, fresh.running}, {"timed", c.view.withTimers, fresh.withTimers}} {
+		{"running", c.view.running, fresh.running}, {"elastic", c.view.elastic, fresh.elastic}, {"timed", c.view.withTimers, fresh.withTimers}} {
 		if got, want := flattenJobEntries(list.got), flattenJobEntries(list.want); !reflect.DeepEqual(got, want) {
 			return fmt.Errorf("the view's %s jobs = %v, want %v", list.name, got, want)
 		}

@@ -82,7 +82,8 @@ func (l *logReplicationLoop) proposalDone(*Controller, ProposalDone, bool) {}
 // keepers.
 func (c *Controller) needsLogKeepers(j *pb.Job, eligible map[string]bool, wanted int) bool {
 	for t := range c.st.JobTasks(j.Id, j.Epoch) {
-		if state.IsTaskTerminal(t.State) || c.st.Node(t.NodeId).GetState() != pb.NodeState_NODE_STATE_READY || c.st.Node(t.NodeId).LogStore {
+		host := c.view.nodeByID[t.NodeId]
+		if state.IsTaskTerminal(t.State) || host == nil || host.node.State != pb.NodeState_NODE_STATE_READY || host.node.LogStore {
 			continue
 		}
 		n := 0

@@ -3,6 +3,7 @@ package controller
 import (
 	"maps"
 	"slices"
+	"time"
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
@@ -49,4 +50,37 @@ func jobChangeNeedsPass(prev, curr *pb.Job, ended, attempt *pb.Attempt) bool {
 	over := func(a *pb.Attempt) bool { return a == nil || a.State == pb.AttemptState_ATTEMPT_STATE_ENDED }
 	// A new spec may lower the priority or the time limit.
 	return over(attempt) && !over(ended) || prev != nil && prev.Spec != curr.Spec
+}
+
+// Each pass reads the whole cluster. While a gang stops or the nodes reconnect, every node triggers a pass,
+// and nearly all of those change nothing. Such passes therefore draw on a budget.
+const (
+	// idlePassCostPerItem is the charge for each node and each job in a pass that changed nothing. It is
+	// about ten times the CPU time, so those passes use a tenth of a core.
+	idlePassCostPerItem = 10 * time.Microsecond
+	// idlePassBurst is the charge that may accumulate before a pass has to wait.
+	idlePassBurst = 100 * time.Millisecond
+)
+
+// idlePassLimiter limits the rate of the passes that change nothing. The zero value allows a pass.
+type idlePassLimiter struct {
+	paidAt time.Duration // time at which the charges of all earlier passes are paid
+	// A new job or a query needs the next pass, which therefore does not wait.
+	isUserWaiting bool
+}
+
+func (l *idlePassLimiter) record(s *scheduler.Snapshot, plan *scheduler.Plan, now time.Duration) {
+	cost := time.Duration(len(s.Nodes)+len(s.Running)+len(s.Pending)) * idlePassCostPerItem
+	if !plan.HasChanges() && !plan.Truncated && !l.isUserWaiting {
+		l.paidAt = max(l.paidAt, now) + cost
+	}
+	l.isUserWaiting = false
+}
+
+// notBefore returns the earliest time of the next pass.
+func (l *idlePassLimiter) notBefore() time.Duration {
+	if l.isUserWaiting {
+		return 0
+	}
+	return l.paidAt - idlePassBurst
 }

@@ -33,7 +33,8 @@ type schedulingLoop struct {
 	passRan            bool                        // a pass ran since the last TakePassStats call
 	// notBefore is the earliest time of the next pass. It leaves half of the loop's time for other
 	// work.
-	notBefore time.Duration
+	notBefore  time.Duration
+	idlePasses idlePassLimiter
 }
 
 // targetPassDuration is the target upper bound on the duration of a scheduling pass. Submissions
@@ -77,7 +78,7 @@ func (l *schedulingLoop) run(c *Controller) {
 	if l.nextPassAt > 0 && l.nextPassAt <= c.now {
 		l.passNeeded = true
 	}
-	if !l.passNeeded || c.now < l.notBefore || !l.canPropose(c, true) || c.st.Cluster().GetPaused() {
+	if !l.passNeeded || c.now < l.earliestPass() || !l.canPropose(c, true) || c.st.Cluster().GetPaused() {
 		return
 	}
 	l.passNeeded, l.blockedKinds = false, blockedKindCache{}
@@ -101,6 +102,7 @@ func (l *schedulingLoop) run(c *Controller) {
 	}
 	plan := l.cache.Schedule(s, c.schedulerPolicy())
 	l.passRan = true
+	l.idlePasses.record(&s, plan, c.now)
 	c.setLastPlan(plan)
 	l.blockedKinds = blockedKindsAfterPass(plan, pending, c.hasRunningElasticJob())
 	l.gangsPlaced += len(plan.Placements)
@@ -110,10 +112,14 @@ func (l *schedulingLoop) run(c *Controller) {
 	}
 }
 
+func (l *schedulingLoop) earliestPass() time.Duration {
+	return max(l.notBefore, l.idlePasses.notBefore())
+}
+
 func (l *schedulingLoop) nextWakeup(c *Controller) time.Duration {
 	at := earliestAfter(c.now, l.nextBackoffExpiry(), l.nextPassAt)
 	if l.passNeeded {
-		at = earliestAfter(c.now, at, l.notBefore)
+		at = earliestAfter(c.now, at, l.earliestPass())
 	}
 	return at
 }
@@ -157,9 +163,7 @@ func (c *Controller) needsPassWithoutPending() bool {
 	return c.hasRunningElasticJob()
 }
 
-func (c *Controller) hasRunningElasticJob() bool {
-	return slices.ContainsFunc(c.view.running, func(e *jobEntry) bool { return isElasticSpec(e.job.GetSpec()) })
-}
+func (c *Controller) hasRunningElasticJob() bool { return len(c.view.elastic) > 0 }
 
 // nextTimedPass returns the time of the next timer-driven pass, or 0 if none is needed. Passes
 // repeat while jobs are pending, because wait times, run times and predictions change. Passes also

@@ -48,6 +48,9 @@ func (c *Controller) handleProgress(ev ProgressReceived) {
 			c.recordStepTime(e)
 		}
 		c.recordUsageSample(e, task, p.Sample)
+		if e.hasAlert() {
+			c.view.alerted = updateSorted(c.view.alerted, e, compareEntrySubmitOrder, true)
+		}
 	}
 }
 

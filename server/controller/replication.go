@@ -24,9 +24,9 @@ type replicationLoop struct {
 }
 
 const (
-	replicationInterval  = 100 * time.Millisecond // time between two rounds
-	maxPrunesPerProposal = 64                     // jobs pruned per proposal
-	maxCopiesPerRound    = 16384                  // size of the holdings that one round examines
+	replicationInterval = 100 * time.Millisecond // time between two rounds
+	maxPartsPerPrune    = 4096                   // checkpoint parts of the jobs that one proposal prunes
+	maxCopiesPerRound   = 16384                  // size of the holdings that one round examines
 	// backlogDelay is the time after which a loop continues if it has reached its limit of work. The
 	// controller handles other events in between.
 	backlogDelay = time.Millisecond
@@ -61,7 +61,7 @@ func (l *replicationLoop) run(c *Controller) {
 
 func (l *replicationLoop) proposePrunes(c *Controller) {
 	var commands []*pb.Command
-	for _, prune := range c.planner.Prunes(maxPrunesPerProposal) {
+	for _, prune := range c.planner.Prunes(maxPartsPerPrune) {
 		commands = append(commands, &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: prune}})
 	}
 	l.mayPrune = len(commands) > 0

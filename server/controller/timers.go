@@ -2,8 +2,10 @@ package controller
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -12,8 +14,8 @@ import (
 // be persisted.
 type timerLoop struct {
 	proposalSlot
-	nextDueAt    time.Duration // time at which the next item is due; 0 if there is none
-	scannedIndex uint64        // log index of the state from which nextDueAt was computed
+	nextDueAt time.Duration // time at which the next item is due; 0 if there is none
+	scanned   *state.State  // state from which nextDueAt was computed; nil forces a scan
 	// unreplacedSince records since when a replica on a drained node has had no replacement in sight.
 	unreplacedSince map[string]time.Duration
 }
@@ -21,7 +23,7 @@ type timerLoop struct {
 // proposalDone forces a rescan after a proposal. If a command was rejected, proposalDone delays
 // the next proposal, which would otherwise repeat that command immediately.
 func (l *timerLoop) proposalDone(c *Controller, ev ProposalDone, applied bool) {
-	l.scannedIndex = 0
+	l.scanned = nil
 	if !applied {
 		return
 	}
@@ -43,11 +45,14 @@ const maxTimerCommands = 256
 
 // run proposes the commands that are due now.
 func (l *timerLoop) run(c *Controller) {
-	changed := l.scannedIndex != c.st.Index()
+	changed := l.scanned == nil || !l.scanned.SameWork(c.st) || c.st.HasPendingPropagation()
+	if !changed {
+		l.scanned = c.st // releases the older state
+	}
 	if (!changed && (l.nextDueAt == 0 || c.now < l.nextDueAt)) || !l.canPropose(c, true) {
 		return
 	}
-	l.scannedIndex, l.nextDueAt = c.st.Index(), 0
+	l.scanned, l.nextDueAt = c.st, 0
 	d := timerScan{c: c, nowMS: c.wallClockMS(), evicted: map[string]bool{}, unreplacedSince: map[string]time.Duration{}}
 	d.expireClaims()
 	d.checkTimedJobs()
@@ -137,7 +142,7 @@ func (t *timerScan) collectEvictions() {
 		reason.JobId, reason.Epoch = e.job.Id, e.job.Epoch
 		plan.Evictions = append(plan.Evictions, reason)
 	}
-	for _, e := range t.c.view.sortedNodes {
+	for _, e := range t.c.view.drainedNodes {
 		stopAtMS, reason := e.node.Drain.GetStopAtMs(), "node %s is being drained"
 		if e.node.Departure != nil { // overrides the schedule of an operator's drain
 			stopAtMS, reason = t.nowMS, "the host of node %s is about to shut down"
@@ -151,7 +156,11 @@ func (t *timerScan) collectEvictions() {
 			}
 		}
 	}
-	for _, e := range t.c.view.running {
+	t.c.view.alerted = slices.DeleteFunc(t.c.view.alerted, func(e *jobEntry) bool { return !e.hasAlert() })
+	for _, e := range t.c.view.alerted {
+		if !e.isRunning() {
+			continue
+		}
 		t.commands = append(t.commands, e.hang.TakeEventCommands()...)
 		if reason := e.hang.HangReason(e.job.Epoch); reason != "" {
 			evict(e, &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_HUNG, Reason: reason})

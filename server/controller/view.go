@@ -29,6 +29,9 @@ type schedulerView struct {
 	running             []*jobEntry  // jobs with a live or ending attempt, in submission order
 	unfinished          []*jobEntry  // unfinished jobs in submission order
 	withTimers          []*jobEntry  // jobs for which hasTimers is true
+	elastic             []*jobEntry  // subset of running whose size can change
+	alerted             []*jobEntry  // jobs for which hasAlert was true since the last scan of the timers
+	drainedNodes        []*nodeEntry // subset of sortedNodes that has a drain or a departure
 	syncedState         *state.State // state at the last sync; nil before the first sync
 }
 
@@ -57,6 +60,16 @@ type jobEntry struct {
 	warnedAtMS int64 // time of the latest time limit warning that became due; 0 if none has
 }
 
+// hasAlert reports whether the job's samples call for an event or an eviction.
+func (e *jobEntry) hasAlert() bool {
+	return e.hang.HasFindings(e.job.Epoch) || e.usage != nil && e.usage.evictReason != "" && e.usage.epoch == e.job.Epoch
+}
+
+// isRunning reports whether the job has a live or ending attempt.
+func (e *jobEntry) isRunning() bool {
+	return e.attempt != nil && e.attempt.State != pb.AttemptState_ATTEMPT_STATE_ENDED
+}
+
 // stateChanges summarizes the changes that syncFromState found.
 type stateChanges struct {
 	dirtyNodes         []string     // IDs of nodes whose record, account or assignments may have changed
@@ -65,6 +78,7 @@ type stateChanges struct {
 	finishedJobs       []string     // sorted IDs of newly finished jobs
 	newJobs            []jobArrival // new jobs in submission order
 	services           []string     // IDs of services that changed or whose replicas changed; may repeat
+	hasChangedTotals   bool         // only the totals of a large gang have changed; see hasOnlyNewTotals
 	needsPass          bool         // the changes require a scheduling pass; see pass_triggers.go
 }
 

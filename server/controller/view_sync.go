@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
@@ -32,6 +34,9 @@ func (s *schedulerView) syncFromState(st *state.State) stateChanges {
 		found.needsPass = true
 		s.syncNodes(st, s.allNodeIDs(st), &found)
 		s.syncJobs(st, older, s.trackedJobIDs(), &found)
+	}
+	if found.hasChangedTotals {
+		found.dirtyNodes = slices.AppendSeq(found.dirtyNodes, st.NodesWithChangedTasks(older))
 	}
 	if held {
 		s.syncNodeArtifacts(st)
@@ -88,13 +93,13 @@ func (s *schedulerView) syncNodes(st *state.State, ids []string, found *stateCha
 		case n == nil:
 			s.invalidateAttempts(e.value.Holdings)
 			delete(s.nodeByID, id)
-			s.sortedNodes = slices.DeleteFunc(s.sortedNodes, func(o *nodeEntry) bool { return o == e })
+			s.sortedNodes = updateSorted(s.sortedNodes, e, compareNodeIDs, false)
+			s.drainedNodes = updateSorted(s.drainedNodes, e, compareNodeIDs, false)
 			found.changedNodeRecords = append(found.changedNodeRecords, id)
 		case e == nil:
 			e = &nodeEntry{id: id}
 			s.nodeByID[id] = e
-			at, _ := slices.BinarySearchFunc(s.sortedNodes, id, func(e *nodeEntry, id string) int { return strings.Compare(e.id, id) })
-			s.sortedNodes = slices.Insert(s.sortedNodes, at, e)
+			s.sortedNodes = updateSorted(s.sortedNodes, e, compareNodeIDs, true)
 		case e.node == n && e.account == a:
 			continue
 		}
@@ -106,10 +111,13 @@ func (s *schedulerView) syncNodes(st *state.State, ids []string, found *stateCha
 	s.stale = s.stale || len(found.dirtyNodes) > 0
 }
 
+func compareNodeIDs(a, b *nodeEntry) int { return strings.Compare(a.id, b.id) }
+
 // updateNodeEntry converts a new or changed node to its scheduler value.
 func (s *schedulerView) updateNodeEntry(st *state.State, e *nodeEntry, n *pb.Node, a *pb.NodeAccount, found *stateChanges) {
 	if e.node != n {
 		found.changedNodeRecords = append(found.changedNodeRecords, n.Id)
+		s.drainedNodes = updateSorted(s.drainedNodes, e, compareNodeIDs, n.Drain != nil || n.Departure != nil)
 	}
 	e.node, e.account = n, a
 	prev := e.value
@@ -212,12 +220,40 @@ func (s *schedulerView) updateJobEntry(st *state.State, e *jobEntry, j *pb.Job, 
 	if e.job != j {
 		e.value = toSchedulerJob(st, j)
 	}
+	onlyTotals := e.attempt == attempt && attempt.GetWorldSize() >= minGangForTotals && hasOnlyNewTotals(e.job, j)
 	e.job, e.attempt, e.running = j, attempt, nil
 	found.jobsChanged = true
 	s.updateJobLists(e, true)
+	if onlyTotals {
+		found.hasChangedTotals = true
+		return
+	}
 	for t := range st.JobTasks(j.Id, j.Epoch) {
 		found.dirtyNodes = append(found.dirtyNodes, t.NodeId)
 	}
+}
+
+// minGangForTotals is the gang size from which comparing two job records costs less than checking the
+// assignments of all nodes.
+const minGangForTotals = 4
+
+// hasOnlyNewTotals reports whether two records of a job differ only in fields that no assignment contains.
+// Each task of a gang changes these fields when it saves or ends.
+func hasOnlyNewTotals(prev, curr *pb.Job) bool {
+	withoutTotals := func(j *pb.Job) *pb.Job {
+		j = state.CopyJob(j)
+		j.Spec = nil // compared by pointer
+		j.ModifyIndex = 0
+		j.GpuMilliMs = 0
+		j.Allocated = nil
+		j.Metrics = nil
+		j.SavedMs = 0
+		j.SavedStep = 0
+		j.SavingRanks = nil
+		j.WrittenRanks = 0
+		return j
+	}
+	return prev.Spec == curr.Spec && proto.Equal(withoutTotals(prev), withoutTotals(curr))
 }
 
 // updateJobLists adds a job to or removes it from each of the view's job lists, according to the
@@ -227,7 +263,11 @@ func (s *schedulerView) updateJobLists(e *jobEntry, unfinished bool) {
 	s.unfinished = updateSorted(s.unfinished, e, compareEntrySubmitOrder, unfinished)
 	s.pending = updateSorted(s.pending, e, compareEntrySubmitOrder, unfinished && pending)
 	s.pendingWithAffinity = updateSorted(s.pendingWithAffinity, e, compareEntrySubmitOrder, unfinished && pending && len(e.value.Near) > 0)
-	s.running = updateSorted(s.running, e, compareEntrySubmitOrder, unfinished && !pending && e.attempt != nil && e.attempt.State != pb.AttemptState_ATTEMPT_STATE_ENDED)
+	s.running = updateSorted(s.running, e, compareEntrySubmitOrder, unfinished && e.isRunning())
+	s.elastic = updateSorted(s.elastic, e, compareEntrySubmitOrder, unfinished && e.isRunning() && isElasticSpec(e.job.Spec))
+	if !unfinished {
+		s.alerted = updateSorted(s.alerted, e, compareEntrySubmitOrder, false)
+	}
 	s.withTimers = updateSorted(s.withTimers, e, compareEntrySubmitOrder, unfinished && hasTimers(e.job))
 }
 

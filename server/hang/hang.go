@@ -307,6 +307,13 @@ func (d *Detector) TakeEventCommands() (commands []*pb.Command) {
 	return commands
 }
 
+// HasFindings reports whether the detector has an event to record, or a reason to evict the attempt with
+// the given epoch.
+func (d *Detector) HasFindings(epoch uint64) bool {
+	straggler, _ := d.StragglerToEvict(epoch)
+	return len(d.pendingEvents) > 0 || d.HangReason(epoch) != "" || straggler != ""
+}
+
 // HangReason returns why the attempt with the given epoch is hung, or "" if the attempt is not
 // hung.
 func (d *Detector) HangReason(epoch uint64) string {

@@ -42,7 +42,10 @@ func (p *Planner) SetState(st *state.State) {
 		p.markHolders(key, c.New.GetNodeIds())
 	}
 	for _, c := range changes.Artifacts {
-		if c.New != nil && !haveSameOwner(c.Old, c.New) {
+		if c.New == nil {
+			delete(p.artifacts, c.Old.Name)
+		} else if c.Old == nil || !haveSameOwner(c.Old, c.New) {
+			p.artifacts[c.New.Name] = c.New
 			p.invalidateArtifact(c.New.Name)
 		}
 	}
@@ -85,12 +88,20 @@ func (p *Planner) updateNode(id string) {
 // markHolders marks the nodes that hold or fetch some content as changed.
 func (p *Planner) markHolders(key stored.Key, holders []string) {
 	for _, id := range holders {
-		p.MarkChanged(id)
+		p.markCopy(key, id)
 		p.nodes.markDeparture(id)
 	}
 	for _, id := range p.nodes.fetchers[key] {
-		p.MarkChanged(id)
+		p.markCopy(key, id)
 	}
+}
+
+// markCopy records that one entry of a node's holdings may have changed.
+func (p *Planner) markCopy(key stored.Key, nodeID string) {
+	if n := p.nodes.get(nodeID); n != nil && !key.IsPart() {
+		n.versions = nil
+	}
+	p.MarkChanged(nodeID)
 }
 
 // invalidateNode marks the plans that depend on a node as stale.

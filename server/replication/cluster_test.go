@@ -203,7 +203,7 @@ func (c *testCluster) plan() (changed []string) {
 func (c *testCluster) countFetches() map[string]int {
 	counts := map[string]int{}
 	for id, holdings := range c.sent {
-		for _, one := range holdings.copies {
+		for _, one := range holdings.all() {
 			if !one.held {
 				counts[id]++
 			}
@@ -215,7 +215,7 @@ func (c *testCluster) countFetches() map[string]int {
 // completeFetches records the copies that a node must fetch.
 func (c *testCluster) completeFetches(node string) {
 	c.edit(func(x *state.Txn) {
-		for _, one := range c.planner.Holdings(node).copies {
+		for _, one := range c.planner.Holdings(node).all() {
 			if !one.held {
 				setHolder(x, &one, node, true)
 			}

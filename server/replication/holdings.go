@@ -17,7 +17,8 @@ const maxSources = 16
 // Holdings lists the content that one node keeps or fetches. An agent deletes the content that it has
 // reported and that its holdings omit.
 type Holdings struct {
-	copies    []nodeCopy // sorted by key
+	versions  []nodeCopy // sorted by key
+	parts     []nodeCopy // sorted by key
 	retention []*pb.TreeRetention
 }
 
@@ -70,38 +71,21 @@ func (c *nodeCopy) equal(other *nodeCopy) bool {
 }
 
 // Len returns the number of copies.
-func (h *Holdings) Len() int { return len(h.copies) }
+func (h *Holdings) Len() int { return len(h.versions) + len(h.parts) }
+
+func (h *Holdings) all() []nodeCopy { return slices.Concat(h.versions, h.parts) }
 
 // Holdings returns the current holdings of a node. It takes the node's copies from the state and not
 // from the plans, so a plan that is wrong or late cannot make the node delete a copy.
 func (p *Planner) Holdings(nodeID string) *Holdings {
-	h := &Holdings{}
-	var artifact *pb.Artifact
-	for v := range p.st.NodeArtifacts(nodeID) {
-		if artifact.GetName() != v.Artifact {
-			artifact = p.st.Artifact(v.Artifact)
-		}
-		isSpare := p.versions[stored.VersionKey(v)].isSpareOn(nodeID, v)
-		h.copies = append(h.copies, nodeCopy{version: v, artifact: artifact, held: true, spare: isSpare})
-	}
+	h := &Holdings{versions: p.versionCopies(nodeID)}
 	for part := range p.st.NodeCheckpoints(nodeID) {
-		h.copies = append(h.copies, nodeCopy{part: part, held: true})
+		h.parts = append(h.parts, nodeCopy{part: part, held: true})
 	}
-	held := len(h.copies)
-	for _, ref := range p.nodes.fetches[nodeID] { // unordered: sorted below
-		if c, found := p.findCopy(ref); found && !slices.Contains(c.holders(), nodeID) {
-			h.copies = append(h.copies, c)
-		}
-	}
-	if len(h.copies) > held {
-		slices.SortFunc(h.copies, func(a, b nodeCopy) int { return compareKeys(a.key(), b.key()) })
-	}
-	for i := range h.copies {
-		c := &h.copies[i]
-		c.sources = p.sources(c.holders(), nodeID)
-		if c.part != nil {
-			c.tier = p.jobs[c.part.JobId].tierOf(c.part)
-		}
+	h.parts = p.addFetchesAndSources(h.parts, nodeID, true)
+	for i := range h.parts {
+		c := &h.parts[i]
+		c.tier = p.jobs[c.part.JobId].tierOf(c.part)
 	}
 	for _, id := range p.nodes.jobs[nodeID] {
 		if plan := p.jobs[id]; containsSorted(plan.retentionNodes, nodeID) {
@@ -111,13 +95,65 @@ func (p *Planner) Holdings(nodeID string) *Holdings {
 	return h
 }
 
+// versionCopies returns the artifact versions of a node's holdings. They are many and rarely change, so the
+// node keeps the list until a change marks it.
+func (p *Planner) versionCopies(nodeID string) []nodeCopy {
+	n := p.nodes.get(nodeID)
+	if n.isConnected() && n.versions != nil && p.listsHeldVersions(n.versions, nodeID) {
+		return n.versions
+	}
+	copies := []nodeCopy{}
+	for v := range p.st.NodeArtifacts(nodeID) {
+		isSpare := p.versions[stored.VersionKey(v)].isSpareOn(nodeID, v)
+		copies = append(copies, nodeCopy{version: v, artifact: p.artifacts[v.Artifact], held: true, spare: isSpare})
+	}
+	copies = p.addFetchesAndSources(copies, nodeID, false)
+	if n.isConnected() {
+		n.versions = copies
+	}
+	return copies
+}
+
+// listsHeldVersions reports whether copies has every record of the versions that a node holds. It compares
+// only pointers, and keeps a missed change from causing a deletion.
+func (p *Planner) listsHeldVersions(copies []nodeCopy, nodeID string) bool {
+	for v := range p.st.NodeArtifacts(nodeID) {
+		at := slices.IndexFunc(copies, func(c nodeCopy) bool { return c.held })
+		if at < 0 || copies[at].version != v {
+			return false
+		}
+		copies = copies[at+1:]
+	}
+	return true
+}
+
+// addFetchesAndSources completes a node's sorted list of held parts or held versions.
+func (p *Planner) addFetchesAndSources(copies []nodeCopy, nodeID string, areParts bool) []nodeCopy {
+	held := len(copies)
+	for _, ref := range p.nodes.fetches[nodeID] { // unordered: sorted below
+		if ref.IsPart() != areParts {
+			continue
+		}
+		if c, found := p.findCopy(ref); found && !slices.Contains(c.holders(), nodeID) {
+			copies = append(copies, c)
+		}
+	}
+	if len(copies) > held {
+		slices.SortFunc(copies, func(a, b nodeCopy) int { return compareKeys(a.key(), b.key()) })
+	}
+	for i := range copies {
+		copies[i].sources = p.sources(copies[i].holders(), nodeID)
+	}
+	return copies
+}
+
 // findCopy returns the records of the content. found is false if the state has no such content.
 func (p *Planner) findCopy(ref stored.Ref) (c nodeCopy, found bool) {
 	if ref.IsPart() {
 		c.part = p.st.CheckpointRecord(ref.Wire())
 	} else {
 		c.version = p.st.ArtifactVersion(ref.Artifact, ref.Version)
-		c.artifact = p.st.Artifact(ref.Artifact)
+		c.artifact = p.artifacts[ref.Artifact]
 	}
 	return c, (c.part != nil || c.version != nil) && string(c.digest()) == ref.Digest
 }
@@ -167,9 +203,18 @@ func (p *Planner) FindFetch(nodeID, digest string) (found stored.Ref, ok bool) {
 // diffHoldings returns the copies of next that old lacks or has in another form, and the keys that only
 // old has.
 func diffHoldings(old, next *Holdings) (changed []*nodeCopy, removed []stored.Key) {
-	rest := old.copies
-	for i := range next.copies {
-		c := &next.copies[i]
+	changed, removed = diffCopies(old.versions, next.versions)
+	changedParts, removedParts := diffCopies(old.parts, next.parts)
+	return append(changed, changedParts...), append(removed, removedParts...)
+}
+
+func diffCopies(old, next []nodeCopy) (changed []*nodeCopy, removed []stored.Key) {
+	if isSameList := len(old) > 0 && len(old) == len(next) && &old[0] == &next[0]; isSameList {
+		return nil, nil
+	}
+	rest := old
+	for i := range next {
+		c := &next[i]
 		key := c.key()
 		for len(rest) > 0 && rest[0].key() != key && compareKeys(rest[0].key(), key) < 0 {
 			removed = append(removed, rest[0].key())

@@ -17,6 +17,9 @@ import (
 // see canPruneNow.
 const maxDeferredPrunes = 2
 
+// maxPartsPerPrune limits the time that the state machine needs for one prune of a large gang.
+const maxPartsPerPrune = 4096
+
 // jobPlan is the plan for the checkpoints of one job.
 type jobPlan struct {
 	fetches []fetch
@@ -78,7 +81,7 @@ func (p *Planner) planJob(id string, now Time) *jobPlan {
 		plan.dueMS = now.UnixMS + tiers.ReplanAfter.Milliseconds()
 	}
 	if canPruneNow(p.st, &input, tiers.Prune) {
-		plan.prune = tiers.Prune
+		plan.prune = limitPrune(p.st, steps, tiers.Prune)
 	}
 	if input.savesInMemory() {
 		plan.tiers = make(map[stored.Key]pb.Tier, plan.parts)
@@ -191,6 +194,18 @@ func (p *Planner) setJobPlan(id string, plan *jobPlan, now Time) {
 			}
 		}
 	}
+}
+
+// limitPrune returns the oldest of the surplus steps, with about maxPartsPerPrune parts.
+func limitPrune(st *state.State, steps []state.SavedStep, surplus []*pb.ResumePoint) []*pb.ResumePoint {
+	if !st.Supports(stateversion.NamedPrunes) {
+		return surplus
+	}
+	largest := 1
+	for i := range steps {
+		largest = max(largest, len(steps[i].Ranks))
+	}
+	return surplus[max(len(surplus)-max(maxPartsPerPrune/largest, 1), 0):]
 }
 
 // canPruneNow reports whether a job has surplus steps that should be deleted now.

@@ -17,6 +17,7 @@ type node struct {
 	// The node is departing, and its tasks have not ended. It counts as in service for artifacts. A
 	// node fetches one replica at a time, so a large artifact would delay the tasks' last checkpoints.
 	isFinishing bool
+	versions    []nodeCopy // see Planner.versionCopies; nil after a change
 }
 
 func (n *node) isConnected() bool { return n != nil && n.connected }
@@ -76,7 +77,9 @@ func (t *nodeTable) removeIfUnused(id string) {
 }
 
 func (t *nodeTable) setConnected(id string, connected bool) {
-	t.getOrAdd(id).connected = connected
+	n := t.getOrAdd(id)
+	n.connected = connected
+	n.versions = nil
 	t.lists = nil
 	t.removeIfUnused(id)
 }

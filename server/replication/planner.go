@@ -25,7 +25,7 @@ const (
 	maxWorkPerPlan = 4096
 	// replanDelayPerPart is the time between two plans of a job, for each part that the job has. A plan
 	// reads all parts, so the delay limits the CPU time that a save of a large gang uses.
-	replanDelayPerPart = 50 * time.Microsecond
+	replanDelayPerPart = 100 * time.Microsecond
 )
 
 // Time is the current time on the leader's monotonic clock and on the cluster's clock.
@@ -40,6 +40,8 @@ type Planner struct {
 	content *state.ContentIndex
 	nodes   nodeTable
 	stalls  replicaStalls
+	// A record of each artifact, by name. Only its owner and its queue are kept current.
+	artifacts map[string]*pb.Artifact
 
 	jobs     map[string]*jobPlan         // by job ID; has every job with checkpoints
 	versions map[stored.Key]*versionPlan // has only the versions that need more than their holders
@@ -62,6 +64,7 @@ func NewPlanner(st *state.State) *Planner {
 		st:           st,
 		content:      state.NewContentIndex(st),
 		nodes:        newNodeTable(),
+		artifacts:    make(map[string]*pb.Artifact, st.ArtifactCount()),
 		jobs:         map[string]*jobPlan{},
 		versions:     map[stored.Key]*versionPlan{},
 		openJobs:     map[string]bool{},
@@ -70,6 +73,9 @@ func NewPlanner(st *state.State) *Planner {
 	}
 	for record := range st.Nodes() {
 		p.nodes.setRecord(record.Id, record, st)
+	}
+	for a := range st.Artifacts() {
+		p.artifacts[a.Name] = a
 	}
 	p.invalidateAll()
 	return p
@@ -158,12 +164,16 @@ func (p *Planner) TakeChangedDeparture() (id string, ok bool) {
 // HasNodeInService reports whether any node is ready and not drained.
 func (p *Planner) HasNodeInService() bool { return p.nodes.inService > 0 }
 
-// Prunes returns commands that delete the surplus steps of up to limit jobs. It skips the jobs that have
-// changed since their last plan.
-func (p *Planner) Prunes(limit int) (prunes []*pb.PruneCheckpoints) {
+// Prunes returns commands that delete surplus steps, with up to about maxParts parts in total. It skips the
+// jobs that have changed since their last plan.
+func (p *Planner) Prunes(maxParts int) (prunes []*pb.PruneCheckpoints) {
 	for _, id := range slices.Sorted(maps.Keys(p.prunable)) {
-		if len(prunes) < limit && !p.staleJobs.has(id) {
+		if maxParts <= 0 {
+			break
+		}
+		if !p.staleJobs.has(id) {
 			prunes = append(prunes, &pb.PruneCheckpoints{JobId: id, Steps: p.jobs[id].prune})
+			maxParts -= p.jobs[id].parts
 		}
 	}
 	return prunes
@@ -196,13 +206,13 @@ func (p *Planner) replaceFetches(old, next []fetch, now Time) {
 		}
 		p.nodes.removeFetch(f)
 		p.stalls.untrack(f)
-		p.MarkChanged(f.node)
+		p.markCopy(f.ref.Key, f.node)
 	}
 	for _, f := range next {
 		if !stays[f] {
 			p.nodes.addFetch(f)
 			p.stalls.track(f, now.Elapsed)
-			p.MarkChanged(f.node)
+			p.markCopy(f.ref.Key, f.node)
 		}
 	}
 }

@@ -77,7 +77,7 @@ func TestIncrementalPlanEqualsPlanFromScratch(t *testing.T) {
 			"fetch": func(*rapid.T) { c.completeFetches(node()) },
 			"lose": func(t *rapid.T) {
 				id := node()
-				if copies := c.planner.Holdings(id).copies; len(copies) > 0 {
+				if copies := c.planner.Holdings(id).all(); len(copies) > 0 {
 					lost := copies[rapid.IntRange(0, len(copies)-1).Draw(t, "copy")]
 					c.edit(func(x *state.Txn) { setHolder(x, &lost, id, false) })
 				}
@@ -128,7 +128,7 @@ func checkHoldingsListAllCopies(c *testCluster, nodes []string) {
 	kept := map[*pb.ArtifactVersion]bool{}
 	for _, id := range nodes {
 		held := 0
-		for _, one := range c.planner.Holdings(id).copies {
+		for _, one := range c.planner.Holdings(id).all() {
 			if one.held {
 				held++
 				kept[one.version] = kept[one.version] || !one.spare

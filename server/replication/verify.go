@@ -3,6 +3,7 @@ package replication
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -33,7 +34,7 @@ func (p *Planner) Verify(now Time) (compared bool, err error) {
 		return true, fmt.Errorf("the jobs %v have plans, want %v", got, want)
 	}
 	isSame := func(a, b *pb.PruneCheckpoints) bool { return proto.Equal(a, b) }
-	if got, want := p.Prunes(len(p.jobs)), fresh.Prunes(len(p.jobs)); !slices.EqualFunc(got, want, isSame) {
+	if got, want := p.Prunes(math.MaxInt), fresh.Prunes(math.MaxInt); !slices.EqualFunc(got, want, isSame) {
 		return true, fmt.Errorf("the prunes are %v, but a plan from scratch has %v", got, want)
 	}
 	if got, want := p.content.Health(), state.NewContentIndex(p.st).Health(); !proto.Equal(got, want) {

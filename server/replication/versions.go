@@ -46,10 +46,7 @@ func (p *Planner) planVersion(key stored.Key) *versionPlan {
 		return nil
 	}
 	wanted := cmp.Or(int(v.Copies), state.DefaultReplicaCount)
-	class := contentClass{isVersion: true}
-	if p.nodes.limited > 0 {
-		class.queue = p.st.Artifact(v.Artifact).GetQueue()
-	}
+	class := contentClass{isVersion: true, queue: p.artifacts[v.Artifact].GetQueue()}
 	hasCopies := p.nodes.hasCopiesInService(class, v.NodeIds, wanted)
 	if hasCopies && len(v.NodeIds) == wanted {
 		return nil
@@ -154,6 +151,6 @@ func (p *Planner) setVersionPlan(key stored.Key, plan *versionPlan, now Time) {
 		return
 	}
 	for _, id := range slices.Concat(old.spare, plan.spare) {
-		p.MarkChanged(id)
+		p.markCopy(key, id)
 	}
 }

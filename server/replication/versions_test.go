@@ -28,7 +28,7 @@ func TestArtifactIsReplicatedWhenEveryNodeIsLimited(t *testing.T) {
 		c.edit(func(x *state.Txn) { x.PutArtifact(&pb.Artifact{Name: "model", Queue: test.queue}) })
 		c.publish(&pb.ArtifactVersion{Artifact: "model", NodeIds: []string{"a"}})
 		c.plan()
-		got := slices.DeleteFunc(slices.Clone(test.nodes), func(id string) bool { return c.sent[id].Len() == 0 || c.sent[id].copies[0].spare })
+		got := slices.DeleteFunc(slices.Clone(test.nodes), func(id string) bool { return c.sent[id].Len() == 0 || c.sent[id].all()[0].spare })
 		if !slices.Equal(got, test.want) {
 			t.Errorf("an artifact of queue %q on the nodes %v is planned for %v, want %v", test.queue, test.nodes, got, test.want)
 		}
@@ -77,7 +77,7 @@ func TestHoldersOfPopularVersionLearnFewSources(t *testing.T) {
 	c.publish(&pb.ArtifactVersion{Artifact: "code", NodeIds: nodes})
 	c.plan()
 	for _, id := range nodes {
-		if got := len(c.sent[id].copies[0].sources); got != maxSources {
+		if got := len(c.sent[id].all()[0].sources); got != maxSources {
 			t.Fatalf("node %s learns %d sources, want %d", id, got, maxSources)
 		}
 	}

@@ -14,8 +14,8 @@ import (
 // EncodeHoldings returns the complete list of h.
 func (p *Planner) EncodeHoldings(h *Holdings, prover *Prover) *pb.Holdings {
 	list := &pb.Holdings{TreeRetention: h.retention}
-	for i := range h.copies {
-		list.Holdings = append(list.Holdings, p.encodeWithProof(&h.copies[i], prover))
+	for _, c := range h.all() {
+		list.Holdings = append(list.Holdings, p.encodeWithProof(&c, prover))
 	}
 	return list
 }
@@ -70,7 +70,7 @@ func (p *Planner) VersionHolding(ref *pb.ArtifactRef, nodeID string) *pb.Holding
 		v = &pb.ArtifactVersion{Artifact: ref.GetName(), Version: ref.GetVersion(), ManifestSha256: ref.GetManifestSha256()}
 	}
 	return &pb.Holding{
-		Checkpoint: p.versionWithProvenance(v, p.st.Artifact(v.Artifact)),
+		Checkpoint: p.versionWithProvenance(v, p.artifacts[v.Artifact]),
 		Held:       slices.Contains(v.NodeIds, nodeID),
 		Sources:    p.sources(v.NodeIds, nodeID),
 	}

@@ -25,7 +25,9 @@ const (
 	repeatInterval = 100 * time.Millisecond
 	// housekeepingInterval is a multiple of the intervals of the controller's frequent scans.
 	housekeepingInterval = 10 * time.Second
-	departureNotice      = 2 * time.Minute
+	// scanMargin passes the scans that follow the start of a term by a second.
+	scanMargin      = 1500 * time.Millisecond
+	departureNotice = 2 * time.Minute
 	// minRunTime is the time for which the scheduler protects a new attempt from preemption.
 	minRunTime = time.Minute
 )
@@ -49,7 +51,7 @@ var events = []event{
 	{name: "job", run: (*workload).runUnrelatedJobs},
 	{name: "sweep-run", run: (*workload).finishSweepRuns},
 	{name: "nodes", run: (*workload).listNodes},
-	{name: "squeue", run: (*workload).listOwnJobs},
+	{name: "squeue", prepare: (*workload).buildJobIndex, run: (*workload).listOwnJobs},
 	{name: "status", run: (*workload).getStatus},
 	{name: "restart", run: (*workload).restartGang},
 	{name: "reclaim", prepare: (*workload).outlastMinRunTime, run: (*workload).reclaimQuota, cleanUp: (*workload).returnQuota},
@@ -76,7 +78,7 @@ func (w *workload) measure(e event, read func() int64) (result, error) {
 		}
 	}
 	// Start after the periodic scans, so that they rarely fall into a short event.
-	if err := w.runFor(housekeepingInterval - (w.now-w.termStart)%housekeepingInterval + quietPeriod/2); err != nil {
+	if err := w.runFor(housekeepingInterval - (w.now-w.termStart)%housekeepingInterval + scanMargin); err != nil {
 		return result{}, err
 	}
 	runtime.GC()
@@ -284,9 +286,10 @@ func (w *workload) stallGangDeparture() error {
 }
 
 // commitUnrelatedEntries creates join tokens, which concern no job and no node. The items are the
-// log entries.
+// log entries, which are so many that a periodic scan between them adds little to each.
 func (w *workload) commitUnrelatedEntries() (int, error) {
-	for i := range repeats {
+	const entries = 100
+	for i := range entries {
 		token := &pb.JoinToken{
 			Id:           fmt.Sprintf("%012x", i),
 			SecretSha256: simagent.Digest("token", i),
@@ -296,9 +299,9 @@ func (w *workload) commitUnrelatedEntries() (int, error) {
 		if err := w.commit(&pb.Command{Op: &pb.Command_CreateToken{CreateToken: &pb.CreateToken{Token: token}}}); err != nil {
 			return 0, err
 		}
-		if err := w.runFor(repeatInterval); err != nil {
+		if err := w.runFor(time.Second / entries); err != nil {
 			return 0, err
 		}
 	}
-	return repeats, nil
+	return entries, nil
 }

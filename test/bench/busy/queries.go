@@ -66,6 +66,12 @@ func (w *workload) listOwnJobs() (int, error) {
 	return repeats * ownJobs, nil
 }
 
+// buildJobIndex runs the first query, for which a server indexes all jobs once.
+func (w *workload) buildJobIndex() error {
+	_, err := w.listOwnJobs()
+	return err
+}
+
 // captureStdout returns what run writes to standard output.
 func captureStdout(run func()) (output []byte, err error) {
 	file, err := os.CreateTemp("", "bench-busy-")
