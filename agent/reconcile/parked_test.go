@@ -34,6 +34,8 @@ func TestPlanKeepsProcessesForReuseByNextAttempt(t *testing.T) {
 			get: "start a.e2.r0", from: "a.e1.r0"},
 		{name: "beside a rank that is new", want: []string{"a.e2.r0 keep dev=g2", "a.e2.r1 keep dev=g1"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: parked,
 			get: "start a.e2.r0\nstart a.e2.r1", from: "a.e1.r0"},
+		{name: "a compact assignment waits for its list", want: []string{"a.e2.r0 keep compact run=new"}, seen: []string{"ended a.e1.r0"}, as: parked, forget: "a.e1.r0",
+			get: "wait a.e2.r0: the list of the gang's ranks and checkpoint parts has not arrived yet"},
 		{name: "not on another device", want: []string{"a.e2.r0 keep dev=g2"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: parked,
 			get: "dismiss a.e1.r0\nwait a.e2.r0: " + older},
 		{name: "not as another program", want: []string{"a.e2.r0 keep run=new"}, seen: []string{"ended a.e1.r0 run=old"}, as: parked,

@@ -37,6 +37,8 @@ func parseAssignment(text string) *pb.Assignment {
 			a.Task.Desired, a.Park = pb.TaskDesired_TASK_DESIRED_STOP, true
 		case "run":
 			a.Role.Command = []string{value}
+		case "compact":
+			a.GangList = &pb.GangListRef{}
 		case "hold":
 			a.Hold = true
 		case "dev":

@@ -47,6 +47,20 @@ func TestShellKeepsItsEditsAcrossAttemptsAndJobs(t *testing.T) {
 	l.runCLI("data", "ls").checkOutput(0, "!written")
 }
 
+func TestShellFetchesItsFilesOnNodeWithoutCopy(t *testing.T) {
+	l := startLaptop(t, 2, "--devices", "1xH100-80GB")
+	l.writeProjectFiles("notes.txt", "original\n")
+	l.runCLI("config", "set", "min_run=off").checkOutput(0)
+	l.runCLI("shell", "--keep", "--name", "box", "--gpus", "1", "--", "sh", "-c", "echo edited >notes.txt").checkOutput(0)
+	l.runCLI("run", "--name", "urgent", "--priority", "high", "-n", "2", "--gpus", "1", "--", "sleep", "600").checkOutput(0)
+	l.waitForAttempt("urgent", 1)
+	added, err := l.AddAgent(l.Ctx, len(l.Agents))
+	l.Must(err)
+	l.Agents = append(l.Agents, added)
+	l.waitForAttempt("box", 2)
+	l.runCLI("exec", "-n", "box", "--", "cat", "notes.txt").checkOutput(0, "edited\n")
+}
+
 func TestPullCoversEveryAttemptAndOutlivesTheNode(t *testing.T) {
 	l := startLaptop(t, 2)
 	l.writeProjectFiles("job.yaml", `name: job
