@@ -54,25 +54,35 @@ func (a *applier) dropOldestStep(job *pb.Job) {
 	a.txn.ReplaceEvent(&pb.Event{Kind: "checkpoint.dropped", JobId: job.Id, Message: text})
 }
 
-// leastNeededStep returns the index of the oldest step that is not the step in use, the last replicated step
-// or the newest usable step. If there is no other step, those steps are selected in that order.
+// leastNeededStep returns the index of the oldest step among those that the job needs least. Old steps that
+// are only in memory go first, because the leader is about to prune them anyway.
 func leastNeededStep(job *pb.Job, inUse *pb.ResumePoint, steps []state.SavedStep) int {
 	newest := state.NewestUsableStep(steps)
 	replicated := state.LastReplicatedStep(steps, state.CheckpointReplicaCount(job))
-	need := func(s *state.SavedStep) int {
+	isInMemory := func(part *pb.Checkpoint) bool { return len(part.MemoryNodeIds) == len(part.NodeIds) }
+	needs := make([]int, len(steps))
+	isOlder, hasDiskStep := false, false
+	for i := range steps {
+		s := &steps[i]
+		isOnDisk := !slices.ContainsFunc(s.Ranks, isInMemory)
 		switch {
 		case s == newest:
-			return 3
+			needs[i] = 5
+		case s.Usable && isOnDisk && !hasDiskStep:
+			needs[i] = 4
 		case s == replicated:
-			return 2
+			needs[i] = 3
 		case s.Is(inUse):
-			return 1
+			needs[i] = 2
+		case isOnDisk || !isOlder:
+			needs[i] = 1
 		}
-		return 0
+		isOlder = isOlder || s == newest
+		hasDiskStep = hasDiskStep || s.Usable && isOnDisk
 	}
 	least := 0
 	for i := range steps {
-		if need(&steps[i]) <= need(&steps[least]) {
+		if needs[i] <= needs[least] {
 			least = i
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// IsEmpty reports whether a list adds nothing to an assignment.
+// IsEmpty reports whether a list has no entries.
 func IsEmpty(list *pb.GangList) bool {
 	return len(list.ResumeParts)+len(list.Peers)+len(list.KeeperRanks)+len(list.RoleAddresses)+len(list.Reachable) == 0
 }
@@ -36,6 +36,7 @@ func Decode(data []byte) (*pb.GangList, error) {
 // the list, and Compact removes the lists that are nested in other fields. It modifies only a itself.
 func Compact(a *pb.Assignment, list *pb.GangList, ref *pb.GangListRef) {
 	a.GangList = ref
+	removeLostResume(a, list)
 	if len(list.KeeperRanks) > 0 {
 		a.Attempt = proto.CloneOf(a.Attempt)
 		a.Attempt.KeeperRanks = nil
@@ -60,6 +61,7 @@ func Expand(a *pb.Assignment, list *pb.GangList) {
 		a.Attempt = proto.CloneOf(a.Attempt)
 		a.Attempt.KeeperRanks = list.KeeperRanks
 	}
+	removeLostResume(a, list)
 	main := a.Resume.GetCheckpoint()
 	if main.GetTree() == nil { // the task starts from scratch, or its checkpoint is lost
 		return
@@ -73,6 +75,20 @@ func Expand(a *pb.Assignment, list *pb.GangList) {
 			a.Resume.Checkpoint.Tree.CoveredRanks = covered
 		}
 	}
+}
+
+// removeLostResume leaves a lost checkpoint without a digest. The agent then fails the resume, and the next
+// attempt uses another step. A list can be newer than the assignment that refers to it.
+func removeLostResume(a *pb.Assignment, list *pb.GangList) {
+	if at := list.LostResume; at != nil {
+		a.Resume = LostResume(a.GetTask(), at)
+		a.ResumeParts = nil
+	}
+}
+
+// LostResume returns Assignment.resume for a task whose checkpoint is lost.
+func LostResume(t *pb.Task, at *pb.ResumePoint) *pb.Holding {
+	return &pb.Holding{Checkpoint: &pb.Checkpoint{JobId: t.GetJobId(), Epoch: at.Epoch, Step: at.Step, Rank: t.GetRank()}}
 }
 
 // holdingForNode returns a part of the list as one node sees it. A node is not its own source.

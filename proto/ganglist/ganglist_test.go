@@ -8,6 +8,16 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
+func TestListOfIncompleteCheckpointFailsTheResume(t *testing.T) {
+	own := &pb.Holding{Checkpoint: &pb.Checkpoint{ManifestSha256: []byte{1}, Tree: &pb.CheckpointTree{}}}
+	a := &pb.Assignment{Resume: own, GangList: &pb.GangListRef{}}
+	remaining := &pb.Holding{Checkpoint: &pb.Checkpoint{Rank: 1}}
+	Expand(a, &pb.GangList{ResumeParts: []*pb.Holding{own, remaining}, LostResume: &pb.ResumePoint{Step: 7}})
+	if want := (&pb.Assignment{Resume: &pb.Holding{Checkpoint: &pb.Checkpoint{Step: 7}}}); !proto.Equal(a, want) {
+		t.Errorf("Expand() = %v, want %v", a, want)
+	}
+}
+
 func TestExpandRestoresCompactAssignment(t *testing.T) {
 	nodeA, nodeB := &pb.CheckpointSource{NodeId: "a"}, &pb.CheckpointSource{NodeId: "b"}
 	part := func(rank int32, holders ...string) *pb.Checkpoint {

@@ -122,12 +122,13 @@ type Controller struct {
 	planner         *replication.Planner // at the same state as view
 	jobDirs         jobDirSupport
 
-	view             *schedulerView
-	sessions         map[string]*session // by node ID
-	nodesWithOrphans map[string]bool     // IDs of nodes running tasks that are missing from the state
-	openingSessions  []string            // node IDs of sessions that are not live yet, in arrival order
-	dirtySessions    []string            // node IDs of sessions whose assignments may have changed
-	gangsToCheck     map[string]bool     // IDs of jobs with newly ready tasks
+	view               *schedulerView
+	sessions           map[string]*session // by node ID
+	nodesWithOrphans   map[string]bool     // IDs of nodes running tasks that are missing from the state
+	openingSessions    []string            // node IDs of sessions that are not live yet, in arrival order
+	dirtySessions      []string            // node IDs of sessions whose assignments may have changed
+	hasDispatchBacklog bool                // the last step left dirty sessions that it could have updated
+	gangsToCheck       map[string]bool     // IDs of jobs with newly ready tasks
 
 	loops []loop
 	// A loop has a field here only if events or other loops change its state.
@@ -163,7 +164,7 @@ func New(cfg Config, st *state.State, now time.Duration) *Controller {
 	c := &Controller{cfg: cfg.withDefaults(), st: st, stateReceivedAt: now, now: now, needsSync: true,
 		view: newSchedulerView(), sessions: map[string]*session{}, nodesWithOrphans: map[string]bool{}, gangsToCheck: map[string]bool{}, history: &predict.RuntimeHistory{}}
 	c.prover = replication.NewProver(cfg.ProofKey)
-	c.planner = replication.NewPlanner(st)
+	c.planner = replication.NewPlanner(st, now)
 	c.loadRuntimeHistory(st)
 	c.initLoops()
 	return c

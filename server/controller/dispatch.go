@@ -113,7 +113,7 @@ func (c *Controller) dropSession(s *session) {
 	delete(c.sessions, s.node)
 	c.liveness.SetConnected(s.node, false, c.now)
 	c.liveness.disconnectCheckAt = c.now
-	c.planner.SetConnected(s.node, false)
+	c.planner.SetConnected(s.node, false, c.now)
 	c.dropNodeTransfers(s.node)
 	c.view.setNodeConnected(s.node, false)
 	c.openingSessions = slices.DeleteFunc(c.openingSessions, func(id string) bool { return id == s.node })
@@ -158,7 +158,7 @@ func (c *Controller) advanceSessions() {
 		c.recordHeartbeat(id, c.now)
 		c.sendFullDesiredState(s)
 		s.resendHoldings = false // the state includes all acknowledged reports
-		c.planner.SetConnected(id, true)
+		c.planner.SetConnected(id, true, c.now)
 		s.mayRunStaleTasks = true
 		c.enableSchedulingIfClean(s)
 		return true
@@ -251,8 +251,14 @@ func (dispatchLoop) run(c *Controller) {
 }
 
 func (dispatchLoop) nextWakeup(c *Controller) time.Duration {
+	if c.hasDispatchBacklog {
+		return c.now + backlogDelay
+	}
 	return earliestAfter(c.now, c.draining.nextPollTime())
 }
+
+// maxAssignmentsPerStep limits how long the start of a large gang delays other events.
+const maxAssignmentsPerStep = 1024
 
 // syncDirtySessions sends changed assignments to every dirty session, once the state includes that
 // session's committed reports.
@@ -262,7 +268,11 @@ func (c *Controller) syncDirtySessions() {
 			c.markSessionDirty(s)
 		}
 	}
-	slices.Sort(c.dirtySessions)
+	if !c.hasDispatchBacklog { // a backlog keeps its order, so that every session gets its turn
+		slices.Sort(c.dirtySessions)
+	}
+	sent := 0
+	c.hasDispatchBacklog = false
 	c.dirtySessions = slices.DeleteFunc(c.dirtySessions, func(id string) bool {
 		s := c.sessions[id]
 		if s == nil || !s.dirty {
@@ -275,14 +285,19 @@ func (c *Controller) syncDirtySessions() {
 		if c.st.Index() < s.minStateIndex {
 			return false
 		}
+		if sent >= maxAssignmentsPerStep {
+			c.hasDispatchBacklog = true
+			return false
+		}
 		s.dirty = false
 		c.enableSchedulingIfClean(s)
-		c.sendChangedAssignments(s)
+		sent += c.sendChangedAssignments(s)
 		return true
 	})
 }
 
-func (c *Controller) sendChangedAssignments(s *session) {
+// sendChangedAssignments returns the number of assignments that it has sent.
+func (c *Controller) sendChangedAssignments(s *session) int {
 	d := &pb.Desired{Index: c.st.Index()}
 	for t := range c.st.NodeTasks(s.node) {
 		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logKeepers, t.LogKeepers) ||
@@ -295,6 +310,7 @@ func (c *Controller) sendChangedAssignments(s *session) {
 	if len(d.Assignments) > 0 || len(d.Forget) > 0 {
 		c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: d}})
 	}
+	return len(d.Assignments)
 }
 
 // desiredTaskState returns the desired state to send to the agent. A lost task must stop, because

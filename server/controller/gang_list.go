@@ -54,13 +54,15 @@ type gangInfo struct {
 // findGang returns the gang of a task. reach is the network policy of the task's queue.
 func (c *Controller) findGang(j *pb.Job, t *pb.Task, reach pb.NetworkReach) *gangInfo {
 	id := attemptID{t.JobId, t.Epoch}
-	if gang := c.gangs[id]; gang != nil && c.now < gang.expiresAt {
-		return gang
+	previous := c.gangs[id]
+	if previous != nil && c.now < previous.expiresAt {
+		return previous
 	}
 	attempt := c.st.Attempt(t.JobId, t.Epoch)
 	gang := &gangInfo{id: id, resume: c.findResumeSource(j, attempt), isLarge: attempt.GetWorldSize() > c.cfg.MaxInlineGang}
 	gang.list = &pb.GangList{
 		ResumeParts:   c.sharedResumeParts(gang.resume),
+		LostResume:    gang.resume.lostPoint(),
 		Peers:         peersByFramework(c.st, j.GetSpec(), t),
 		KeeperRanks:   attempt.GetKeeperRanks(),
 		RoleAddresses: roleAddresses(c.st, j.GetSpec(), attempt),
@@ -72,6 +74,9 @@ func (c *Controller) findGang(j *pb.Job, t *pb.Task, reach pb.NetworkReach) *gan
 			gang.needs[ref.Digest] = ref
 		}
 	}
+	if previous != nil && maps.Equal(previous.needs, gang.needs) {
+		gang.needs = previous.needs // each task keeps its map, so all tasks must share one
+	}
 	if gang.isLarge {
 		if c.gangs == nil {
 			c.gangs = gangCache{}
@@ -82,9 +87,18 @@ func (c *Controller) findGang(j *pb.Job, t *pb.Task, reach pb.NetworkReach) *gan
 	return gang
 }
 
-// removeExpired frees the memory of the expired gangs.
-func (cache gangCache) removeExpired(now time.Duration) {
-	maps.DeleteFunc(cache, func(_ attemptID, gang *gangInfo) bool { return now >= gang.expiresAt })
+// removeExpired frees the memory of the expired gangs. An attempt that has not ended keeps its needs.
+func (cache gangCache) removeExpired(st *state.State, now time.Duration) {
+	for id, gang := range cache { // unordered: each entry is handled independently
+		attempt := st.Attempt(id.job, id.epoch)
+		switch {
+		case now < gang.expiresAt:
+		case attempt == nil || attempt.State == pb.AttemptState_ATTEMPT_STATE_ENDED:
+			delete(cache, id)
+		default:
+			*gang = gangInfo{needs: gang.needs}
+		}
+	}
 }
 
 // assignGangList adds the gang's list to an assignment, or a reference to the list.

@@ -61,7 +61,7 @@ func (l *housekeepingLoop) run(c *Controller) {
 	}
 	if due {
 		l.collectAt = c.now + c.cfg.CollectInterval
-		c.gangs.removeExpired(c.now)
+		c.gangs.removeExpired(c.st, c.now)
 		before, old, named := c.findExpiredJobs()
 		l.finishedJobs, l.moreToCollect = finished, old > maxRecordsPerCollect
 		overdue := index > l.quietIndex && c.now-l.lastCollectAt >= c.cfg.VerifyInterval

@@ -20,7 +20,8 @@ type replicationLoop struct {
 	proposalSlot
 	notBefore time.Duration // earliest time of the next round
 	// The plan may have prunes that are not proposed yet.
-	mayPrune bool
+	mayPrune   bool
+	lastPruned string // ID of the last job in the latest proposal
 }
 
 const (
@@ -61,11 +62,12 @@ func (l *replicationLoop) run(c *Controller) {
 
 func (l *replicationLoop) proposePrunes(c *Controller) {
 	var commands []*pb.Command
-	for _, prune := range c.planner.Prunes(maxPartsPerPrune) {
+	for _, prune := range c.planner.Prunes(l.lastPruned, maxPartsPerPrune) {
 		commands = append(commands, &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: prune}})
 	}
 	l.mayPrune = len(commands) > 0
 	if l.mayPrune && l.canPropose(c, true) {
+		l.lastPruned = commands[len(commands)-1].GetPruneCheckpoints().JobId
 		c.propose(l, commands)
 	}
 }

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"llmos/fsm/state"
+	"llmos/proto/ganglist"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/replication"
 )
@@ -33,23 +34,30 @@ func (c *Controller) findResumeSource(j *pb.Job, attempt *pb.Attempt) resumeSour
 // sharesParts reports whether every rank restores all parts of a tree. The gang list then has the parts.
 func (s *resumeSource) sharesParts() bool { return s.step != nil && s.parts.RestoresAllParts() }
 
+// lostPoint returns GangList.lost_resume.
+func (s *resumeSource) lostPoint() *pb.ResumePoint {
+	if s.step != nil && (s.step.Leader == nil || s.step.Usable) {
+		return nil
+	}
+	return s.at
+}
+
 // assignResume sets the checkpoint from which a task resumes, and those further parts of a tree that the
-// gang list lacks.
+// gang list lacks. It does so for an incomplete tree too, because a running task may still read its parts.
 func (c *Controller) assignResume(a *pb.Assignment, gang *gangInfo) {
 	source, t := gang.resume, a.Task
 	if source.at == nil && source.stored == nil {
 		return
 	}
 	var main *pb.Checkpoint
-	if step := source.step; step != nil && (step.Leader == nil || step.Usable) {
-		main = step.CheckpointForRank(t.Rank)
+	if source.step != nil {
+		main = source.step.CheckpointForRank(t.Rank)
 	}
 	if main != nil && source.stored == nil {
 		main = c.st.CheckpointRecord(main) // the holders may have changed since the gang was cached
 	}
 	if main == nil {
-		// Without a digest, the agent fails the resume, and the next attempt uses another step.
-		a.Resume = &pb.Holding{Checkpoint: &pb.Checkpoint{JobId: t.JobId, Epoch: source.at.Epoch, Step: source.at.Step, Rank: t.Rank}}
+		a.Resume = ganglist.LostResume(t, source.at)
 		return
 	}
 	a.Resume = c.resumeHolding(source, main, t.NodeId)

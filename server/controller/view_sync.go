@@ -147,7 +147,7 @@ func (s *schedulerView) syncJobs(st, older *state.State, ids []string, found *st
 	}
 	for _, id := range ids {
 		if e := s.jobs[id]; e != nil {
-			s.updateJobEntry(st, e, e.job, found)
+			s.updateJobEntry(st, e, e.job, false, found)
 		}
 		if service := owningServiceID(st.Job(id)); service != "" {
 			found.services = append(found.services, service)
@@ -163,7 +163,8 @@ func (s *schedulerView) applyJobChange(st *state.State, prev, curr *pb.Job, foun
 	if service := owningServiceID(j); service != "" {
 		found.services = append(found.services, service)
 	}
-	if state.ParksProcesses(prev) { // parked processes on these nodes may no longer be needed
+	onlyTotals := s.isLargeGang(j.Id) && prev != nil && curr != nil && hasOnlyNewTotals(prev, curr)
+	if state.ParksProcesses(prev) && !onlyTotals { // parked processes on these nodes may no longer be needed
 		for t := range st.JobTasks(j.Id, prev.Epoch) {
 			found.dirtyNodes = append(found.dirtyNodes, t.NodeId)
 		}
@@ -196,7 +197,7 @@ func (s *schedulerView) applyJobChange(st *state.State, prev, curr *pb.Job, foun
 			e = &jobEntry{}
 			s.jobs[j.Id] = e
 		}
-		s.updateJobEntry(st, e, j, found)
+		s.updateJobEntry(st, e, j, onlyTotals, found)
 	}
 	if prev == nil {
 		found.newJobs = append(found.newJobs, jobArrival{j, e})
@@ -208,7 +209,8 @@ func (s *schedulerView) applyJobChange(st *state.State, prev, curr *pb.Job, foun
 func compareEntrySubmitOrder(a, b *jobEntry) int { return compareSubmitOrder(a.job, b.job) }
 
 // updateJobEntry updates the entry of an unfinished job to the current job and attempt records.
-func (s *schedulerView) updateJobEntry(st *state.State, e *jobEntry, j *pb.Job, found *stateChanges) {
+// onlyTotals is the result of hasOnlyNewTotals for the entry's previous job record.
+func (s *schedulerView) updateJobEntry(st *state.State, e *jobEntry, j *pb.Job, onlyTotals bool, found *stateChanges) {
 	var attempt *pb.Attempt // stays nil for a pending job, whose last attempt has ended
 	if j.State != pb.JobState_JOB_STATE_PENDING && j.Epoch > 0 {
 		attempt = st.Attempt(j.Id, j.Epoch)
@@ -217,10 +219,10 @@ func (s *schedulerView) updateJobEntry(st *state.State, e *jobEntry, j *pb.Job, 
 		return
 	}
 	found.needsPass = found.needsPass || e.job != nil && jobChangeNeedsPass(e.job, j, e.attempt, attempt)
-	if e.job != j {
+	if e.job != j && !onlyTotals {
 		e.value = toSchedulerJob(st, j)
 	}
-	onlyTotals := e.attempt == attempt && attempt.GetWorldSize() >= minGangForTotals && hasOnlyNewTotals(e.job, j)
+	onlyTotals = onlyTotals && e.attempt == attempt
 	e.job, e.attempt, e.running = j, attempt, nil
 	found.jobsChanged = true
 	s.updateJobLists(e, true)
@@ -237,12 +239,18 @@ func (s *schedulerView) updateJobEntry(st *state.State, e *jobEntry, j *pb.Job, 
 // assignments of all nodes.
 const minGangForTotals = 4
 
+func (s *schedulerView) isLargeGang(jobID string) bool {
+	e := s.jobs[jobID]
+	return e != nil && e.attempt.GetWorldSize() >= minGangForTotals
+}
+
 // hasOnlyNewTotals reports whether two records of a job differ only in fields that no assignment contains.
 // Each task of a gang changes these fields when it saves or ends.
 func hasOnlyNewTotals(prev, curr *pb.Job) bool {
 	withoutTotals := func(j *pb.Job) *pb.Job {
 		j = state.CopyJob(j)
-		j.Spec = nil // compared by pointer
+		j.Spec = nil  // compared by pointer
+		j.Claim = nil // compared by pointer
 		j.ModifyIndex = 0
 		j.GpuMilliMs = 0
 		j.Allocated = nil
@@ -253,7 +261,7 @@ func hasOnlyNewTotals(prev, curr *pb.Job) bool {
 		j.WrittenRanks = 0
 		return j
 	}
-	return prev.Spec == curr.Spec && proto.Equal(withoutTotals(prev), withoutTotals(curr))
+	return prev.Spec == curr.Spec && prev.Claim == curr.Claim && proto.Equal(withoutTotals(prev), withoutTotals(curr))
 }
 
 // updateJobLists adds a job to or removes it from each of the view's job lists, according to the

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -58,12 +59,16 @@ func (p *Planner) SetState(st *state.State) {
 	}
 }
 
-// SetConnected records whether a node has a live session. Only such a node sends or receives copies.
-func (p *Planner) SetConnected(nodeID string, connected bool) {
+// SetConnected records whether a node has a live session. A node whose session has ended is awaited for a
+// while.
+func (p *Planner) SetConnected(nodeID string, connected bool, now time.Duration) {
 	if p.nodes.get(nodeID).isConnected() == connected {
 		return
 	}
 	p.nodes.setConnected(nodeID, connected)
+	if !connected {
+		p.nodes.await(nodeID, now)
+	}
 	p.invalidateNode(nodeID)
 	p.nodes.markDeparture(nodeID)
 }
@@ -82,6 +87,9 @@ func (p *Planner) updateNode(id string) {
 	}
 	for part := range p.st.NodeCheckpoints(id) {
 		p.markHolders(stored.PartKey(part), part.NodeIds)
+		if plan := p.jobs[part.JobId]; plan != nil {
+			plan.notBefore = 0 // the copies off a departing node must not wait
+		}
 	}
 }
 
@@ -141,6 +149,9 @@ func (p *Planner) invalidateAll() {
 
 // invalidateExpired marks the plans as stale that time or a change of the nodes has outdated.
 func (p *Planner) invalidateExpired(now Time) {
+	for _, id := range p.nodes.endWaits(now.Elapsed) {
+		p.invalidateNode(id)
+	}
 	for _, series := range p.stalls.check(now.Elapsed) {
 		p.invalidateOpenPlans() // every plan with a fetch is open
 		if plan := p.jobs[series.jobID]; plan != nil && series.hasStalled {

@@ -29,7 +29,7 @@ type testCluster struct {
 
 func newTestCluster(t failer) *testCluster {
 	c := &testCluster{t: t, st: state.New(), now: Time{Elapsed: time.Second, UnixMS: 1_700_000_000_000}, sent: map[string]*Holdings{}}
-	c.planner = NewPlanner(c.st)
+	c.planner = NewPlanner(c.st, c.now.Elapsed)
 	c.edit(func(x *state.Txn) {
 		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: stateversion.NamedPrunes})
 	})
@@ -83,17 +83,17 @@ func (c *testCluster) changeNode(id string, change func(*pb.Node)) {
 
 func (c *testCluster) connect(id string) {
 	c.sent[id] = c.planner.Holdings(id)
-	c.planner.SetConnected(id, true)
+	c.planner.SetConnected(id, true, c.now.Elapsed)
 }
 
 func (c *testCluster) disconnect(id string) {
 	delete(c.sent, id)
-	c.planner.SetConnected(id, false)
+	c.planner.SetConnected(id, false, c.now.Elapsed)
 }
 
 // changeLeader starts a new planner, to which no node is connected.
 func (c *testCluster) changeLeader() {
-	c.planner = NewPlanner(c.st)
+	c.planner = NewPlanner(c.st, c.now.Elapsed)
 	clear(c.sent)
 }
 

@@ -17,9 +17,6 @@ import (
 // see canPruneNow.
 const maxDeferredPrunes = 2
 
-// maxPartsPerPrune limits the time that the state machine needs for one prune of a large gang.
-const maxPartsPerPrune = 4096
-
 // jobPlan is the plan for the checkpoints of one job.
 type jobPlan struct {
 	fetches []fetch
@@ -75,13 +72,13 @@ func (p *Planner) planJob(id string, now Time) *jobPlan {
 
 	plan.copying = tiers.Copying
 	plan.parts = len(tiers.Assignments)
-	plan.notBefore = now.Elapsed + time.Duration(plan.parts)*replanDelayPerPart
+	plan.notBefore = now.Elapsed + min(time.Duration(plan.parts)*replanDelayPerPart, maxReplanDelay)
 	plan.nodes = sortedSet(slices.Concat(input.GangNodes, input.SpareNodes))
 	if tiers.ReplanAfter > 0 {
 		plan.dueMS = now.UnixMS + tiers.ReplanAfter.Milliseconds()
 	}
 	if canPruneNow(p.st, &input, tiers.Prune) {
-		plan.prune = limitPrune(p.st, steps, tiers.Prune)
+		plan.prune = tiers.Prune
 	}
 	if input.savesInMemory() {
 		plan.tiers = make(map[stored.Key]pb.Tier, plan.parts)
@@ -106,21 +103,19 @@ func (p *Planner) planJob(id string, now Time) *jobPlan {
 func (p *Planner) tierInput(job *pb.Job, steps []state.SavedStep, class contentClass, now Time) tierPlanInput {
 	lists := p.nodes.currentLists()
 	targets := p.nodes.targetsFor(class)
-	wanted := state.CheckpointReplicaCount(job)
 	input := tierPlanInput{
 		Job:          job,
 		Attempt:      p.st.Attempt(job.Id, job.Epoch),
 		Steps:        steps,
 		Needs:        state.ReadRetentionNeeds(p.st, job, steps),
 		NowMS:        now.UnixMS,
-		ReplicaCount: wanted,
+		ReplicaCount: state.CheckpointReplicaCount(job),
 		Sources:      lists.sources,
 		Targets:      targets.ids,
 		MultiRack:    targets.multiRack,
 		Departing:    lists.departing,
 		Node:         p.nodes.record,
 		Stalls:       &p.stalls,
-		AwaitsHolder: func(part *pb.Checkpoint) bool { return p.nodes.hasCopiesInService(class, part.NodeIds, wanted) },
 	}
 	input.GangNodes, input.ActiveNodes = p.attemptNodes(job)
 	for _, id := range job.GetStandby().GetSpares() {
@@ -194,18 +189,6 @@ func (p *Planner) setJobPlan(id string, plan *jobPlan, now Time) {
 			}
 		}
 	}
-}
-
-// limitPrune returns the oldest of the surplus steps, with about maxPartsPerPrune parts.
-func limitPrune(st *state.State, steps []state.SavedStep, surplus []*pb.ResumePoint) []*pb.ResumePoint {
-	if !st.Supports(stateversion.NamedPrunes) {
-		return surplus
-	}
-	largest := 1
-	for i := range steps {
-		largest = max(largest, len(steps[i].Ranks))
-	}
-	return surplus[max(len(surplus)-max(maxPartsPerPrune/largest, 1), 0):]
 }
 
 // canPruneNow reports whether a job has surplus steps that should be deleted now.

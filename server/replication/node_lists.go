@@ -22,7 +22,7 @@ type contentClass struct {
 	isTree bool
 }
 
-// targetList holds the sources that may store a class of content. Only replicas on these nodes count.
+// targetList holds the connected or awaited nodes that may store a class of content. Only replicas on these nodes count.
 type targetList struct {
 	ids       []string
 	multiRack bool // the nodes span more than one rack
@@ -61,9 +61,9 @@ func (t *nodeTable) targetsFor(class contentClass) targetList {
 	if known {
 		return list
 	}
-	list.ids = t.filter(lists.sources, class.canBeStoredOn)
+	list.ids = t.filter(t.sortedIDs, class.canBeStoredOn)
 	if len(list.ids) == 0 && class.isVersion {
-		list.ids = t.filter(lists.sources, func(n *node) bool {
+		list.ids = t.filter(t.sortedIDs, func(n *node) bool {
 			return class.isAcceptedBy(n) && state.NodeCanReadArtifactsOf(n.record, class.queue)
 		})
 	}
@@ -72,22 +72,23 @@ func (t *nodeTable) targetsFor(class contentClass) targetList {
 	return list
 }
 
-// isAcceptedBy reports whether a node is in service for the content, regardless of queues and sessions.
+// isAcceptedBy reports whether a node is in service for the content, regardless of queues.
 func (c contentClass) isAcceptedBy(n *node) bool {
-	if n == nil || n.source == nil || c.isTree && !n.record.CheckpointTrees {
+	if !n.isConnected() && !n.isAwaited() {
+		return false
+	}
+	if n.source == nil || c.isTree && !n.record.CheckpointTrees {
 		return false
 	}
 	return n.record.Drain == nil || c.isVersion && n.isFinishing
 }
 
-// canBeStoredOn reports whether a node is a target of the content, or would be if it were connected.
+// canBeStoredOn reports whether a node is a target of the content.
 func (c contentClass) canBeStoredOn(n *node) bool {
 	return c.isAcceptedBy(n) && state.NodeAllowsQueue(n.record, c.queue)
 }
 
-// hasCopiesInService reports whether the holders include wanted machines that are in service for the
-// content. It also counts ready nodes without a session, as after a leader change or an agent's restart.
-// Such a node soon connects or becomes unreachable, so its copies need no replacement yet.
+// hasCopiesInService reports whether the holders include targets on wanted machines. It needs no list.
 func (t *nodeTable) hasCopiesInService(class contentClass, holders []string, wanted int) bool {
 	counts := func(id string) bool { return class.canBeStoredOn(t.get(id)) }
 	return countMachines(holders, wanted, counts, t.record) >= wanted

@@ -3,6 +3,7 @@ package replication
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -14,6 +15,8 @@ type node struct {
 	record    *pb.Node             // nil if the state lacks the node
 	source    *pb.CheckpointSource // nil unless the node is ready
 	connected bool
+	// If not 0, the node has no session but is expected back until this time; see reconnectTimeout.
+	awaitedUntil time.Duration
 	// The node is departing, and its tasks have not ended. It counts as in service for artifacts. A
 	// node fetches one replica at a time, so a large artifact would delay the tasks' last checkpoints.
 	isFinishing bool
@@ -21,6 +24,8 @@ type node struct {
 }
 
 func (n *node) isConnected() bool { return n != nil && n.connected }
+
+func (n *node) isAwaited() bool { return n != nil && n.awaitedUntil != 0 }
 
 // isSource reports whether the node can send its copies.
 func (n *node) isSource() bool { return n.isConnected() && n.source != nil }
@@ -39,6 +44,7 @@ type nodeTable struct {
 	jobs     map[string][]string                  // sorted IDs of the jobs whose gangs or spares use a node
 
 	changedDepartures queue[string]
+	waits             []wait // in the order of their ends; includes waits for nodes that have returned
 }
 
 func newNodeTable() nodeTable {
@@ -79,9 +85,50 @@ func (t *nodeTable) removeIfUnused(id string) {
 func (t *nodeTable) setConnected(id string, connected bool) {
 	n := t.getOrAdd(id)
 	n.connected = connected
+	n.awaitedUntil = 0
 	n.versions = nil
 	t.lists = nil
 	t.removeIfUnused(id)
+}
+
+// reconnectTimeout is how long a ready node without a session remains a target, as after a leader change or
+// an agent's restart. Its copies need no replacement yet, and new copies do not crowd onto the nodes that
+// connect first. A failed node normally becomes unreachable sooner, but not while the cluster is paused.
+const reconnectTimeout = 15 * time.Second
+
+// A wait is the time until which a node is awaited.
+type wait struct {
+	node  string
+	until time.Duration
+}
+
+// await starts to wait for a node that has no session.
+func (t *nodeTable) await(id string, now time.Duration) {
+	if n := t.byID[id]; n != nil {
+		n.awaitedUntil = now + reconnectTimeout
+		t.waits = append(t.waits, wait{id, n.awaitedUntil})
+	}
+}
+
+// nextWaitEnd returns the end of the first wait, or 0.
+func (t *nodeTable) nextWaitEnd() time.Duration {
+	if len(t.waits) == 0 {
+		return 0
+	}
+	return t.waits[0].until
+}
+
+// endWaits returns the nodes that have not returned in time.
+func (t *nodeTable) endWaits(now time.Duration) (ids []string) {
+	for ; len(t.waits) > 0 && t.waits[0].until <= now; t.waits = t.waits[1:] {
+		w := t.waits[0]
+		if n := t.byID[w.node]; n != nil && n.awaitedUntil == w.until {
+			n.awaitedUntil = 0
+			t.lists = nil
+			ids = append(ids, w.node)
+		}
+	}
+	return ids
 }
 
 // nodeChange describes the effect of a change to a node.

@@ -26,6 +26,8 @@ const (
 	// replanDelayPerPart is the time between two plans of a job, for each part that the job has. A plan
 	// reads all parts, so the delay limits the CPU time that a save of a large gang uses.
 	replanDelayPerPart = 100 * time.Microsecond
+	// maxReplanDelay limits that time, so that the prunes keep up with a job that saves every few seconds.
+	maxReplanDelay = time.Second
 )
 
 // Time is the current time on the leader's monotonic clock and on the cluster's clock.
@@ -58,8 +60,8 @@ type Planner struct {
 	changed   queue[string]   // see TakeChangedNode
 }
 
-// NewPlanner returns a planner for st, with no connected node and with all content waiting for Plan.
-func NewPlanner(st *state.State) *Planner {
+// NewPlanner returns a planner for st, which awaits all nodes and has all content waiting for Plan.
+func NewPlanner(st *state.State, now time.Duration) *Planner {
 	p := &Planner{
 		st:           st,
 		content:      state.NewContentIndex(st),
@@ -73,6 +75,7 @@ func NewPlanner(st *state.State) *Planner {
 	}
 	for record := range st.Nodes() {
 		p.nodes.setRecord(record.Id, record, st)
+		p.nodes.await(record.Id, now)
 	}
 	for a := range st.Artifacts() {
 		p.artifacts[a.Name] = a
@@ -91,13 +94,15 @@ func (p *Planner) HasWork() bool {
 	return hasStalePlans || p.changed.len() > 0 || p.nodes.changedDepartures.len() > 0
 }
 
-// NextDeadline returns the time at which a plan expires or a copy may stall, or 0 if there is none.
+// NextDeadline returns the time at which a plan expires, a copy may stall or the wait for a node ends. It
+// returns 0 if there is no such time.
 func (p *Planner) NextDeadline(now Time) time.Duration {
+	at := earlier(p.stalls.nextCheck, p.nodes.nextWaitEnd())
 	if p.nextDueMS == 0 {
-		return p.stalls.nextCheck
+		return at
 	}
 	due := now.Elapsed + time.Duration(p.nextDueMS-now.UnixMS)*time.Millisecond
-	return earlier(p.stalls.nextCheck, max(due, 1))
+	return earlier(at, max(due, 1))
 }
 
 // earlier returns the earlier of two times, where 0 means never.
@@ -164,10 +169,16 @@ func (p *Planner) TakeChangedDeparture() (id string, ok bool) {
 // HasNodeInService reports whether any node is ready and not drained.
 func (p *Planner) HasNodeInService() bool { return p.nodes.inService > 0 }
 
-// Prunes returns commands that delete surplus steps, with up to about maxParts parts in total. It skips the
-// jobs that have changed since their last plan.
-func (p *Planner) Prunes(maxParts int) (prunes []*pb.PruneCheckpoints) {
-	for _, id := range slices.Sorted(maps.Keys(p.prunable)) {
+// Prunes returns commands that delete surplus steps, for jobs with up to about maxParts parts in total. It
+// starts after the job with the given ID, so that the jobs can take turns. It skips the jobs that have changed
+// since their last plan.
+func (p *Planner) Prunes(after string, maxParts int) (prunes []*pb.PruneCheckpoints) {
+	ids := slices.Sorted(maps.Keys(p.prunable))
+	first, found := slices.BinarySearch(ids, after)
+	if found {
+		first++
+	}
+	for _, id := range slices.Concat(ids[first:], ids[:first]) {
 		if maxParts <= 0 {
 			break
 		}

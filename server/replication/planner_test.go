@@ -84,7 +84,7 @@ func TestIncrementalPlanEqualsPlanFromScratch(t *testing.T) {
 			},
 			"prune": func(*rapid.T) {
 				c.edit(func(x *state.Txn) {
-					for _, prune := range c.planner.Prunes(1) {
+					for _, prune := range c.planner.Prunes("", 1) {
 						for _, part := range c.st.SavedStep(prune.JobId, prune.Steps[0]).Ranks {
 							x.DeleteCheckpoint(part)
 						}

@@ -36,15 +36,13 @@ type tierPlanInput struct {
 	ActiveNodes  []string // subset of GangNodes that still runs a task of the attempt
 	SpareNodes   []string // IDs of the nodes that run the job's warm spares
 	Sources      []string // IDs of the reachable nodes, sorted
-	Targets      []string // subset of Sources that is not drained; only replicas on these nodes count
+	Targets      []string // reachable or awaited nodes that are not drained, sorted; only replicas on these nodes count
 	MultiRack    bool     // Targets spans more than one rack
 	Departing    []string // subset of Sources whose hosts are about to shut down
 	Node         func(id string) *pb.Node
 	Copying      *pb.ResumePoint // tierPlan.Copying of the previous plan; may be nil
 	Fetches      []fetch         // the fetches of the previous plan
 	Stalls       *replicaStalls
-	// AwaitsHolder reports whether a part has enough replicas once its holders have connected. It may be nil.
-	AwaitsHolder func(part *pb.Checkpoint) bool
 	UsedAllNodes *bool // see replicaTargets.usedAll
 }
 
@@ -429,7 +427,7 @@ func (p *tierPlanner) buildPlan() tierPlan {
 			if p.savesInMemory() {
 				o.Tier = f.tier()
 			}
-			if f.replicate && p.needsReplica(part) && !p.awaitsHolder(part) {
+			if f.replicate && p.needsReplica(part) {
 				if ring == nil {
 					ring = newReplicaRing(p.tierPlanInput)
 				}
@@ -476,10 +474,6 @@ func (p *tierPlanner) hasEnoughReplicas(part *pb.Checkpoint) bool {
 // needsReplica reports whether a checkpoint lacks a replica and can be copied.
 func (p *tierPlanner) needsReplica(part *pb.Checkpoint) bool {
 	return part.Fault == "" && p.isPartReachable(part) && !p.hasEnoughReplicas(part)
-}
-
-func (p *tierPlanner) awaitsHolder(part *pb.Checkpoint) bool {
-	return p.AwaitsHolder != nil && p.AwaitsHolder(part)
 }
 
 // isReplicated reports whether every required checkpoint of a step has enough replicas.

@@ -34,7 +34,7 @@ func (p *Planner) Verify(now Time) (compared bool, err error) {
 		return true, fmt.Errorf("the jobs %v have plans, want %v", got, want)
 	}
 	isSame := func(a, b *pb.PruneCheckpoints) bool { return proto.Equal(a, b) }
-	if got, want := p.Prunes(math.MaxInt), fresh.Prunes(math.MaxInt); !slices.EqualFunc(got, want, isSame) {
+	if got, want := p.Prunes("", math.MaxInt), fresh.Prunes("", math.MaxInt); !slices.EqualFunc(got, want, isSame) {
 		return true, fmt.Errorf("the prunes are %v, but a plan from scratch has %v", got, want)
 	}
 	if got, want := p.content.Health(), state.NewContentIndex(p.st).Health(); !proto.Equal(got, want) {
@@ -44,11 +44,12 @@ func (p *Planner) Verify(now Time) (compared bool, err error) {
 }
 
 // planFromScratch returns a new planner that has planned all content. Its soft state is that of p: the
-// stalled nodes, the step that each job copies, and the fetches that are under way.
+// stalled and the awaited nodes, the step that each job copies, and the fetches that are under way.
 func (p *Planner) planFromScratch(now Time) *Planner {
-	fresh := NewPlanner(p.st)
+	fresh := NewPlanner(p.st, now.Elapsed)
 	for _, id := range p.nodes.sortedIDs {
-		fresh.SetConnected(id, p.nodes.get(id).connected)
+		fresh.SetConnected(id, p.nodes.get(id).connected, now.Elapsed)
+		fresh.nodes.get(id).awaitedUntil = p.nodes.get(id).awaitedUntil
 	}
 	fresh.stalls.stalled = p.stalls.stalled
 	for _, id := range slices.Sorted(maps.Keys(p.jobs)) {

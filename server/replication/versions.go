@@ -47,30 +47,34 @@ func (p *Planner) planVersion(key stored.Key) *versionPlan {
 	}
 	wanted := cmp.Or(int(v.Copies), state.DefaultReplicaCount)
 	class := contentClass{isVersion: true, queue: p.artifacts[v.Artifact].GetQueue()}
-	hasCopies := p.nodes.hasCopiesInService(class, v.NodeIds, wanted)
-	if hasCopies && len(v.NodeIds) == wanted {
+	if len(v.NodeIds) == wanted && p.nodes.hasCopiesInService(class, v.NodeIds, wanted) {
 		return nil
 	}
 
-	plan := &versionPlan{holders: v.NodeIds}
+	// A node that excludes the queue is a target only if all other nodes exclude it too.
+	isExcluded := func(id string) bool { return !state.NodeAllowsQueue(p.nodes.record(id), class.queue) }
+	plan := &versionPlan{holders: v.NodeIds, usesAllNodes: slices.ContainsFunc(v.NodeIds, isExcluded)}
 	targets := replicaTargets{ids: p.nodes.targetsFor(class).ids, node: p.nodes.record, usedAll: &plan.usesAllNodes}
 	hasEnough := targets.hasEnoughReplicas(v.NodeIds, wanted)
 	hasSource := slices.ContainsFunc(v.NodeIds, func(id string) bool { return p.nodes.get(id).isSource() })
-	if !hasEnough && !hasCopies && hasSource {
+	if !hasEnough && hasSource {
 		ref := versionRef(v)
 		search := targets.preferNodes(p.preferredHolders(v), targets.searchFrom(peerSeed(v)))
 		if id := targets.pickNewHolder(v.NodeIds, wanted, p.stalls.stalledNodes(ref.Key), search); id != "" {
 			plan.fetches = []fetch{{id, ref}}
 		}
 	}
+	// The copy of an awaited node may be gone, so it must not make another copy spare.
+	if slices.ContainsFunc(v.NodeIds, func(id string) bool { return p.nodes.get(id).isAwaited() }) {
+		return plan
+	}
 	plan.spare = surplusReplicaNodes(v, targets, wanted)
+	if !hasEnough || len(targets.ids) == 0 {
+		return plan
+	}
 	for _, id := range v.NodeIds {
-		if state.NodeAllowsQueue(p.nodes.record(id), class.queue) {
-			continue
-		}
 		// A limited node that is not a target stores an artifact only because one of its queues used it.
-		plan.usesAllNodes = true
-		if hasEnough && len(targets.ids) > 0 && !targets.contains(id) && p.nodes.get(id).isSource() {
+		if isExcluded(id) && !targets.contains(id) && p.nodes.get(id).isSource() {
 			plan.spare = append(plan.spare, id)
 		}
 	}

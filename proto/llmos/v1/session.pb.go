@@ -2098,6 +2098,9 @@ type GangList struct {
 	KeeperRanks   []int32           `protobuf:"varint,4,rep,packed,name=keeper_ranks,json=keeperRanks,proto3" json:"keeper_ranks,omitempty"` // See Attempt.keeper_ranks.
 	RoleAddresses []*RoleAddresses  `protobuf:"bytes,5,rep,name=role_addresses,json=roleAddresses,proto3" json:"role_addresses,omitempty"`
 	Reachable     []string          `protobuf:"bytes,6,rep,name=reachable,proto3" json:"reachable,omitempty"`
+	// Set if the checkpoint from which the attempt resumes is lost or incomplete. A task that has not started
+	// must then fail, even if its own part still exists.
+	LostResume    *ResumePoint `protobuf:"bytes,7,opt,name=lost_resume,json=lostResume,proto3" json:"lost_resume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2170,6 +2173,13 @@ func (x *GangList) GetRoleAddresses() []*RoleAddresses {
 func (x *GangList) GetReachable() []string {
 	if x != nil {
 		return x.Reachable
+	}
+	return nil
+}
+
+func (x *GangList) GetLostResume() *ResumePoint {
+	if x != nil {
+		return x.LostResume
 	}
 	return nil
 }
@@ -4681,14 +4691,16 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tgang_list\x18\xc4\x13 \x01(\v2\x15.llmos.v1.GangListRefR\bgangList\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbd\x02\n" +
 	"\bGangList\x12\x12\n" +
 	"\x04salt\x18\x01 \x01(\fR\x04salt\x124\n" +
 	"\fresume_parts\x18\x02 \x03(\v2\x11.llmos.v1.HoldingR\vresumeParts\x12.\n" +
 	"\x05peers\x18\x03 \x03(\v2\x18.llmos.v1.FrameworkPeersR\x05peers\x12!\n" +
 	"\fkeeper_ranks\x18\x04 \x03(\x05R\vkeeperRanks\x12>\n" +
 	"\x0erole_addresses\x18\x05 \x03(\v2\x17.llmos.v1.RoleAddressesR\rroleAddresses\x12\x1c\n" +
-	"\treachable\x18\x06 \x03(\tR\treachable\"i\n" +
+	"\treachable\x18\x06 \x03(\tR\treachable\x126\n" +
+	"\vlost_resume\x18\a \x01(\v2\x15.llmos.v1.ResumePointR\n" +
+	"lostResume\"i\n" +
 	"\x0eFrameworkPeers\x121\n" +
 	"\tframework\x18\x01 \x01(\x0e2\x13.llmos.v1.FrameworkR\tframework\x12$\n" +
 	"\x05peers\x18\x02 \x03(\v2\x0e.llmos.v1.PeerR\x05peers\"o\n" +
@@ -5007,42 +5019,43 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(NetworkReach)(0),                 // 82: llmos.v1.NetworkReach
 	(LeaseMode)(0),                    // 83: llmos.v1.LeaseMode
 	(*HookContext)(nil),               // 84: llmos.v1.HookContext
-	(*WeightVersion)(nil),             // 85: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 86: llmos.v1.InputUse
-	(*Device)(nil),                    // 87: llmos.v1.Device
-	(MemberRole)(0),                   // 88: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 89: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 90: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 91: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 92: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 93: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 94: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 95: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 96: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 97: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 98: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 99: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 100: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 101: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 102: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 103: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 104: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 105: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 106: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 107: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 108: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 109: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 110: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 111: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 112: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 113: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 114: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 115: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 116: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 117: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 118: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 119: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 120: llmos.v1.RunNodeHookResponse
+	(*ResumePoint)(nil),               // 85: llmos.v1.ResumePoint
+	(*WeightVersion)(nil),             // 86: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 87: llmos.v1.InputUse
+	(*Device)(nil),                    // 88: llmos.v1.Device
+	(MemberRole)(0),                   // 89: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 90: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 91: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 92: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 93: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 94: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 95: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 96: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 97: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 98: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 99: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 100: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 101: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 102: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 103: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 104: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 105: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 106: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 107: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 108: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 109: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 110: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 111: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 112: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 113: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 114: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 115: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 116: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 117: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 118: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 119: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 120: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 121: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -5111,85 +5124,86 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	17,  // 63: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
 	21,  // 64: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
 	31,  // 65: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	78,  // 66: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	34,  // 67: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	18,  // 68: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	26,  // 69: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	27,  // 70: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	29,  // 71: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	29,  // 72: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	85,  // 73: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	17,  // 74: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	17,  // 75: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	86,  // 76: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	61,  // 77: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	39,  // 78: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	87,  // 79: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	88,  // 80: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	89,  // 81: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 82: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 83: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	47,  // 84: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	90,  // 85: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	91,  // 86: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	92,  // 87: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	93,  // 88: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	94,  // 89: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	95,  // 90: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	96,  // 91: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	97,  // 92: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	98,  // 93: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	99,  // 94: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	100, // 95: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	101, // 96: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	102, // 97: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	103, // 98: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	41,  // 99: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	43,  // 100: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	45,  // 101: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	104, // 102: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	105, // 103: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	38,  // 104: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	23,  // 105: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	36,  // 106: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	51,  // 107: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	53,  // 108: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	54,  // 109: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	49,  // 110: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 111: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 112: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	48,  // 113: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	106, // 114: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	107, // 115: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	108, // 116: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	109, // 117: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	110, // 118: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	111, // 119: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	112, // 120: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	113, // 121: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	114, // 122: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	115, // 123: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	116, // 124: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	117, // 125: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	72,  // 126: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	118, // 127: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	42,  // 128: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	44,  // 129: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	46,  // 130: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	119, // 131: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	120, // 132: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	40,  // 133: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	24,  // 134: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	37,  // 135: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	52,  // 136: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	55,  // 137: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	55,  // 138: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	50,  // 139: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	111, // [111:140] is the sub-list for method output_type
-	82,  // [82:111] is the sub-list for method input_type
-	82,  // [82:82] is the sub-list for extension type_name
-	82,  // [82:82] is the sub-list for extension extendee
-	0,   // [0:82] is the sub-list for field type_name
+	85,  // 66: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	78,  // 67: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	34,  // 68: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	18,  // 69: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	26,  // 70: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	27,  // 71: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	29,  // 72: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	29,  // 73: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	86,  // 74: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	17,  // 75: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	17,  // 76: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	87,  // 77: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	61,  // 78: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	39,  // 79: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	88,  // 80: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	89,  // 81: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	90,  // 82: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 83: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 84: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	47,  // 85: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	91,  // 86: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	92,  // 87: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	93,  // 88: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	94,  // 89: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	95,  // 90: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	96,  // 91: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	97,  // 92: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	98,  // 93: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	99,  // 94: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	100, // 95: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	101, // 96: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	102, // 97: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	103, // 98: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	104, // 99: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	41,  // 100: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	43,  // 101: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	45,  // 102: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	105, // 103: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	106, // 104: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	38,  // 105: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	23,  // 106: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	36,  // 107: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	51,  // 108: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	53,  // 109: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	54,  // 110: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	49,  // 111: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 112: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 113: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	48,  // 114: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	107, // 115: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	108, // 116: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	109, // 117: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	110, // 118: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	111, // 119: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	112, // 120: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	113, // 121: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	114, // 122: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	115, // 123: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	116, // 124: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	117, // 125: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	118, // 126: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	72,  // 127: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	119, // 128: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	42,  // 129: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	44,  // 130: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	46,  // 131: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	120, // 132: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	121, // 133: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	40,  // 134: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	24,  // 135: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	37,  // 136: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	52,  // 137: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	55,  // 138: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	55,  // 139: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	50,  // 140: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	112, // [112:141] is the sub-list for method output_type
+	83,  // [83:112] is the sub-list for method input_type
+	83,  // [83:83] is the sub-list for extension type_name
+	83,  // [83:83] is the sub-list for extension extendee
+	0,   // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }

@@ -25,7 +25,7 @@ func TestAllocationsAndBytesPerItemDoNotGrowWithTheCluster(t *testing.T) {
 }
 
 func countAllocations(t *testing.T, nodes int) []result {
-	w, err := newWorkload(nodes, 1)
+	w, err := newWorkload(nodes, gangOptions{ranksPerNode: 1})
 	if err != nil {
 		t.Fatalf("newWorkload(%d) failed: %v", nodes, err)
 	}

@@ -24,17 +24,18 @@ import (
 const gcPercent = 300
 
 type options struct {
-	sizes        []int
-	events       []event
-	ranksPerNode int
-	profiles     string
+	sizes    []int
+	events   []event
+	gang     gangOptions
+	profiles string
 }
 
 func main() {
 	var o options
 	nodes := flag.String("nodes", "200,2000", "sizes of the small and the large cluster; with one size, no ratio is checked")
 	only := flag.String("only", "", "comma-separated events to measure: "+strings.Join(eventNames(), ", "))
-	flag.IntVar(&o.ranksPerNode, "ranks-per-node", 1, "ranks on each node of the gang: 1, 2, 4 or 8")
+	flag.IntVar(&o.gang.ranksPerNode, "ranks-per-node", 1, "ranks on each node of the gang: 1, 2, 4 or 8")
+	flag.BoolVar(&o.gang.replace, "replace", false, "give the gang the setting on_failure: replace")
 	flag.StringVar(&o.profiles, "profiles", "", "directory for a CPU profile of each event")
 	flag.Parse()
 	debug.SetGCPercent(gcPercent)
@@ -60,8 +61,8 @@ func (o *options) parse(nodes, only string) error {
 	if len(o.sizes) > 2 || !slices.IsSorted(o.sizes) {
 		return fmt.Errorf("invalid cluster sizes %q: give one size, or a small and a large size", nodes)
 	}
-	if !slices.Contains([]int{1, 2, 4, 8}, o.ranksPerNode) {
-		return fmt.Errorf("invalid number of ranks per node %d: must be 1, 2, 4 or 8", o.ranksPerNode)
+	if !slices.Contains([]int{1, 2, 4, 8}, o.gang.ranksPerNode) {
+		return fmt.Errorf("invalid number of ranks per node %d: must be 1, 2, 4 or 8", o.gang.ranksPerNode)
 	}
 	o.events = slices.Clone(events)
 	if only == "" {
@@ -101,7 +102,7 @@ func run(o options) error {
 // measureSize builds a cluster, measures the selected events, and prints each result at once.
 func measureSize(o options, nodes int) ([]result, error) {
 	start := time.Now()
-	w, err := newWorkload(nodes, o.ranksPerNode)
+	w, err := newWorkload(nodes, o.gang)
 	if err != nil {
 		return nil, fmt.Errorf("setup: %w", err)
 	}

@@ -51,15 +51,21 @@ type workload struct {
 	lastStep             int64  // of the latest save
 }
 
+// gangOptions selects a variant of the gang.
+type gangOptions struct {
+	ranksPerNode int
+	replace      bool // the gang keeps its nodes when a rank fails
+}
+
 // newWorkload builds the cluster. Agents respond without delay during the setup, so that the leader
 // processes their reports in few batches.
-func newWorkload(nodes, ranksPerNode int) (*workload, error) {
+func newWorkload(nodes int, gang gangOptions) (*workload, error) {
 	rackSize := min(maxRackSize, nodes/10)
 	c, err := newCluster(nodes, rackSize)
 	if err != nil {
 		return nil, err
 	}
-	w := &workload{cluster: c, api: newAPIServer(c), rackSize: rackSize, gangRanks: nodes / 2 * ranksPerNode}
+	w := &workload{cluster: c, api: newAPIServer(c), rackSize: rackSize, gangRanks: nodes / 2 * gang.ranksPerNode}
 	w.admin = w.api.newClient(adminUser)
 	for _, user := range []string{adminUser, pollingUser} {
 		meet := &pb.ChangeAccess{Change: &pb.ChangeAccess_Meet{Meet: user}}
@@ -70,7 +76,7 @@ func newWorkload(nodes, ranksPerNode int) (*workload, error) {
 	if err := w.createQueues(); err != nil {
 		return nil, fmt.Errorf("create the queues: %w", err)
 	}
-	if err := w.startGang(ranksPerNode); err != nil {
+	if err := w.startGang(gang); err != nil {
 		return nil, fmt.Errorf("start the gang: %w", err)
 	}
 	smallJobs, err := w.fillOtherNodes()
@@ -169,8 +175,11 @@ func (w *workload) awaitRunning(tasks int) error {
 	return w.settle(fmt.Sprint(tasks, " running tasks"), func() bool { return w.counts().Running == tasks })
 }
 
-func (w *workload) startGang(ranksPerNode int) (err error) {
-	spec := trainingSpec("gang", gangQueue, w.gangRanks, simagent.GPUs/ranksPerNode)
+func (w *workload) startGang(o gangOptions) (err error) {
+	spec := trainingSpec("gang", gangQueue, w.gangRanks, simagent.GPUs/o.ranksPerNode)
+	if o.replace {
+		spec.OnFailure = pb.OnFailure_ON_FAILURE_REPLACE
+	}
 	spec.Framework = pb.Framework_FRAMEWORK_TENSORFLOW // every rank needs the addresses of all ranks
 	if w.gang, err = submit(w.admin, spec); err != nil {
 		return err

@@ -30,7 +30,9 @@ type event struct {
 	name       string
 	ranks      int
 	priorSaves int
-	run        func(*gang, context.Context) error
+	// The limit also applies to the sent bytes. Those of a save have always been linear in the gang.
+	limitsBytes bool
+	run         func(*gang, context.Context) error
 }
 
 // result is the cost of an event for the leader.

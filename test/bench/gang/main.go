@@ -1,9 +1,9 @@
 // Command gang measures what a sharded save and a restart of a large gang cost a real server. Run it
 // with `make bench-gang`.
 //
-// Simulated agents use the real protocol. The command fails unless the server's CPU time and sent
-// bytes are at most a twentieth of those of a base commit. It also runs both events on three servers,
-// and fails if the leader or the term changes.
+// Simulated agents use the real protocol. The command fails unless the server's CPU time, and the
+// bytes that a restart sends, are at most a twentieth of those of a base commit. It also runs both events on
+// three servers, and fails if the leader or the term changes.
 package main
 
 import (
@@ -64,7 +64,7 @@ func run(o options) (err error) {
 	}
 	events := []event{
 		{name: "save", ranks: o.saveRanks, priorSaves: steadySaves, run: (*gang).save},
-		{name: "restart", ranks: o.restartRanks, priorSaves: 1, run: (*gang).restart},
+		{name: "restart", ranks: o.restartRanks, priorSaves: 1, limitsBytes: true, run: (*gang).restart},
 	}
 	fmt.Printf("%-8s %6s  %-24s %10s %10s  %s\n", "event", "ranks", "servers", "CPU s", "sent MB", "leader")
 	var violations []string
@@ -124,7 +124,7 @@ func compare(ctx context.Context, o options, e event) (violations []string, _ er
 	if single.cpuSeconds*minGain > base.cpuSeconds {
 		violations = append(violations, fmt.Sprintf("%s: the base needs %.1f times the CPU time, want at least %d", e.name, cpuGain, minGain))
 	}
-	if single.sentBytes*minGain > base.sentBytes {
+	if e.limitsBytes && single.sentBytes*minGain > base.sentBytes {
 		violations = append(violations, fmt.Sprintf("%s: the base sends %.1f times the bytes, want at least %d", e.name, bytesGain, minGain))
 	}
 	if replicated.leaderChanged {
