@@ -31,6 +31,7 @@ type clusterService struct {
 	log               *slog.Logger
 	whatIfTimeout     time.Duration // overrides the constant of the same name if nonzero; for tests
 	activeSeriesReads atomic.Int32  // GetSeries calls in progress
+	partitionLabels   partitionLabelCache
 	slurmJobs         jobreport.SlurmIndex
 }
 

@@ -4,11 +4,30 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"sync"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
 )
+
+// partitionLabelCache holds the result of partitionLabels until a node changes. The zero value is empty.
+type partitionLabelCache struct {
+	mu     sync.Mutex
+	st     *state.State
+	labels []string
+}
+
+// get returns partitionLabels(st). The caller must not modify the result.
+func (c *partitionLabelCache) get(st *state.State) []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.st == nil || !c.st.SameNodes(st) {
+		c.labels = partitionLabels(st)
+	}
+	c.st = st
+	return c.labels
+}
 
 // partitionLabels returns the sorted values of slurm.PartitionLabel on all nodes.
 func partitionLabels(st *state.State) []string {

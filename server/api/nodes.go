@@ -43,7 +43,7 @@ func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest
 	servers := sync.OnceValue(s.b.Servers)
 	nodes := st.Nodes()
 	if filter := req.GetSlurm(); filter != nil {
-		resp.PartitionLabels = partitionLabels(st)
+		resp.PartitionLabels = s.partitionLabels.get(st)
 		nodes = slices.Values(filterNodes(st, filter, resp.PartitionLabels))
 	}
 	for n := range nodes {

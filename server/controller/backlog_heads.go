@@ -37,6 +37,9 @@ func (b *backlog[T]) appendBucketHeads(jobs []scheduler.Job, nowMS int64, templa
 		}
 		var last *pb.Job
 		left := depth
+		if job.GroupMax > 0 { // no pass can start more elements of the array
+			left = min(left, int(job.GroupMax)+minJobsPerBucket)
+		}
 		for j := range l.all {
 			if left == 0 {
 				cutoffs[l], jobs[len(jobs)-1].More = last, true

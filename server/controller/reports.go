@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -54,8 +55,8 @@ const (
 	maxQueuedReports      = 1 << 20
 )
 
-// The state machine hashes a list of all ranks for each log entry that has a shard of a gang. The shards of a
-// large gang therefore wait for each other, for a time that grows with the gang: 102 ms at 4,096 ranks.
+// The state machine hashes a list of all ranks for each log entry that has a shard or an ended task of a gang.
+// Those reports of a large gang therefore wait for each other, for a time that grows with the gang: 102 ms at 4,096 ranks.
 const (
 	minCoalescedRanks = 256
 	coalescingPerRank = 25 * time.Microsecond
@@ -77,23 +78,38 @@ func (l *reportQueue) isDue(now time.Duration) bool {
 }
 
 // enqueueAgentReport queues an agent's message. The message waits for others only if it reports nothing but
-// the checkpoints of large gangs.
+// the checkpoints and the stopped tasks of large gangs. The failure that ends an attempt never waits.
 func (c *Controller) enqueueAgentReport(e *queuedReport) {
-	var smallest int32
-	for i, r := range e.checkpoints {
+	smallest := int32(math.MaxInt32)
+	for _, r := range e.checkpoints {
 		ranks := c.st.Attempt(r.Checkpoint.GetJobId(), r.Checkpoint.GetEpoch()).GetWorldSize()
 		if r.Checkpoint.GetArtifact() != "" {
 			ranks = 0
 		}
-		if i == 0 || ranks < smallest {
-			smallest = ranks
-		}
+		smallest = min(smallest, ranks)
 	}
-	if len(e.reports) > 0 || smallest < minCoalescedRanks {
+	for _, r := range e.reports {
+		var ranks int32
+		if r.State == pb.TaskState_TASK_STATE_STOPPED {
+			ranks = c.endingGangSize(r.TaskId)
+		}
+		smallest = min(smallest, ranks)
+	}
+	if smallest < minCoalescedRanks || smallest == math.MaxInt32 {
 		c.reports.add(e)
 		return
 	}
 	c.reports.addDueAt(e, c.now+time.Duration(smallest)*coalescingPerRank)
+}
+
+// endingGangSize returns the number of ranks in a task's attempt, or 0 unless the attempt is ending.
+func (c *Controller) endingGangSize(taskID string) int32 {
+	task := c.st.Task(taskID)
+	attempt := c.st.Attempt(task.GetJobId(), task.GetEpoch())
+	if attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_ENDING {
+		return 0
+	}
+	return attempt.WorldSize
 }
 
 func (c *Controller) handleReports(ev ReportsReceived) {

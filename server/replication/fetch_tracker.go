@@ -83,6 +83,11 @@ type chainMember struct {
 	graceReportsLeft int
 }
 
+// isServed reports whether a member has a source from this tracker. m may be nil.
+func (m *chainMember) isServed() bool {
+	return m != nil && m.upstream != "" && m.graceReportsLeft == 0
+}
+
 // RecordFetch applies a progress report and returns the source assignments that changed. holders
 // lists the reachable nodes that have the complete content.
 func (t *FetchTracker) RecordFetch(r FetchReport, holders []string) []SourceAssignment {
@@ -94,8 +99,17 @@ func (t *FetchTracker) RecordFetch(r FetchReport, holders []string) []SourceAssi
 		c = &fetchChains{members: map[string]*chainMember{}, isOutboundOnly: t.IsOutboundOnly}
 		t.byDigest[r.Digest] = c
 	}
+	oldHolders := c.holders
 	c.setHolders(holders)
 	m := c.members[r.Node]
+	// Each node reports every second, so a report of mere progress must not examine the other nodes.
+	if m.isServed() && len(r.Sources) > 0 && len(r.Failing) == 0 && slices.Equal(oldHolders, c.holders) {
+		m.doneBytes = r.DoneBytes
+		m.rate = r.Rate
+		if !c.isSlow(m) {
+			return nil
+		}
+	}
 	if m == nil {
 		m = &chainMember{node: r.Node, assigned: slices.Clone(r.Sources), graceReportsLeft: graceReports}
 		if len(r.Sources) > 0 {
@@ -289,12 +303,20 @@ func (c *fetchChains) chainDepth(node string) (n int) {
 	return n
 }
 
+// isSlow reports whether a member lags behind its upstream member, and has not been demoted yet.
+func (c *fetchChains) isSlow(m *chainMember) bool {
+	before := c.members[m.upstream]
+	if before == nil || m.demoted {
+		return false
+	}
+	return m.rate <= slowRateRatio*before.rate && before.doneBytes-m.doneBytes >= slowLagBytes
+}
+
 // demoteIfSlow moves a slow member to the end of a chain and connects its successors to its
 // upstream node. A member is demoted at most once, so that a slow source cannot make the chain
 // reorder forever.
 func (c *fetchChains) demoteIfSlow(m *chainMember) {
-	before := c.members[m.upstream]
-	if before == nil || m.demoted || c.downstreamCounts()[m.node] == 0 || m.rate > slowRateRatio*before.rate || before.doneBytes-m.doneBytes < slowLagBytes {
+	if !c.isSlow(m) || c.downstreamCounts()[m.node] == 0 {
 		return
 	}
 	m.demoted = true

@@ -53,7 +53,8 @@ func (w *workload) listOwnJobs() (int, error) {
 			Diagnose:  func(err error) error { return err },
 		}, nil
 	}
-	for range repeats {
+	const calls = 100 // a call is so short that the first one, with cold caches, would dominate ten
+	for range calls {
 		var code int
 		output, err := captureStdout(func() { code = slurmcli.Main(slurm.Squeue, []string{"-h", "-u", pollingUser}, connect) })
 		if err != nil {
@@ -63,10 +64,10 @@ func (w *workload) listOwnJobs() (int, error) {
 			return 0, fmt.Errorf("squeue printed %d jobs and exited with code %d, want %d jobs", rows, code, ownJobs)
 		}
 	}
-	return repeats * ownJobs, nil
+	return calls * ownJobs, nil
 }
 
-// buildJobIndex runs the first query, for which a server indexes all jobs once.
+// buildJobIndex runs the first queries, for which a server indexes all jobs once.
 func (w *workload) buildJobIndex() error {
 	_, err := w.listOwnJobs()
 	return err
