@@ -156,6 +156,8 @@ func (o *durabilityOracle) hasRecordedSuccessor(st *state.State, job string, hol
 
 func (o *durabilityOracle) recordRestore() {
 	clear(o.started) // a task that had not started at the time of the backup runs again
+	// The restored state may list a step again that the quarantine had already replaced with later saves.
+	maps.DeleteFunc(o.replicated, func(id string, s *state.SavedStep) bool { return o.exceedsQuarantine(id) && !o.hasIntactShards(s) })
 	for id := range o.replicated {
 		o.unlisted[id] = true
 	}
