@@ -25,7 +25,7 @@ func startTwoPartitions(t *testing.T) (c *fixture.Cluster, s *shell, api pb.Clus
 	s.waitFor("sinfo -h -p side -o %t", "idle")
 	conn, err := c.Client()
 	c.Must(err)
-	t.Cleanup(func() { conn.Close() })
+	t.Cleanup(func() { _ = conn.Close() })
 	return c, s, pb.NewClusterServiceClient(conn)
 }
 
