@@ -258,7 +258,7 @@ func (dispatchLoop) nextWakeup(c *Controller) time.Duration {
 }
 
 // maxAssignmentsPerStep limits how long the start of a large gang delays other events.
-const maxAssignmentsPerStep = 1024
+const maxAssignmentsPerStep = 256
 
 // syncDirtySessions sends changed assignments to every dirty session, once the state includes that
 // session's committed reports.
