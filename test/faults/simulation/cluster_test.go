@@ -126,6 +126,9 @@ func runCluster(w *World, applied map[string]bool) {
 	if c.Seed%2 == 1 {
 		c.checkReplacementPassesWaitingGang()
 	}
+	if c.Seed%4 == 0 {
+		c.checkRejectedEvaluationKeepsCheckpoint()
+	}
 }
 
 func (c *cluster) tick() {
