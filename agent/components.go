@@ -15,6 +15,8 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/content"
+	"llmos/agent/content/restore"
+	"llmos/agent/content/save"
 	"llmos/agent/departure"
 	"llmos/agent/device"
 	"llmos/agent/device/nvidia"
@@ -94,10 +96,12 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	site.CanMountWorkdir = taskenv.ProbeWorkdirMount(site.ShortLinkDir)
 	site.MIGCapabilityFiles = func(id string) ([]string, error) { return nvidia.MIGCapabilityFiles(probers, id) }
 	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, TransferIPs: cfg.TransferIPs, MemoryDir: cfg.MemoryDir,
-		Report: outbox.PutCheckpointReport, CanStartServer: true, Log: cfg.Log})
+		Report: outbox.PutCheckpointReport, Log: cfg.Log})
 	if err != nil {
 		return nil, err
 	}
+	restorer := restore.New(contentManager, restore.Options{ProbeDir: data.Path(checkpointsDirName)})
+	results := save.NewResults(contentManager)
 	endedTasks := logstore.NewTaskDirRetention(site, cfg.Log)
 	logs, err := newLogReplicator(cfg, data, site, endedTasks)
 	if err != nil {
@@ -116,12 +120,13 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	devices.Record.Update(func(n *pb.Node) {
 		n.Unheld, n.BoundsNetwork, n.IsolatesQueues = driver.UnenforcedLimits(), driver.CanRestrictEgress(), isolates
 		n.CheckpointTrees, n.Sandbox = true, sandbox
-		n.RestoreSupport = contentManager.RestoreSupport()
+		n.RestoreSupport = restorer.RestoreSupport()
 	})
 	host, _, _ := net.SplitHostPort(addr)
 	addrBook := newServerAddrBook(cfg, data, gossipNode)
 	sup := newSupervisor(supervisorOptions{
-		eventQueue: events, site: site, driver: driver, journal: j, outbox: outbox, content: contentManager, endedTasks: endedTasks, logs: logs, idleTracker: idleTracker, devices: devices,
+		eventQueue: events, site: site, driver: driver, journal: j, outbox: outbox, content: contentManager, restorer: restorer, results: results,
+		endedTasks: endedTasks, logs: logs, idleTracker: idleTracker, devices: devices,
 		readDeviceUsage: func(ctx context.Context) (device.Usage, error) { return device.CollectUsage(ctx, probers) },
 		overrunPolicy:   cfg.OverrunPolicy, probes: newTaskProbeScheduler(site, host, events.post, cfg.Log), taskAPI: newTaskAPIServer(site, data, addrBook, events, cfg.Log), log: cfg.Log,
 		portableDataDir: cfg.PortableDataDir, paths: paths, fetchGangList: newGangListFetcher(data.creds),
@@ -143,7 +148,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	sup.runner.secrets.removeStaleSecrets()
 	sup.runner.hooks = newHookManager(cfg, data, j, devices.Record)
 	linkMonitor := nodestatus.LinkMonitor{Rates: rates, NodeID: id, Creds: data.creds, Fetches: contentManager.Fetcher.ActiveFetches, Members: gossipMemberLister(gossipNode), Fast: cfg.FastGossip, Log: cfg.Log}
-	transfers := content.NewService(contentManager)
+	transfers := content.NewService(contentManager, results)
 	server := newGRPCServer(&agentService{
 		contentService:     transfers,
 		interactiveService: interactive.NewService(site, idleTracker),

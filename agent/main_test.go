@@ -17,6 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/content"
+	"llmos/agent/content/restore"
+	"llmos/agent/content/save"
 	"llmos/agent/exec"
 	"llmos/agent/exec/cgroup"
 	"llmos/agent/interactive"
@@ -95,6 +97,7 @@ func newTestAgentWithDevices(t *testing.T, dir string, devices *nodestatus.Monit
 	}
 	r.content.Store.Reserve = 0
 	r.supervisor = newSupervisor(supervisorOptions{eventQueue: events, site: r.site, driver: r.driver, journal: r.journal, outbox: r.outbox, content: r.content,
+		restorer: restore.New(r.content, restore.Options{}), results: save.NewResults(r.content),
 		endedTasks: logstore.NewTaskDirRetention(r.site, discardLogger), idleTracker: interactive.NewIdleTracker(time.Now), devices: devices,
 		probes: newTaskProbeScheduler(r.site, "127.0.0.1", events.post, discardLogger), log: discardLogger})
 	ctx, cancel := context.WithCancel(context.Background())

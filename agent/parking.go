@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"llmos/agent/content"
+	"llmos/agent/content/save"
 	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
 	"llmos/agent/hooks"
@@ -81,7 +81,7 @@ func (sup *supervisor) transferParkedProcesses(old *task, next *pb.Task, r taskR
 
 // parkProcesses ends a task whose program has left its attempt. It stores the final checkpoint,
 // records the exit, and then monitors the parked processes.
-func (r taskRunner) parkProcesses(ctx context.Context, a *pb.Assignment, h *exec.Handle, saver *content.CheckpointSaver, end exec.Exit) {
+func (r taskRunner) parkProcesses(ctx context.Context, a *pb.Assignment, h *exec.Handle, saver *save.Saver, end exec.Exit) {
 	id := a.GetTask().GetId()
 	r.saveFinalCheckpoint(ctx, a, saver)
 	saver.Stop()
@@ -136,7 +136,7 @@ func (s *taskStart) stageInherited(ctx context.Context) (err error) {
 	}
 	bare := proto.CloneOf(s.assignment)
 	bare.Inputs = nil
-	if err := s.content.StageTaskContent(ctx, bare, &s.spec); err != nil {
+	if err := s.restorer.StageTaskContent(ctx, bare, &s.spec); err != nil {
 		return err
 	}
 	return s.site.ChownToTaskUser(s.assignment, s.spec.OwnedPaths)

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/agent/content"
+	"llmos/agent/content/restore"
+	"llmos/agent/content/save"
 	"llmos/agent/device"
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
@@ -37,6 +39,8 @@ type supervisorOptions struct {
 	journal         *journal.Journal
 	outbox          *serverconn.Outbox
 	content         *content.Manager
+	restorer        *restore.Restorer
+	results         *save.Results
 	endedTasks      *logstore.TaskDirRetention
 	logs            *logstore.Replicator // nil disables log replication
 	idleTracker     *interactive.IdleTracker
@@ -95,7 +99,8 @@ func newSupervisor(o supervisorOptions) *supervisor {
 	v.gangLists = newGangLists(o.fetchGangList, o.log)
 	start := v.now()
 	v.lastServerContact.Store(&start)
-	v.runner = taskRunner{site: o.site, driver: o.driver, content: o.content, now: time.Now, post: o.post, warn: o.log.Warn, devices: o.devices, taskAPI: o.taskAPI, paths: o.paths}
+	v.runner = taskRunner{site: o.site, driver: o.driver, content: o.content, restorer: o.restorer, results: o.results,
+		now: time.Now, post: o.post, warn: o.log.Warn, devices: o.devices, taskAPI: o.taskAPI, paths: o.paths}
 	if o.site.Node != nil {
 		v.runner.leases = newLeaseRelay(o.site.Node)
 	}

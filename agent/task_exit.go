@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"llmos/agent/content"
+	"llmos/agent/content/save"
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -34,14 +34,14 @@ var exitStages = []func(*taskExit, context.Context){
 type taskExit struct {
 	taskRunner
 	assignment *pb.Assignment
-	saver      *content.CheckpointSaver // nil if the job does not use checkpoints
+	saver      *save.Saver // nil if the job does not use checkpoints
 	exit       exec.Exit
 
 	hasRestoreFailure bool // the exit already reflects the failure
 }
 
 // runExitStages returns the exit to report for a task.
-func (r taskRunner) runExitStages(ctx context.Context, a *pb.Assignment, saver *content.CheckpointSaver, exit exec.Exit) exec.Exit {
+func (r taskRunner) runExitStages(ctx context.Context, a *pb.Assignment, saver *save.Saver, exit exec.Exit) exec.Exit {
 	e := &taskExit{taskRunner: r, assignment: a, saver: saver, exit: exit}
 	for _, stage := range exitStages {
 		stage(e, ctx)
@@ -132,7 +132,7 @@ func (e *taskExit) saveOutputs(ctx context.Context) {
 	var isRead atomic.Bool
 	warn := func(reason string) { e.post(taskWarningEvent{a.GetTask().GetId(), reason}) }
 	err := e.readResults(ctx, a, func() bool { return !isRead.Load() }, func(ctx context.Context) {
-		waitForServers := e.content.ReadOutputs(ctx, a, warn)
+		waitForServers := e.results.ReadOutputs(ctx, a, warn)
 		isRead.Store(true)
 		stored = waitForServers(stored)
 	})
@@ -160,7 +160,7 @@ func (e *taskExit) saveWrittenFiles(ctx context.Context) {
 // withWrittenFilesSaved stores the written files of an ended task, and returns its amended exit.
 func (r taskRunner) withWrittenFilesSaved(ctx context.Context, a *pb.Assignment, exit exec.Exit) exec.Exit {
 	if a.GetJobSubmittedMs() != 0 {
-		exit.FilesNotice = r.content.SaveWrittenFiles(ctx, a, exit, func() { r.post(taskSavingEvent{a.GetTask().GetId()}) })
+		exit.FilesNotice = r.results.SaveWrittenFiles(ctx, a, exit, func() { r.post(taskSavingEvent{a.GetTask().GetId()}) })
 	}
 	return exit
 }

@@ -9,6 +9,8 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/content"
+	"llmos/agent/content/restore"
+	"llmos/agent/content/save"
 	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
 	"llmos/agent/hooks"
@@ -31,26 +33,28 @@ const shutdownSignalDelay = 2 * time.Second
 
 // taskRunner holds the dependencies of a task's goroutine.
 type taskRunner struct {
-	site    taskenv.Site
-	driver  *exec.Driver
-	content *content.Manager
-	secrets *secretProvider
-	leases  *leaseRelay
-	paths   *pathGuard
-	wait    *resultWait
-	hooks   *hooks.Manager // nil disables the prolog and the epilog
-	now     func() time.Time
-	post    func(event) bool // returns false if the supervisor loop has exited
-	warn    func(msg string, args ...any)
-	devices *nodestatus.Monitor  // nil disables device, disk and firewall checks
-	taskAPI *taskapi.Server      // nil disables the task's API socket
-	parking *taskapi.ParkingSlot // nil if the task's processes cannot be parked
+	site     taskenv.Site
+	driver   *exec.Driver
+	content  *content.Manager
+	restorer *restore.Restorer
+	results  *save.Results
+	secrets  *secretProvider
+	leases   *leaseRelay
+	paths    *pathGuard
+	wait     *resultWait
+	hooks    *hooks.Manager // nil disables the prolog and the epilog
+	now      func() time.Time
+	post     func(event) bool // returns false if the supervisor loop has exited
+	warn     func(msg string, args ...any)
+	devices  *nodestatus.Monitor  // nil disables device, disk and firewall checks
+	taskAPI  *taskapi.Server      // nil disables the task's API socket
+	parking  *taskapi.ParkingSlot // nil if the task's processes cannot be parked
 
 	inherited bool // the task was started by an earlier agent of a portable data directory
 
 	hookSiblings []*pb.Assignment // see supervisor.hookSiblings; set only for a task that is starting
 
-	restored *content.RestoreMount     // serves the task's on-demand files; may be nil
+	restored *restore.Mount            // serves the task's on-demand files; may be nil
 	renames  *checkpoint.RenameWatcher // watches the checkpoint directory since before the task started; may be nil
 }
 
@@ -103,7 +107,7 @@ func (r taskRunner) adoptTask(ctx context.Context, a *pb.Assignment, thisBoot bo
 		}
 		r.warn("failed to reset a task that was still starting when the agent stopped", "task", id, "error", err)
 	}
-	r.restored = r.content.ServeRestoreMount(a)
+	r.restored = r.restorer.ServeMount(a)
 	defer r.restored.Close()
 	for {
 		// A task without a directory has no shim, but AdoptTask needs the directory for the claim
@@ -188,7 +192,7 @@ func (r taskRunner) exitFromShimError(err error, adopted bool) (exec.Exit, bool)
 func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.Handle, socket *taskapi.TaskSocket, adopted bool) {
 	id := a.GetTask().GetId()
 	defer h.Detach()
-	var saver *content.CheckpointSaver
+	var saver *save.Saver
 	defer func() { saver.Stop() }()
 	startLease, stopLease := r.leases.relayForTask(a, r.site.TaskDir(id))
 	defer stopLease()
@@ -272,16 +276,16 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 
 // ensureCheckpointSaver returns existing if it is not nil, and otherwise starts a saver. It returns
 // nil if the job does not use checkpoints.
-func (r taskRunner) ensureCheckpointSaver(ctx context.Context, a *pb.Assignment, existing *content.CheckpointSaver) *content.CheckpointSaver {
+func (r taskRunner) ensureCheckpointSaver(ctx context.Context, a *pb.Assignment, existing *save.Saver) *save.Saver {
 	if existing != nil {
 		return existing
 	}
-	return r.content.StartCheckpointSaver(ctx, a, r.renames)
+	return save.Start(ctx, r.content, a, r.renames)
 }
 
 // repairRestoreMount mounts the on-demand files of an ended task again if necessary. It then returns nil,
 // because the saver has the old mount open. Otherwise it returns saver.
-func (r taskRunner) repairRestoreMount(saver *content.CheckpointSaver) *content.CheckpointSaver {
+func (r taskRunner) repairRestoreMount(saver *save.Saver) *save.Saver {
 	if !r.restored.NeedsRepair() {
 		return saver
 	}
@@ -291,7 +295,7 @@ func (r taskRunner) repairRestoreMount(saver *content.CheckpointSaver) *content.
 }
 
 // saveFinalCheckpoint stores any checkpoint that the task saved before it ended.
-func (r taskRunner) saveFinalCheckpoint(ctx context.Context, a *pb.Assignment, saver *content.CheckpointSaver) {
+func (r taskRunner) saveFinalCheckpoint(ctx context.Context, a *pb.Assignment, saver *save.Saver) {
 	if saver == nil {
 		return
 	}

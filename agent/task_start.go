@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/agent/content/save"
 	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
 	"llmos/agent/resourcepolicy"
@@ -122,8 +123,8 @@ func (s *taskStart) stageContent(ctx context.Context) error {
 	if slices.ContainsFunc(s.assignment.GetInputs(), isEnvironment) {
 		defer s.reportIfSlow(s.taskID(), unpackNoticeDelay, "preparing the environment and the inputs on node "+s.site.NodeName)()
 	}
-	err := s.content.StageTaskContent(ctx, s.assignment, &s.spec)
-	s.restored = s.content.ServeRestoreMount(s.assignment)
+	err := s.restorer.StageTaskContent(ctx, s.assignment, &s.spec)
+	s.restored = s.restorer.ServeMount(s.assignment)
 	return err
 }
 
@@ -157,7 +158,7 @@ func (s *taskStart) setMemoryLimits(context.Context) error {
 }
 
 func (s *taskStart) watchCheckpointDir(context.Context) error {
-	s.renames = s.content.WatchCheckpointDir(s.assignment)
+	s.renames = save.WatchCheckpointDir(s.content, s.assignment)
 	return nil
 }
 

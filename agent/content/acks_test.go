@@ -8,7 +8,7 @@ import (
 
 func TestContentIsKeptUntilServersAcknowledgeIt(t *testing.T) {
 	v, c := newPeerWithCheckpoint(t, testCheckpointKey, "mine")
-	v.reportStored(v.Store.Refs()[0])
+	v.ReportStored(v.Store.Refs()[0])
 	if v.SetWantedHoldings(&pb.Holdings{}); len(v.Store.Refs()) != 1 {
 		t.Fatal("SetWantedHoldings() removed content before the servers acknowledged it, want it kept")
 	}

@@ -19,7 +19,7 @@ func TestNodeKeepsArtifactReplicaWhileServersRequireIt(t *testing.T) {
 	c := addCheckpointToManager(t, v, left, "weights")
 	d := checkpoint.Digest(c.ManifestSha256)
 	ref, _ := v.Store.Ref(left)
-	v.reportOutput(ref, "best", nil)
+	v.ReportOutput(ref, "best", nil)
 	if said := r.takeReports(); len(said) != 1 || said[0].Tag != "best" || said[0].Checkpoint.Artifact != "model" || said[0].Checkpoint.JobId != "j-1" {
 		t.Fatalf("the node reported %v, want 1 report of artifact model with tag best from job j-1", said)
 	}
@@ -65,7 +65,7 @@ func TestJobInputIsFetchedFromPeerNode(t *testing.T) {
 	if err := r.manager.site.MakeTaskDir("j-1.e1.r0"); err != nil {
 		t.Fatal(err)
 	}
-	dir, err := r.manager.stageInputs(t.Context(), a, &exec.Spec{})
+	dir, err := r.manager.StageInputs(t.Context(), a, &exec.Spec{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +73,7 @@ func TestJobInputIsFetchedFromPeerNode(t *testing.T) {
 		t.Errorf("the staged input contains %q (error %v), want \"words\"", got, err)
 	}
 	a.Inputs[0].Content = &pb.Holding{Checkpoint: &pb.Checkpoint{ManifestSha256: make([]byte, 32)}}
-	if _, err := r.manager.stageInputs(t.Context(), a, &exec.Spec{}); err == nil {
-		t.Error("stageInputs() succeeded for content that no node has, want an error")
+	if _, err := r.manager.StageInputs(t.Context(), a, &exec.Spec{}); err == nil {
+		t.Error("StageInputs() succeeded for content that no node has, want an error")
 	}
 }

@@ -36,7 +36,7 @@ type chunkSources struct {
 	locate    func(ctx context.Context, d chunk.Digest, name string) (*pb.Route, error)
 	openLocal func(chunk.Digest) (*chunk.Content, error)
 	onCorrupt func(d chunk.Digest, reason string)
-	timeout   time.Duration // see chunkReadTimeout
+	timeout   func() time.Duration // see chunkReadTimeout
 	pool      peerPool
 	cache     chunkCache
 
@@ -172,7 +172,7 @@ func (s *chunkSource) Manifest(ctx context.Context) (*chunk.Manifest, error) {
 	if local != nil {
 		return local.Manifest(), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, busyReadFactor*s.all.timeout)
+	ctx, cancel := context.WithTimeout(ctx, busyReadFactor*s.all.timeout())
 	defer cancel()
 	endTurn, err := takeTurn(ctx, s.manifestTurn)
 	if err != nil {
@@ -185,7 +185,7 @@ func (s *chunkSource) Manifest(ctx context.Context) (*chunk.Manifest, error) {
 	if m != nil {
 		return m, nil
 	}
-	err = s.askHolders(ctx, nil, func(ctx context.Context, conn peerConn) (err error) {
+	err = s.askHolders(ctx, nil, func(ctx context.Context, conn PeerConn) (err error) {
 		m, err = conn.Manifest(ctx)
 		return err
 	})
@@ -217,7 +217,7 @@ func (s *chunkSource) readChunk(ctx context.Context, m *chunk.Manifest, i int) (
 			return nil, localErr
 		}
 	}
-	err = s.askHolders(ctx, localErr, func(ctx context.Context, conn peerConn) (err error) {
+	err = s.askHolders(ctx, localErr, func(ctx context.Context, conn PeerConn) (err error) {
 		raw, err = conn.ReadChunk(ctx, m, i)
 		return err
 	})
@@ -226,12 +226,12 @@ func (s *chunkSource) readChunk(ctx context.Context, m *chunk.Manifest, i int) (
 
 // askHolders calls ask for one holder after another until a call succeeds. localErr explains why the
 // local copy is unusable, and may be nil.
-func (s *chunkSource) askHolders(ctx context.Context, localErr error, ask func(context.Context, peerConn) error) error {
+func (s *chunkSource) askHolders(ctx context.Context, localErr error, ask func(context.Context, PeerConn) error) error {
 	s.all.mu.Lock()
 	holding := s.holding
 	s.all.mu.Unlock()
 	started := time.Now()
-	deadline := started.Add(s.all.timeout)
+	deadline := started.Add(s.all.timeout())
 	retry := backoff.New(minStageRetryDelay, maxResumeRetryDelay)
 	answers := map[string]error{} // the latest error of each node
 	var stale *pb.Route
@@ -239,13 +239,13 @@ func (s *chunkSource) askHolders(ctx context.Context, localErr error, ask func(c
 		route, routeErr := s.currentRoute(ctx, holding, stale)
 		stale = route
 		for _, source := range s.listHolders(holding, route) {
-			err := s.all.pool.use(ctx, source, s.digest, route.GetTicket(), func(conn peerConn) error { return ask(ctx, conn) })
+			err := s.all.pool.use(ctx, source, s.digest, route.GetTicket(), func(conn PeerConn) error { return ask(ctx, conn) })
 			if err == nil || ctx.Err() != nil {
 				return err
 			}
 			answers[source.NodeID] = err
 			if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_LIMIT {
-				deadline = started.Add(busyReadFactor * s.all.timeout)
+				deadline = started.Add(busyReadFactor * s.all.timeout())
 			}
 		}
 		errs := []error{localErr, routeErr}
@@ -258,7 +258,7 @@ func (s *chunkSource) askHolders(ctx context.Context, localErr error, ask func(c
 			return newNoIntactCopyError(holding, errors.Join(errs...))
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("no node that stores %s has responded for %s: %w", contentDisplayName(holding.GetCheckpoint()), s.all.timeout, errors.Join(errs...))
+			return fmt.Errorf("no node that stores %s has responded for %s: %w", contentDisplayName(holding.GetCheckpoint()), s.all.timeout(), errors.Join(errs...))
 		}
 		if err := ctxtime.Sleep(ctx, retry.Next()); err != nil {
 			return err
@@ -310,3 +310,6 @@ func (s *chunkSource) listHolders(holding *pb.Holding, route *pb.Route) []swarm.
 	s.all.pool.sortByHealth(sources)
 	return sources
 }
+
+// TrimSources frees the manifests, chunks and open files of the parts that have been idle at now.
+func (mgr *Manager) TrimSources(now time.Time) { mgr.sources.trim(now) }

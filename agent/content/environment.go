@@ -3,22 +3,15 @@ package content
 import (
 	"cmp"
 	"context"
-	"encoding/hex"
-	"encoding/json"
 	"fmt"
-	"io"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/envbuild"
-	"llmos/agent/envspec"
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
-	"llmos/agent/taskfs"
-	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -124,29 +117,4 @@ func (mgr *Manager) prepareBuild(a *pb.Assignment, spec *exec.Spec) error {
 		return err
 	}
 	return os.Lchown(spec.Environment.Dir, uid, gid)
-}
-
-// readBuildInputs returns the inputs that a build job has recorded in its output, or nil.
-func readBuildInputs(workdir *taskfs.Dir, output string) (list []*pb.BuildInput) {
-	const maxFileBytes = 256 << 10
-	if output != taskconventions.EnvironmentDir {
-		return nil
-	}
-	f, err := workdir.OpenFile(filepath.Join(output, envbuild.InputsFile), os.O_RDONLY, 0)
-	if err != nil {
-		return nil
-	}
-	defer f.Close()
-	var inputs envspec.Inputs
-	if json.NewDecoder(io.LimitReader(f, maxFileBytes)).Decode(&inputs) != nil || len(inputs) > limits.BuildInputs {
-		return nil
-	}
-	for _, name := range slices.Sorted(maps.Keys(inputs)) {
-		digest, err := hex.DecodeString(inputs[name])
-		if err != nil || len(digest) > limits.BuildInputDigestBytes || len(name) > limits.BuildInputNameBytes {
-			return nil
-		}
-		list = append(list, &pb.BuildInput{Name: name, Digest: digest})
-	}
-	return list
 }

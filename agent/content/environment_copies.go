@@ -235,3 +235,7 @@ func (mgr *Manager) IdleEnvironmentBytes() int64 {
 	defer mgr.environments.mu.Unlock()
 	return mgr.environments.idleBytes
 }
+
+// EvictIdleEnvironments deletes the copies of environments that no task uses, to free disk space.
+// It reports whether it deleted a copy.
+func (mgr *Manager) EvictIdleEnvironments() bool { return mgr.environments.evict(0, mgr.Store.Has) }

@@ -27,7 +27,7 @@ func (mgr *Manager) Close() { mgr.memory.Close() }
 // Tiers returns the store as other nodes see it.
 func (mgr *Manager) Tiers() swarm.Store { return mgr.tiers }
 
-// AddFinishedSave stores and reports a save as the CheckpointSaver does.
+// AddFinishedSave stores and reports a save as a save.Saver does.
 func (mgr *Manager) AddFinishedSave(ctx context.Context, src checkpoint.Source, key checkpoint.Key, inMemory bool) (checkpoint.Ref, error) {
 	store := mgr.Store
 	if inMemory {
@@ -40,7 +40,7 @@ func (mgr *Manager) AddFinishedSave(ctx context.Context, src checkpoint.Source, 
 	}
 	ref, err := store.AddCheckpoint(ctx, src, key, mgr.now().UnixMilli())
 	if err == nil {
-		mgr.reportStored(ref)
+		mgr.ReportStored(ref)
 	}
 	return ref, err
 }

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"llmos/agent/content/taskdir"
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
@@ -43,7 +44,7 @@ func ownerScope(a *pb.Assignment) string { return "owner " + a.GetQueue() + " " 
 // chooseInputAccess completes the staging of input i of a task, and adds any overlay to spec.
 func (mgr *Manager) chooseInputAccess(a *pb.Assignment, i int, s *inputStaging, spec *exec.Spec) error {
 	in := a.Inputs[i]
-	isData := in.GetUse() == pb.InputUse_INPUT_USE_UNSPECIFIED && in.GetPath() != taskconventions.WorkspaceInput && !isWrittenFilesInput(in)
+	isData := in.GetUse() == pb.InputUse_INPUT_USE_UNSPECIFIED && in.GetPath() != taskconventions.WorkspaceInput && !taskdir.IsWrittenFilesInput(in)
 	if !isData || s.uid > 0 || in.GetContent().GetCheckpoint().GetSizeBytes() < minSharedInputBytes {
 		return nil
 	}
@@ -62,14 +63,14 @@ func (mgr *Manager) chooseInputAccess(a *pb.Assignment, i int, s *inputStaging, 
 		}
 		return os.MkdirAll(overlay.Upper, 0o755)
 	default: // file modes do not stop root, so other jobs must not see the task's changes
-		s.scope = restoreScope(a)
+		s.scope = taskdir.RestoreScope(a)
 	}
 	return nil
 }
 
-// shareReadOnlyFiles returns a chunk.StageOptions.Share for files that tasks must not change. The result
+// ShareReadOnlyFiles returns a chunk.StageOptions.Share for files that tasks must not change. The result
 // is nil for small content.
-func shareReadOnlyFiles(m *chunk.Manifest, scope string, uid, gid int) func(file int) chunk.SharedCopy {
+func ShareReadOnlyFiles(m *chunk.Manifest, scope string, uid, gid int) func(file int) chunk.SharedCopy {
 	if m.TotalSize() < minSharedInputBytes {
 		return nil
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"llmos/agent/checkpoint"
+	"llmos/agent/content/taskdir"
 	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
 	pb "llmos/proto/llmos/v1"
@@ -30,9 +31,9 @@ const (
 	maxSafetensorsIndexBytes = 64 << 20         // size limit for the index file of a sharded model
 )
 
-// stageInputs stages a task's inputs and returns their directory, or "" if the task has no inputs.
+// StageInputs stages a task's inputs and returns their directory, or "" if the task has no inputs.
 // The files are read-only hard links into the store where possible.
-func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment, spec *exec.Spec) (dir string, err error) {
+func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exec.Spec) (dir string, err error) {
 	if len(a.GetInputs()) == 0 {
 		return "", nil
 	}
@@ -92,7 +93,7 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 		if err = mgr.stageInputOnce(ctx, in, d, s); err == nil {
 			return nil
 		}
-		if errors.Is(err, checkpoint.ErrNoSpace) && mgr.environments.evict(0, mgr.Store.Has) {
+		if errors.Is(err, checkpoint.ErrNoSpace) && mgr.EvictIdleEnvironments() {
 			continue
 		}
 		if damaged = damaged || errors.Is(err, errTryAnotherReplica); damaged && isPermanentFetchError(err) {
@@ -122,14 +123,14 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	if err != nil {
 		return err
 	}
-	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || isWrittenFilesInput(in) || mgr.sharesEnvironment(in) {
+	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || taskdir.IsWrittenFilesInput(in) || mgr.sharesEnvironment(in) {
 		o.Access = chunk.ReadWrite
 	} else if s.isProtected {
 		o.Access = chunk.Protected
 	}
 	if s.scope != "" {
 		if m, err := mgr.Store.Manifest(d); err == nil { // otherwise StageFiles returns the error
-			o.Share = shareReadOnlyFiles(m, s.scope, s.uid, s.gid)
+			o.Share = ShareReadOnlyFiles(m, s.scope, s.uid, s.gid)
 		}
 	}
 	// Stage under a temporary name, because the parent directories of the final path may not exist
@@ -196,8 +197,8 @@ func (mgr *Manager) selectShard(ctx context.Context, in *pb.AssignedInput, d che
 				return nil, err
 			}
 		}
-		file := &sourceFile{source: source, path: files[at].Path, size: files[at].Size}
-		if index, err = file.readAll(ctx); err != nil {
+		file := &SourceFile{source: source, path: files[at].Path, size: files[at].Size}
+		if index, err = file.ReadAll(ctx); err != nil {
 			return nil, asFetchError(err)
 		}
 	}

@@ -32,9 +32,9 @@ func TestJobIsNotBlamedWhenNodesStoringItsInputAreUnreachable(t *testing.T) {
 			if err := os.MkdirAll(v.site.TaskDir(a.Task.Id), 0o755); err != nil {
 				t.Fatal(err)
 			}
-			_, err := v.stageInputs(context.Background(), a, &exec.Spec{})
+			_, err := v.StageInputs(context.Background(), a, &exec.Spec{})
 			if err == nil || starterror.Classify(err).Source != c.want {
-				t.Errorf("stageInputs() returned %v with the error source %d, want source %d",
+				t.Errorf("StageInputs() returned %v with the error source %d, want source %d",
 					err, starterror.Classify(err).Source, c.want)
 			}
 		})

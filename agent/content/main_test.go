@@ -7,19 +7,11 @@ import (
 	"os"
 	"testing"
 
-	"llmos/agent/ondemand"
 	"llmos/agent/taskenv"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
 )
-
-func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == ondemand.Subcommand {
-		os.Exit(ondemand.Main(os.Args[2:]))
-	}
-	os.Exit(m.Run())
-}
 
 var discardLogger = slog.New(slog.DiscardHandler)
 
@@ -84,4 +76,11 @@ func (mgr *Manager) copyTo(ctx context.Context, to *Manager, through string, d c
 		to.Store.Unpin(m.Digest())
 	}
 	return err
+}
+
+func failOnError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -12,10 +12,10 @@ import (
 	"slices"
 	"sort"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"llmos/agent/checkpoint"
+	"llmos/agent/content/taskdir"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/backoff"
@@ -44,9 +44,20 @@ type ManagerOptions struct {
 	Report func(*pb.CheckpointReport)
 	// Overrides how content is fetched; nil uses the Fetcher.
 	Fetch func(context.Context, FetchRequest) error
-	// The process is the llmos binary, so it can start the server of on-demand files.
-	CanStartServer bool
-	Log            *slog.Logger
+	Log   *slog.Logger
+
+	// The remaining fields replace the node's environment in tests. Each field can be nil.
+
+	// Now replaces the clock.
+	Now func() time.Time
+	// ViewFiles converts the times of task files to the clock of Now.
+	ViewFiles func(chunk.Root) chunk.Root
+	// Locate replaces the request to the leader for the nodes that have the content d.
+	Locate func(ctx context.Context, d chunk.Digest, name string) (*pb.Route, error)
+	// Dial replaces the connections on which the node reads single chunks.
+	Dial func(context.Context, swarm.Source, *pb.SignedTicket) (PeerConn, error)
+	// ReadTimeout returns how long the next read of a chunk retries while no holder responds.
+	ReadTimeout func() time.Duration
 }
 
 // Manager stores a node's checkpoints and artifacts. It keeps the content that local tasks produce
@@ -62,13 +73,10 @@ type Manager struct {
 	Fetcher      *Fetcher
 	fetchContent func(context.Context, FetchRequest) error // see ManagerOptions.Fetch
 	now          func() time.Time
-	viewFiles    func(chunk.Root) chunk.Root // if set, converts the times of task files to the clock of now
+	viewFiles    func(chunk.Root) chunk.Root // see ManagerOptions.ViewFiles
 
-	sources        *chunkSources
-	restoreLimits  restoreLimits
-	availableBytes func() int64 // see chunk.Store.AvailableBytes
-	canMount       atomic.Bool  // tasks can have on-demand files
-	environments   *environmentCopies
+	sources      *chunkSources
+	environments *environmentCopies
 
 	repairMu sync.Mutex // orders the report of a damaged copy before the report of its repair
 
@@ -101,7 +109,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 		return nil, datadir.UnusableError(o.Dir, err)
 	}
 	removePartialDownloads(o.Dir)
-	tiers := &tieredStore{disk: store, memory: checkpoint.OpenMemoryTier(filepath.Join(o.Dir, memoryLinkName), o.MemoryDir), memoryTargets: map[*memoryTarget]bool{}}
+	tiers := &tieredStore{disk: store, memory: checkpoint.OpenMemoryTier(filepath.Join(o.Dir, taskdir.MemoryLinkName), o.MemoryDir), memoryTargets: map[*memoryTarget]bool{}}
 	reporter := newContentReporter(store, tiers.memory, o.Report, o.Log)
 	exchange := swarm.New(swarm.Config{Creds: o.Creds, Store: tiers, Log: o.Log, PeerBytesPerSecond: o.LinkBytes, StripeIPs: o.TransferIPs,
 		OnCorrupt: func(d chunk.Digest, err error) { reporter.ReportCorrupt(d, err.Error()) }})
@@ -114,29 +122,60 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 		environments: newEnvironmentCopies(filepath.Join(filepath.Dir(o.Site.TasksDir), "environments")),
 		diskOnlyJobs: map[string]bool{}, pins: map[checkpoint.Digest]int{}, retry: map[checkpoint.Digest]fetchBackoff{},
 		wakeFetch: make(chan struct{}, 1), wakeFlush: make(chan struct{}, 1)}
-	v.restoreLimits = defaultRestoreLimits
-	v.availableBytes = store.AvailableBytes
-	v.sources = &chunkSources{locate: fetcher.locate, openLocal: tiers.Open, onCorrupt: reporter.ReportCorrupt, timeout: chunkReadTimeout}
-	v.sources.pool.dial = func(ctx context.Context, source swarm.Source, ticket *pb.SignedTicket) (peerConn, error) {
-		return exchange.OpenReader(ctx, source, ticket)
+	if o.Now != nil {
+		v.now = o.Now
 	}
-	if o.CanStartServer && o.Site.CanMountWorkdir {
-		v.probeMount()
-	}
+	v.viewFiles = o.ViewFiles
+	v.sources = v.newChunkSources(o)
 	for _, ref := range store.Refs() {
-		// A task output is stored and reported again by ReadOutputs if it was not recorded.
+		// A task output is stored and reported again by package save if it was not recorded.
 		if isTaskOutput(ref.Key) {
 			store.RemoveRefKeepContent(ref.Key)
 			continue
 		}
-		v.reportStored(ref)
+		v.ReportStored(ref)
 	}
 	for _, ref := range v.memory.Refs() {
 		if !v.isOnDisk(ref) {
-			v.reportStored(ref)
+			v.ReportStored(ref)
 		}
 	}
 	return v, nil
+}
+
+// newChunkSources returns the node's chunkSources, with the replacements that o sets.
+func (mgr *Manager) newChunkSources(o ManagerOptions) *chunkSources {
+	all := &chunkSources{locate: o.Locate, openLocal: mgr.tiers.Open, onCorrupt: mgr.ReportCorrupt, timeout: o.ReadTimeout}
+	all.pool.dial = o.Dial
+	if all.locate == nil {
+		all.locate = mgr.Fetcher.locate
+	}
+	if all.timeout == nil {
+		all.timeout = func() time.Duration { return chunkReadTimeout }
+	}
+	if all.pool.dial == nil {
+		all.pool.dial = func(ctx context.Context, source swarm.Source, ticket *pb.SignedTicket) (PeerConn, error) {
+			return mgr.swarm.OpenReader(ctx, source, ticket)
+		}
+	}
+	return all
+}
+
+// Site returns the node's task settings.
+func (mgr *Manager) Site() taskenv.Site { return mgr.site }
+
+// Memory returns the node's memory tier.
+func (mgr *Manager) Memory() *checkpoint.MemoryTier { return mgr.memory }
+
+// Log returns the Manager's logger.
+func (mgr *Manager) Log() *slog.Logger { return mgr.log }
+
+// Now returns the time on the Manager's clock.
+func (mgr *Manager) Now() time.Time { return mgr.now() }
+
+// Task returns the directories of a task on this node.
+func (mgr *Manager) Task(a *pb.Assignment) taskdir.Task {
+	return taskdir.Task{Site: mgr.site, Memory: mgr.memory, Assignment: a, ViewFiles: mgr.viewFiles}
 }
 
 // Run fetches, flushes and evicts content until ctx is canceled.
@@ -167,7 +206,7 @@ func (mgr *Manager) runTrimLoop(ctx context.Context) {
 			return
 		case <-tick.C:
 			mgr.expireQuarantine()
-			mgr.sources.trim(time.Now())
+			mgr.TrimSources(time.Now())
 			mgr.environments.evict(mgr.environments.idleBudget(), mgr.Store.Has)
 			mgr.Store.EvictIfDiskLow()
 		}
@@ -182,13 +221,13 @@ func (mgr *Manager) ReportUnlisted(h *pb.Holdings) {
 	listed := holdingsByKey(h)
 	for _, ref := range append(mgr.Store.Refs(), mgr.memory.Refs()...) {
 		if !isTaskOutput(ref.Key) && !holdingHasDigest(listed[ref.Key], ref.Digest) && mgr.acks.isAcked(ref.Key) {
-			mgr.reportStored(ref)
+			mgr.ReportStored(ref)
 		}
 	}
 	mgr.reportQuarantined()
 }
 
-// isTaskOutput reports whether key names a task's output, which only ReadOutputs may report.
+// isTaskOutput reports whether key names a task's output, which only package save may report.
 func isTaskOutput(key checkpoint.Key) bool { return key.Artifact != "" && key.Job != "" }
 
 func holdingsByKey(h *pb.Holdings) map[checkpoint.Key]*pb.Holding {
@@ -370,9 +409,9 @@ func (mgr *Manager) reconcileHolding(holding *pb.Holding, d checkpoint.Digest) b
 		return true
 	}
 	key := KeyFromProto(holding.GetCheckpoint())
-	if ref, ok := mgr.findRef(key, d); ok {
+	if ref, ok := mgr.FindRef(key, d); ok {
 		if !holding.GetHeld() && mgr.acks.isAcked(key) {
-			mgr.reportStored(ref)
+			mgr.ReportStored(ref)
 		}
 		mgr.updateOrigin(ref, holding)
 		return true
@@ -395,12 +434,12 @@ func (mgr *Manager) linkAndReport(holding *pb.Holding, d checkpoint.Digest) erro
 	if err := mgr.putRef(ref); err != nil {
 		return err
 	}
-	mgr.reportStored(ref)
+	mgr.ReportStored(ref)
 	return nil
 }
 
-// errNoSource indicates that no node has a replica to fetch.
-var errNoSource = errors.New("no other node has a replica")
+// ErrNoSource indicates that no node has a replica to fetch.
+var ErrNoSource = errors.New("no other node has a replica")
 
 // fetchHolding fetches a replica from the nodes that have it. A background fetch has lower priority
 // than a fetch that a task is waiting for.
@@ -409,7 +448,7 @@ func (mgr *Manager) fetchHolding(ctx context.Context, holding *pb.Holding, d che
 		return mgr.linkInWantedTier(ctx, holding, d)
 	}
 	if len(holding.GetSources()) == 0 {
-		return errNoSource
+		return ErrNoSource
 	}
 	c := holding.GetCheckpoint()
 	start := mgr.now()
@@ -438,4 +477,21 @@ func contentDisplayName(c *pb.Checkpoint) string {
 		return fmt.Sprintf("artifact %s@%d", c.Artifact, c.Epoch)
 	}
 	return fmt.Sprintf("checkpoint %s@%d, rank %d", c.GetJobId(), c.GetStep(), c.GetRank())
+}
+
+// LeaderTree returns what the servers know of the rank that leads a task's gang, or nil if that is the
+// task's own rank or not known yet.
+func (mgr *Manager) LeaderTree(task checkpoint.Key) (other *checkpoint.LeaderTree, isOwn bool) {
+	mgr.mu.Lock()
+	defer mgr.mu.Unlock()
+	for _, r := range mgr.treeRetention {
+		switch {
+		case r.JobId != task.Job || r.Epoch != task.Epoch:
+		case r.LeadingRank == task.Rank:
+			return nil, true
+		default:
+			return &checkpoint.LeaderTree{KeptSteps: r.KeptSteps, Saved: time.UnixMilli(r.SavedMs), Explicit: r.Explicit}, false
+		}
+	}
+	return nil, false
 }

@@ -67,7 +67,7 @@ func TestNodeStoresExactlyTheReplicasThatServersRequest(t *testing.T) {
 	other, far := newPeerWithCheckpoint(t, checkpoint.Key{Job: "far-1", Epoch: 2, Step: 9}, "far")
 	r.others["n-other"] = other
 	mine := addCheckpointToManager(t, v, testCheckpointKey, "mine")
-	v.reportStored(checkpoint.Ref{Key: testCheckpointKey, Name: "s.pt", Digest: checkpoint.Digest(mine.ManifestSha256)})
+	v.ReportStored(checkpoint.Ref{Key: testCheckpointKey, Name: "s.pt", Digest: checkpoint.Digest(mine.ManifestSha256)})
 	v.SetWantedHoldings(&pb.Holdings{Holdings: []*pb.Holding{{Checkpoint: far, Sources: checkpointSources("n-gone", "n-other")}}})
 	if next := v.fetchMissingHoldings(context.Background()); !next.IsZero() {
 		t.Fatalf("fetchMissingHoldings() scheduled a retry at %s, want none", next)
@@ -114,7 +114,7 @@ func TestReplicaIsNotFetchedOnceServersStopRequestingIt(t *testing.T) {
 	v.fetchContent = func(context.Context, FetchRequest) error {
 		fetches++
 		v.SetWantedHoldings(&pb.Holdings{Holdings: both[:1]})
-		return errNoSource
+		return ErrNoSource
 	}
 	v.SetWantedHoldings(&pb.Holdings{Holdings: both})
 	if v.fetchMissingHoldings(t.Context()); fetches != 1 || len(v.retry) != 1 {
@@ -137,7 +137,7 @@ func TestCleanupWithStaleReplicaListKeepsNewInMemoryCheckpoint(t *testing.T) {
 		t.Skip("nothing can be kept in memory here: ", err)
 	}
 	store.Reserve = 0
-	v.reportStored(addCheckpointToStore(t, store, testCheckpointKey, "mine"))
+	v.ReportStored(addCheckpointToStore(t, store, testCheckpointKey, "mine"))
 	release()
 	r.takeReports()
 	if v.collectMemoryGarbage(t.Context()); len(v.memory.Refs()) != 1 {
@@ -157,8 +157,8 @@ func TestFetchErrorsAreClassifiedAsPermanentOrTransient(t *testing.T) {
 		err  error
 		want bool
 	}{
-		{errors.Join(gone, checkpoint.ErrCorrupt), true}, {errors.Join(gone, away), false}, {errNoSource, true}, {away, false},
-		{errors.Join(nil, errors.Join(gone)), true}, {errors.Join(checkpoint.ErrCorrupt, errNoSource), true}, {context.DeadlineExceeded, false},
+		{errors.Join(gone, checkpoint.ErrCorrupt), true}, {errors.Join(gone, away), false}, {ErrNoSource, true}, {away, false},
+		{errors.Join(nil, errors.Join(gone)), true}, {errors.Join(checkpoint.ErrCorrupt, ErrNoSource), true}, {context.DeadlineExceeded, false},
 		{fmt.Errorf("fetch it: %w", errors.Join(swarm.ErrAllSourcesRejected, away)), true}, {fmt.Errorf("fetch it: %w", errors.Join(swarm.ErrStalled, checkpoint.ErrCorrupt)), false},
 	} {
 		if got := isPermanentFetchError(c.err); got != c.want {

@@ -12,9 +12,8 @@ import (
 // This file flushes checkpoints from memory to disk and frees memory, as directed by the servers.
 
 const (
-	// Symlink to the tmpfs directory, in the store's directory and in each task directory.
-	memoryLinkName      = "memory"
-	memoryFlushInterval = 2 * time.Second // time between flush and garbage collection passes
+	memoryFlushInterval = 2 * time.Second  // time between flush and garbage collection passes
+	flushRetryDelay     = 30 * time.Second // delay before the next flush after a failed write
 )
 
 // flushMemoryTier flushes checkpoints to disk and frees memory until ctx is canceled. It is
@@ -31,7 +30,7 @@ func (mgr *Manager) flushMemoryTier(ctx context.Context) {
 		case <-tick.C:
 		}
 		if mgr.now().After(retryAt) && !mgr.flushWantedToDisk(ctx) {
-			retryAt = mgr.now().Add(diskFullRetryDelay)
+			retryAt = mgr.now().Add(flushRetryDelay)
 		}
 		mgr.collectMemoryGarbage(ctx)
 		mgr.memory.CollectGarbage()
@@ -50,7 +49,7 @@ func (mgr *Manager) flushWantedToDisk(ctx context.Context) (ok bool) {
 		if !holdingHasDigest(holding, ref.Digest) || holding.GetTier() == pb.Tier_TIER_MEMORY && !lowMemory {
 			continue
 		}
-		if err := mgr.flushToDisk(ctx, ref); err != nil && ctx.Err() == nil {
+		if err := mgr.FlushToDisk(ctx, ref); err != nil && ctx.Err() == nil {
 			mgr.log.Warn("failed to write checkpoint from memory to disk", "checkpoint", ref.Key, "error", err)
 			ok = false
 		} else if err == nil && (lowMemory || holding.GetTier() == pb.Tier_TIER_UNSPECIFIED) {
@@ -60,8 +59,8 @@ func (mgr *Manager) flushWantedToDisk(ctx context.Context) (ok bool) {
 	return ok
 }
 
-// flushToDisk copies a checkpoint from memory to disk and reports it to the servers.
-func (mgr *Manager) flushToDisk(ctx context.Context, ref checkpoint.Ref) error {
+// FlushToDisk copies a checkpoint from memory to disk and reports it to the servers.
+func (mgr *Manager) FlushToDisk(ctx context.Context, ref checkpoint.Ref) error {
 	if mgr.isOnDisk(ref) {
 		return nil
 	}
@@ -73,12 +72,12 @@ func (mgr *Manager) flushToDisk(ctx context.Context, ref checkpoint.Ref) error {
 		if errors.Is(err, checkpoint.ErrCorrupt) {
 			mgr.ReportCorrupt(ref.Digest, err.Error())
 		} else if errors.Is(err, checkpoint.ErrNoSpace) && ref.Artifact == "" {
-			mgr.reportRejected(ref.Key, ref.Name, "the checkpoint is stored only in memory, because node "+mgr.site.NodeName+" does not have enough disk space")
+			mgr.ReportRejected(ref.Key, ref.Name, "the checkpoint is stored only in memory, because node "+mgr.site.NodeName+" does not have enough disk space")
 		}
 		return err
 	}
 	mgr.log.Info("checkpoint written to disk", "checkpoint", ref.Key, "bytes", ref.Size, "took", mgr.now().Sub(start))
-	mgr.reportStored(ref)
+	mgr.ReportStored(ref)
 	return nil
 }
 
@@ -90,14 +89,14 @@ func (mgr *Manager) linkInWantedTier(ctx context.Context, holding *pb.Holding, d
 		if err := held.PutRef(ref); err != nil {
 			return err
 		}
-		mgr.reportStored(ref)
+		mgr.ReportStored(ref)
 		return nil
 	}
 	if mgr.Store.Has(d) {
 		return mgr.linkAndReport(holding, d)
 	}
 	// The content is in another job's memory store, whose files cannot be shared.
-	return mgr.flushToDisk(ctx, ref)
+	return mgr.FlushToDisk(ctx, ref)
 }
 
 // collectMemoryGarbage drops or quarantines the in-memory checkpoints that the servers do not
@@ -119,10 +118,30 @@ func (mgr *Manager) collectMemoryGarbage(ctx context.Context) {
 func (mgr *Manager) isNeededByOtherKey(ref checkpoint.Ref) bool {
 	for key, holding := range mgr.wanted {
 		if holdingHasDigest(holding, ref.Digest) && !holding.GetSpare() {
-			if _, named := mgr.findRef(key, ref.Digest); !named {
+			if _, named := mgr.FindRef(key, ref.Digest); !named {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// maxDiskOnlyJobs limits the size of Manager.diskOnlyJobs.
+const maxDiskOnlyJobs = 1024
+
+// MarkJobDiskOnly makes the job's later tasks on this node save to disk, until the agent restarts.
+func (mgr *Manager) MarkJobDiskOnly(job string) {
+	mgr.mu.Lock()
+	defer mgr.mu.Unlock()
+	if len(mgr.diskOnlyJobs) >= maxDiskOnlyJobs {
+		clear(mgr.diskOnlyJobs)
+	}
+	mgr.diskOnlyJobs[job] = true
+}
+
+// IsJobDiskOnly reports whether MarkJobDiskOnly was called for the job.
+func (mgr *Manager) IsJobDiskOnly(job string) bool {
+	mgr.mu.Lock()
+	defer mgr.mu.Unlock()
+	return mgr.diskOnlyJobs[job]
 }

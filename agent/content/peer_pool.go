@@ -20,8 +20,8 @@ const (
 	peerIdleTimeout = time.Second
 )
 
-// peerConn reads one content from one node. *swarm.Reader implements it.
-type peerConn interface {
+// PeerConn reads one content from one node. *swarm.Reader implements it.
+type PeerConn interface {
 	Manifest(context.Context) (*chunk.Manifest, error)
 	ReadChunk(ctx context.Context, m *chunk.Manifest, i int) ([]byte, error)
 	Close() error
@@ -29,7 +29,7 @@ type peerConn interface {
 
 // peerPool is safe for concurrent use.
 type peerPool struct {
-	dial func(context.Context, swarm.Source, *pb.SignedTicket) (peerConn, error)
+	dial func(context.Context, swarm.Source, *pb.SignedTicket) (PeerConn, error)
 
 	mu    sync.Mutex
 	peers map[string]*peerState // by node ID
@@ -43,7 +43,7 @@ type peerState struct {
 }
 
 type idleConn struct {
-	peerConn
+	PeerConn
 	digest chunk.Digest
 	expiry *time.Timer
 }
@@ -61,7 +61,7 @@ func (p *peerPool) peer(nodeID string) *peerState {
 }
 
 // use calls fn with a connection on which source serves the content d.
-func (p *peerPool) use(ctx context.Context, source swarm.Source, d chunk.Digest, ticket *pb.SignedTicket, fn func(peerConn) error) (err error) {
+func (p *peerPool) use(ctx context.Context, source swarm.Source, d chunk.Digest, ticket *pb.SignedTicket, fn func(PeerConn) error) (err error) {
 	peer := p.peer(source.NodeID)
 	select {
 	case peer.busy <- struct{}{}:
@@ -91,14 +91,14 @@ func (p *peerPool) use(ctx context.Context, source swarm.Source, d chunk.Digest,
 }
 
 // takeIdle returns an idle connection for d. If there is none, it makes room for a new connection.
-func (p *peerPool) takeIdle(peer *peerState, d chunk.Digest) peerConn {
+func (p *peerPool) takeIdle(peer *peerState, d chunk.Digest) PeerConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, c := range slices.Backward(peer.idle) {
 		if c.digest == d {
 			c.expiry.Stop()
 			peer.idle = slices.Delete(peer.idle, i, i+1)
-			return c.peerConn
+			return c.PeerConn
 		}
 	}
 	for len(peer.idle) > 0 && len(peer.idle)+len(peer.busy) > maxConnsPerPeer {
@@ -109,10 +109,10 @@ func (p *peerPool) takeIdle(peer *peerState, d chunk.Digest) peerConn {
 	return nil
 }
 
-func (p *peerPool) putIdle(peer *peerState, d chunk.Digest, conn peerConn) {
+func (p *peerPool) putIdle(peer *peerState, d chunk.Digest, conn PeerConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c := &idleConn{peerConn: conn, digest: d}
+	c := &idleConn{PeerConn: conn, digest: d}
 	c.expiry = time.AfterFunc(peerIdleTimeout, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()

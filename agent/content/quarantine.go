@@ -37,7 +37,7 @@ func (mgr *Manager) reportQuarantined() {
 		_, onDisk := mgr.Store.Ref(r.Key)
 		_, inMemory := mgr.memory.Ref(r.Key)
 		if !isTaskOutput(r.Key) && !onDisk && !inMemory && mgr.Store.PutRef(r.Ref) == nil {
-			mgr.reportStored(r.Ref)
+			mgr.ReportStored(r.Ref)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 // rejectAsUnknown simulates servers that reject ref as unknown and then omit ref from the holdings
 // list.
 func (r *managerHarness) rejectAsUnknown(ref checkpoint.Ref) {
-	r.manager.reportStored(ref)
+	r.manager.ReportStored(ref)
 	r.manager.MarkAcked(r.sent, refToProto(ref))
 	r.sent = nil
 	r.manager.SetWantedHoldings(&pb.Holdings{})
@@ -68,7 +68,7 @@ func TestContentLeavesQuarantineOnceServersRecordIt(t *testing.T) {
 func TestReconnectedAgentReportsUnknownContentBeforeDeletingIt(t *testing.T) {
 	r := newManagerHarness(t)
 	ref := addCheckpointToStore(t, r.manager.Store, testCheckpointKey, "weights")
-	r.manager.reportStored(ref)
+	r.manager.ReportStored(ref)
 	r.takeReports()
 	r.manager.ReportUnlisted(&pb.Holdings{})
 	r.manager.SetWantedHoldings(&pb.Holdings{})

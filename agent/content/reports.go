@@ -1,6 +1,7 @@
 package content
 
 import (
+	"context"
 	"encoding/hex"
 	"log/slog"
 	"strings"
@@ -80,17 +81,17 @@ func provenanceToProto(p checkpoint.Provenance) *pb.ArtifactProvenance {
 func refToProto(r checkpoint.Ref) *pb.Checkpoint {
 	proof, _ := hex.DecodeString(r.Proof) // the servers reject a damaged proof
 	return &pb.Checkpoint{Artifact: r.Artifact, JobId: r.Job, Epoch: r.Epoch, Step: r.Step, Rank: r.Rank, Name: r.Name, ManifestSha256: r.Digest[:],
-		SizeBytes: r.Size, Files: clampFileCount(r.Files), SavedMs: r.SavedMS, Revision: r.Revision, FallbackLevel: r.FallbackLevel,
+		SizeBytes: r.Size, Files: ClampFileCount(r.Files), SavedMs: r.SavedMS, Revision: r.Revision, FallbackLevel: r.FallbackLevel,
 		WorldSize: r.WorldSize, Provenance: provenanceToProto(r.Provenance), Tree: decodeTree(r.Tree), Proof: proof}
 }
 
-// clampFileCount limits a file count to 1,048,576, the maximum that the servers record.
-func clampFileCount(n int) int32 { return int32(min(n, 1<<20)) }
+// ClampFileCount limits a file count to 1,048,576, the maximum that the servers record.
+func ClampFileCount(n int) int32 { return int32(min(n, 1<<20)) }
 
-// reportStored reports to the servers that this node holds ref.
-func (r *contentReporter) reportStored(ref checkpoint.Ref) {
+// ReportStored reports to the servers that this node holds ref.
+func (r *contentReporter) ReportStored(ref checkpoint.Ref) {
 	r.acks.expectAck(ref.Key)
-	r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), InMemory: r.isInMemory(ref) && !r.isOnDisk(ref)})
+	r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), InMemory: r.IsInMemory(ref) && !r.isOnDisk(ref)})
 }
 
 func (r *contentReporter) isOnDisk(ref checkpoint.Ref) bool {
@@ -98,13 +99,14 @@ func (r *contentReporter) isOnDisk(ref checkpoint.Ref) bool {
 	return ok && have.Digest == ref.Digest
 }
 
-func (r *contentReporter) isInMemory(ref checkpoint.Ref) bool {
+// IsInMemory reports whether the memory tier has ref.
+func (r *contentReporter) IsInMemory(ref checkpoint.Ref) bool {
 	have, ok := r.memory.Ref(ref.Key)
 	return ok && have.Digest == ref.Digest
 }
 
-// findRef returns the Ref with the given key and digest from the disk or memory tier.
-func (r *contentReporter) findRef(key checkpoint.Key, d checkpoint.Digest) (checkpoint.Ref, bool) {
+// FindRef returns the Ref with the given key and digest from the disk or memory tier.
+func (r *contentReporter) FindRef(key checkpoint.Key, d checkpoint.Digest) (checkpoint.Ref, bool) {
 	if ref, ok := r.Store.Ref(key); ok && ref.Digest == d {
 		return ref, true
 	}
@@ -112,9 +114,9 @@ func (r *contentReporter) findRef(key checkpoint.Key, d checkpoint.Digest) (chec
 	return ref, ok && ref.Digest == d
 }
 
-// reportRejected reports why a saved checkpoint was not stored. The servers show the reason to the
+// ReportRejected reports why a saved checkpoint was not stored. The servers show the reason to the
 // user.
-func (r *contentReporter) reportRejected(key checkpoint.Key, name, reason string) {
+func (r *contentReporter) ReportRejected(key checkpoint.Key, name, reason string) {
 	r.log.Warn("checkpoint rejected", "job", key.Job, "rank", key.Rank, "name", name, "reason", reason)
 	r.send(&pb.CheckpointReport{Checkpoint: &pb.Checkpoint{JobId: key.Job, Epoch: key.Epoch, Step: key.Step, Rank: key.Rank,
 		Name: strings.ToValidUTF8(name, "?"), Fault: strings.ToValidUTF8(reason, "?")}})
@@ -134,8 +136,8 @@ func (r *contentReporter) ReportCorrupt(d checkpoint.Digest, reason string) {
 		lost = append(lost, r.Store.RemoveRefsTo(d)...)
 	}
 	for _, ref := range lost {
-		if _, inBothTiers := r.findRef(ref.Key, d); inBothTiers {
-			r.reportStored(ref)
+		if _, inBothTiers := r.FindRef(ref.Key, d); inBothTiers {
+			r.ReportStored(ref)
 			continue
 		}
 		r.acks.markLost(ref.Key)
@@ -169,10 +171,20 @@ func (r *contentReporter) MarkAcked(recorded []*pb.CheckpointReport, unknown ...
 	}
 }
 
-// reportOutput reports a task output to the servers and returns the pending acknowledgment.
-func (r *contentReporter) reportOutput(ref checkpoint.Ref, tag string, inputs []*pb.BuildInput) *reportAck {
+// ReportOutput reports a task output to the servers. waitForAck blocks until the report is resolved
+// or ctx is canceled, and reports whether the servers have acknowledged the output.
+func (r *contentReporter) ReportOutput(ref checkpoint.Ref, tag string, inputs []*pb.BuildInput) (waitForAck func(ctx context.Context) bool) {
 	ack := r.acks.expectAck(ref.Key)
 	r.log.Info("task output stored", "output", ref.Key, "bytes", ref.Size)
 	r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), Tag: tag, BuildInputs: inputs})
-	return ack
+	return ack.wait
+}
+
+// WaitForAck blocks until the report for key is resolved or ctx is canceled. It returns immediately
+// if the node has not reported key.
+func (r *contentReporter) WaitForAck(ctx context.Context, key checkpoint.Key) { r.acks.wait(ctx, key) }
+
+// ReportFallback tells the user that a task stores single entries instead of its directory.
+func (r *contentReporter) ReportFallback(key checkpoint.Key, reason string) {
+	r.ReportRejected(key, "directory", reason+", so llmos stores only single checkpoints of this task and not the files next to them")
 }

@@ -88,7 +88,7 @@ func (mgr *Manager) repairFromUpload(ctx context.Context, d checkpoint.Digest, r
 			mgr.log.Warn("failed to record repaired content", "content", ref.Key, "error", err)
 			continue
 		}
-		mgr.reportStored(ref)
+		mgr.ReportStored(ref)
 	}
 	return nil
 }

@@ -25,17 +25,18 @@ const (
 // Service implements the RPCs with which users push, pull and import content. It accepts calls only
 // from servers, which have already authorized the user.
 type Service struct {
-	manager     *Manager
-	transfers   atomic.Int32 // number of active transfers
-	probes      atomic.Int32 // number of active directory probes
-	imports     sharedImports
-	uploadSlots uploadSlots
-	direct      clienttransfer.DirectServer
+	manager      *Manager
+	writtenFiles WrittenFileStore
+	transfers    atomic.Int32 // number of active transfers
+	probes       atomic.Int32 // number of active directory probes
+	imports      sharedImports
+	uploadSlots  uploadSlots
+	direct       clienttransfer.DirectServer
 }
 
-// NewService returns a Service backed by v.
-func NewService(v *Manager) *Service {
-	return &Service{manager: v}
+// NewService returns a Service backed by v and writtenFiles.
+func NewService(v *Manager, writtenFiles WrittenFileStore) *Service {
+	return &Service{manager: v, writtenFiles: writtenFiles}
 }
 
 // ServeDirect serves the direct connections of pushes and pulls until l is closed.
@@ -95,7 +96,7 @@ func (s *Service) scheduleUnpin(d checkpoint.Digest) {
 }
 
 func manifestToStat(m *chunk.Manifest) *pb.ContentStat {
-	return &pb.ContentStat{Name: m.Name(), SizeBytes: m.TotalSize(), Files: clampFileCount(m.NumFiles())}
+	return &pb.ContentStat{Name: m.Name(), SizeBytes: m.TotalSize(), Files: ClampFileCount(m.NumFiles())}
 }
 
 // ReadContent streams content to a server, which forwards it to the user. For a request with

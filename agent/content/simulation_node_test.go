@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"llmos/agent/content"
+	"llmos/agent/content/restore"
 	"llmos/agent/reconcile"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
@@ -34,9 +35,10 @@ type simNode struct {
 
 // simAgent is the state of one agent process.
 type simAgent struct {
-	ctx     context.Context
-	cancel  context.CancelFunc
-	manager *content.Manager
+	ctx      context.Context
+	cancel   context.CancelFunc
+	manager  *content.Manager
+	restorer *restore.Restorer
 	*sim.Agent
 	fetches  []*pendingFetch
 	fetching bool // a fetch pass is in progress
@@ -67,6 +69,7 @@ func (n *simNode) startAgent() {
 		Report: a.Outbox.PutCheckpointReport, Fetch: a.queueFetch})
 	n.w.FailOnError(err)
 	a.manager.Store.Reserve = 0
+	a.restorer = restore.New(a.manager, restore.Options{})
 	n.simAgent = a
 	for id, t := range n.tasks {
 		if t.Phase == reconcile.Starting {

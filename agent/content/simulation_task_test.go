@@ -15,6 +15,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/content"
+	"llmos/agent/content/restore"
 	"llmos/agent/exec"
 	"llmos/agent/reconcile"
 	pb "llmos/proto/llmos/v1"
@@ -85,9 +86,9 @@ func (n *simNode) stageTask(t *simTask) {
 	n.w.FailOnError(errors.Join(os.RemoveAll(n.taskDir(t)), os.MkdirAll(n.taskDir(t), 0o755)))
 	ctx, cancel := context.WithCancel(n.ctx)
 	t.cancelStaging = cancel
-	go func(manager *content.Manager) {
+	go func(restorer *restore.Restorer) {
 		var spec exec.Spec
-		err := manager.StageTaskContent(ctx, t.Assignment, &spec)
+		err := restorer.StageTaskContent(ctx, t.Assignment, &spec)
 		if t.cancelStaging = nil; ctx.Err() != nil {
 			return
 		}
@@ -103,7 +104,7 @@ func (n *simNode) stageTask(t *simTask) {
 				t.env[name] = value
 			}
 		}
-	}(n.manager)
+	}(n.restorer)
 	runUntilBlocked()
 }
 

@@ -23,8 +23,9 @@ const (
 	maxChunksPerCopy = 4
 )
 
-// sourceFile is safe for concurrent use.
-type sourceFile struct {
+// SourceFile reads one file of stored content, from this node or from other nodes. A SourceFile is
+// safe for concurrent use.
+type SourceFile struct {
 	source *chunkSource
 	path   string // in the manifest
 	size   int64
@@ -33,8 +34,8 @@ type sourceFile struct {
 	runStart, runLast int // the chunks of the current sequential read
 }
 
-// locate returns the manifest and the file's position in it.
-func (f *sourceFile) locate(ctx context.Context) (m *chunk.Manifest, file int, err error) {
+// Locate returns the manifest and the file's position in it.
+func (f *SourceFile) Locate(ctx context.Context) (m *chunk.Manifest, file int, err error) {
 	if m, err = f.source.Manifest(ctx); err != nil {
 		return nil, 0, err
 	}
@@ -45,15 +46,15 @@ func (f *sourceFile) locate(ctx context.Context) (m *chunk.Manifest, file int, e
 	return m, file, nil
 }
 
-// readAt fills dst with the data at offset. The range must be within the file.
-func (f *sourceFile) readAt(ctx context.Context, dst []byte, offset int64) error {
-	m, file, err := f.locate(ctx)
+// ReadAt fills dst with the data at offset. The range must be within the file.
+func (f *SourceFile) ReadAt(ctx context.Context, dst []byte, offset int64) error {
+	m, file, err := f.Locate(ctx)
 	if err != nil {
 		return err
 	}
 	start := func(i int) *cachedChunk {
 		return f.source.all.cache.start(chunk.Origin{Content: m.Digest(), Chunk: i}, m.Chunk(i).Size, func() ([]byte, error) {
-			ctx, cancel := context.WithTimeout(context.Background(), busyReadFactor*f.source.all.timeout)
+			ctx, cancel := context.WithTimeout(context.Background(), busyReadFactor*f.source.all.timeout())
 			defer cancel()
 			return f.source.readChunk(ctx, m, i)
 		})
@@ -77,7 +78,7 @@ func (f *sourceFile) readAt(ctx context.Context, dst []byte, offset int64) error
 }
 
 // readAhead records a read of chunk i, and returns the number of further chunks to request.
-func (f *sourceFile) readAhead(i int) int {
+func (f *SourceFile) readAhead(i int) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
@@ -91,14 +92,15 @@ func (f *sourceFile) readAhead(i int) int {
 	return min((f.runLast-f.runStart)/readAheadDivisor, maxReadAhead)
 }
 
-func (f *sourceFile) readAll(ctx context.Context) ([]byte, error) {
+// ReadAll returns the whole file.
+func (f *SourceFile) ReadAll(ctx context.Context) ([]byte, error) {
 	data := make([]byte, f.size)
-	return data, f.readAt(ctx, data, 0)
+	return data, f.ReadAt(ctx, data, 0)
 }
 
-// copyTo writes the file to out, which must be empty. The chunks of zeros become holes.
-func (f *sourceFile) copyTo(ctx context.Context, out *os.File) error {
-	m, file, err := f.locate(ctx)
+// CopyTo writes the file to out, which must be empty. The chunks of zeros become holes.
+func (f *SourceFile) CopyTo(ctx context.Context, out *os.File) error {
+	m, file, err := f.Locate(ctx)
 	if err != nil {
 		return err
 	}
@@ -127,15 +129,18 @@ func (f *sourceFile) copyTo(ctx context.Context, out *os.File) error {
 	return ctx.Err()
 }
 
-// sourceReaderAt adapts a sourceFile to io.ReaderAt.
+// ReaderAt returns the file as an io.ReaderAt whose reads use ctx.
+func (f *SourceFile) ReaderAt(ctx context.Context) io.ReaderAt { return sourceReaderAt{ctx, f} }
+
+// sourceReaderAt adapts a SourceFile to io.ReaderAt.
 type sourceReaderAt struct {
 	ctx  context.Context
-	file *sourceFile
+	file *SourceFile
 }
 
 func (r sourceReaderAt) ReadAt(dst []byte, offset int64) (int, error) {
 	n := min(int64(len(dst)), max(r.file.size-offset, 0))
-	if err := r.file.readAt(r.ctx, dst[:n], offset); err != nil {
+	if err := r.file.ReadAt(r.ctx, dst[:n], offset); err != nil {
 		return 0, err
 	}
 	if n < int64(len(dst)) {

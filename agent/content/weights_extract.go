@@ -62,7 +62,7 @@ func (s *Service) ExtractWeights(ctx context.Context, req *pb.ExtractWeightsRequ
 	}
 	time.AfterFunc(extractedPinTime, func() { s.manager.Store.Unpin(m.Digest()) })
 	digest := m.Digest()
-	return &pb.ExtractWeightsResponse{Content: &pb.ArtifactVersion{ManifestSha256: digest[:], ContentName: m.Name(), SizeBytes: m.TotalSize(), Files: clampFileCount(m.NumFiles())}}, nil
+	return &pb.ExtractWeightsResponse{Content: &pb.ArtifactVersion{ManifestSha256: digest[:], ContentName: m.Name(), SizeBytes: m.TotalSize(), Files: ClampFileCount(m.NumFiles())}}, nil
 }
 
 // copyChunks stores and pins the content m, whose chunks are in source.
@@ -140,11 +140,4 @@ func listModelFiles(m *chunk.Manifest, model string) (pieces []chunk.Piece) {
 		pieces = append(pieces, chunk.Piece{Path: extractedName + "/" + name, Mode: 0o644, From: m, File: i})
 	}
 	return pieces
-}
-
-func modelToProto(m *checkpoint.Model) *pb.SavedModel {
-	if m == nil {
-		return nil
-	}
-	return &pb.SavedModel{Path: strings.ToValidUTF8(m.Path, "?"), Sha256: m.Sum, Problem: m.Problem}
 }

@@ -24,8 +24,8 @@ import (
 
 // This file stages the weights of a service's replica.
 
-// stageStartWeights stages the version with which a task starts. The task's inputs must be in inputsDir.
-func (mgr *Manager) stageStartWeights(ctx context.Context, a *pb.Assignment, inputsDir string, spec *exec.Spec) error {
+// StageStartWeights stages the version with which a task starts. The task's inputs must be in inputsDir.
+func (mgr *Manager) StageStartWeights(ctx context.Context, a *pb.Assignment, inputsDir string, spec *exec.Spec) error {
 	held := a.GetWeights().GetTarget()
 	if held == nil {
 		return nil

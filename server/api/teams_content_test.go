@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"llmos/agent/content"
+	"llmos/agent/content/save"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -36,7 +37,7 @@ func (t *teamCluster) startContentAgent() *contentAgent {
 	manager, err := content.NewManager(content.ManagerOptions{Dir: a.dir, Site: taskenv.Site{NodeName: "gpu-2", TasksDir: t.t.TempDir()}, Log: t.log,
 		Report: func(*pb.CheckpointReport) {}})
 	t.mustSucceed(nil, err)
-	manager.Store.Reserve, a.service = 0, content.NewService(manager)
+	manager.Store.Reserve, a.service = 0, content.NewService(manager, save.NewResults(manager))
 	port, err := transport.Listen("127.0.0.1:0", t.issueCredentials(roleAgent, "n-2"), t.log)
 	t.mustSucceed(nil, err)
 	s := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.WaitForHandlers(true))...)

@@ -1,0 +1,352 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/content"
+	"llmos/agent/content/taskdir"
+	"llmos/agent/exec"
+	"llmos/agent/exec/starterror"
+	"llmos/agent/taskfs"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
+	"llmos/transport/savetree"
+)
+
+// This file makes a task's checkpoint directory equal to the tree from which the task resumes.
+
+// maxConcurrentCopies limits the files that a restore writes at a time, per 16 cores.
+const maxConcurrentCopies = 8
+
+// prepareTreeDir restores the task's checkpoint directory, and records the result as the baseline of
+// the task's saves. tree is nil if the task resumes from a single entry or from nothing.
+func (rs *Restorer) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *stagedTree, spec *exec.Spec) error {
+	task := rs.manager.Task(a)
+	tracker := task.NewTracker(rs.manager.Now())
+	d, err := task.OpenCheckpointDir()
+	if d == nil && tree != nil {
+		err = cmp.Or(err, errors.New("the task's user cannot open the working directory"))
+		return restoreError(a, err)
+	}
+	if d == nil { // the saver or the start of the task reports the cause
+		return task.SaveBaseline(tracker)
+	}
+	defer func() { d.Root.Close() }()
+	uid, _, _ := rs.manager.Site().OwnerIDs(a) // opening the directory has checked the user
+	r := treeRestore{restorer: rs, manager: rs.manager, task: task, assignment: a, dir: d, shared: taskdir.NewSharedDir(d, a, uid), uid: uid, tree: tree, isLasting: task.IsLastingDir(d)}
+	restored := describeRestored(a, tree, r.isLasting)
+	restore := func() error {
+		if tree == nil {
+			rs.prepareCheckpointDir(ctx, a)
+			return nil
+		}
+		return r.restore(ctx, tree.merged)
+	}
+	if r.isLasting {
+		if err = r.shared.RestoreOnce(ctx, restore); err != nil {
+			r.shared.Leave(rs.manager.Now()) // no saver will do so
+		}
+	} else {
+		err = restore()
+	}
+	if err != nil {
+		return restoreError(a, err)
+	}
+	if tree != nil {
+		if err := r.addOnDemandFiles(spec); err != nil {
+			return err
+		}
+	}
+	rs.manager.Site().MarkPrepared(a.GetTask().GetId())
+	err = tracker.SetBaseline(task.TreeDir(d.Root, d.Path), restored)
+	if errors.Is(err, checkpoint.ErrTooManyFiles) {
+		rs.manager.ReportFallback(taskdir.Key(a), err.Error())
+		return nil
+	}
+	if err != nil && restored.Keepers != nil { // the rank would never store the files that it keeps
+		return restoreError(a, err)
+	}
+	return task.SaveBaseline(tracker) // the saver reports a directory that it cannot list
+}
+
+// addOnDemandFiles mounts the files that restore has omitted. A lasting directory has real files, so only
+// the resume directory needs the mount then.
+func (r *treeRestore) addOnDemandFiles(spec *exec.Spec) error {
+	rs, a, d := r.restorer, r.assignment, r.dir
+	if r.isLasting {
+		return rs.mountOnDemandFiles(a, r.tree, nil, spec)
+	}
+	spec.UnchargedBytes = r.tree.sizeOf(func(f savetree.File) bool {
+		return !r.tree.onDemand[f.Path] && r.tree.indexes[f.Part].Rank != a.GetTask().GetRank()
+	})
+	if len(r.tree.onDemand) == 0 {
+		return nil
+	}
+	if err := rs.mountOnDemandFiles(a, r.tree, d, spec); err != nil {
+		return err
+	}
+	mounted, err := r.task.Open(d.Root.Name())
+	if err != nil {
+		return restoreError(a, err)
+	}
+	d.Root.Close()
+	d.Root = mounted
+	for name := range r.tree.onDemand { // a link in the job's code can hide a file of the mount
+		if _, err := d.Root.Lstat(path.Join(d.Path, name)); err != nil {
+			return restoreError(a, err)
+		}
+	}
+	return nil
+}
+
+func restoreError(a *pb.Assignment, err error) error {
+	if _, isExplained := errors.AsType[sourceError](err); isExplained {
+		return err
+	}
+	source := starterror.Job
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EIO) {
+		source = starterror.Node
+	}
+	return starterror.Wrap(source, false, fmt.Errorf("cannot restore the checkpoint into %s: %w", a.GetCheckpoint().GetPath(), err))
+}
+
+// sourceError is an error from reading a part, which already names the party at fault.
+type sourceError struct{ error }
+
+func (e sourceError) Unwrap() error { return e.error }
+
+func describeRestored(a *pb.Assignment, tree *stagedTree, isLasting bool) checkpoint.Restored {
+	c := a.GetResume().GetCheckpoint()
+	r := checkpoint.Restored{Entry: c.GetName(), OtherJob: c.GetEpoch() == 0, SameRanks: c.GetWorldSize() == a.GetAttempt().GetWorldSize()}
+	if tree == nil {
+		return r
+	}
+	r.Tree = tree.merged
+	r.Older = tree.plan.OlderSaves()
+	r.Omitted = tree.omitted
+	keepers := &checkpoint.Keepers{Ranks: a.GetAttempt().GetKeeperRanks(), WorldSize: a.GetAttempt().GetWorldSize()}
+	if len(keepers.Ranks) > 0 {
+		r.Keepers = keepers
+	}
+	if !isLasting {
+		r.OnDemand = tree.onDemand
+	}
+	for i, part := range tree.parts {
+		r.Parts = append(r.Parts, tree.manifests[i])
+		keepers.PartRanks = append(keepers.PartRanks, part.Checkpoint().GetRank())
+		if tree.indexes[i].Rank == a.GetTask().GetRank() {
+			r.Own = tree.indexes[i]
+		}
+	}
+	return r
+}
+
+// treeRestore is one restore of a tree.
+type treeRestore struct {
+	restorer   *Restorer
+	manager    *content.Manager
+	task       taskdir.Task
+	assignment *pb.Assignment
+	dir        *taskdir.CheckpointDir
+	shared     *taskdir.SharedDir
+	uid        int
+	tree       *stagedTree // nil if the task does not resume from a tree
+	isLasting  bool        // see taskdir.Task.IsLastingDir
+	// Another job is running in the directory, so the restore only adds files.
+	addOnly bool
+}
+
+func (r *treeRestore) report(reason string) {
+	r.manager.ReportRejected(taskdir.Key(r.assignment), r.assignment.GetResume().GetCheckpoint().GetName(), reason)
+}
+
+func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
+	from, err := r.task.Open(r.task.ResumeDir())
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	if err := r.dir.Root.MkdirAll(r.dir.Path, 0o755); err != nil {
+		return err
+	}
+	if r.isLasting {
+		if job := r.shared.Users(r.manager.Now()).OtherJob; job != "" {
+			r.addOnly = true
+			r.report(fmt.Sprintf("job %s is using the same checkpoint directory, so llmos restored only the missing files; give each job its own checkpoint.path", job))
+		}
+	}
+	if err := r.removeStale(tree); err != nil {
+		return err
+	}
+	copies, ctx := errgroup.WithContext(ctx)
+	copies.SetLimit(chunk.ScaleWorkers(maxConcurrentCopies))
+	for i := range tree.Entries {
+		e := &tree.Entries[i]
+		for _, f := range e.Files {
+			missing, err := r.makeRoomFor(e, f)
+			if err = cmp.Or(err, ctx.Err()); err != nil {
+				return cmp.Or(copies.Wait(), err)
+			}
+			if missing && (r.isLasting || !r.tree.onDemand[f.Path]) {
+				copies.Go(func() error { return r.create(ctx, from, e, f) })
+			}
+		}
+	}
+	if err := copies.Wait(); err != nil {
+		return err
+	}
+	for _, f := range tree.FilesByPath() { // frameworks sort their checkpoints by this time
+		if f.Mode.IsDir() && !r.addOnly {
+			_ = r.dir.Root.SetModified(path.Join(r.dir.Path, f.Path), f.Modified) // another user may own the directory
+		}
+	}
+	return nil
+}
+
+// removeStale takes the job's entries that the tree lacks out of the directory.
+func (r *treeRestore) removeStale(tree *savetree.Index) error {
+	a, resumed := r.assignment, r.assignment.GetResume().GetCheckpoint()
+	q := checkpoint.StaleQuery{Tree: tree, OwnerUID: r.uid}
+	// The restored files of a shell have new times, but no other job wrote them.
+	if finished := resumed.GetTree().GetSourceFinishedMs(); finished > 0 && !taskdir.IsInteractive(a) {
+		q.IdleFrom = time.UnixMilli(finished + 1).Add(checkpoint.ClockTolerance(r.dir.Root, r.dir.Path))
+		q.IdleUntil = time.UnixMilli(resumed.GetRegisteredMs() + 1) // when this job was submitted
+		if a.GetTask().GetEpoch() == 1 {
+			q.IdleUntil = r.manager.Now().Add(time.Hour)
+		}
+	}
+	mayBeOwn := a.GetCheckpoint().GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || a.GetCheckpoint().GetMemoryEveryMs() > 0
+	q.OwnOnly = mayBeOwn && a.GetAttempt().GetWorldSize() > 1 && r.isLasting
+	stale, foreign, err := checkpoint.FindStale(r.task.TreeDir(r.dir.Root, r.dir.Path), q)
+	if err != nil {
+		return err
+	}
+	if len(foreign) > 0 {
+		return fmt.Errorf("the directory has later checkpoints of another job or user, from which a framework would resume: %s; move them, or use another directory",
+			strings.Join(foreign[:min(len(foreign), 3)], ", "))
+	}
+	if r.addOnly {
+		return nil
+	}
+	for _, name := range stale {
+		if err := r.takeOut(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeOut moves an entry aside. In memory, where the space is needed, it deletes the entry.
+func (r *treeRestore) takeOut(name string) error {
+	if r.manager.Memory().ContainsPath(r.dir.Root.Name()) {
+		return r.dir.Root.RemoveAll(path.Join(r.dir.Path, name))
+	}
+	r.manager.Log().Info("moved a checkpoint entry aside", "task", r.assignment.GetTask().GetId(), "entry", name, "to", r.shared.AsideDir())
+	return r.shared.MoveAside(r.dir, name)
+}
+
+// makeRoomFor takes another version of f out of the directory, and creates f if it is a directory. It
+// reports whether f must still be created.
+func (r *treeRestore) makeRoomFor(e *savetree.Entry, f savetree.File) (missing bool, err error) {
+	root, name := r.dir.Root, path.Join(r.dir.Path, f.Path)
+	if info, err := root.Lstat(name); err == nil {
+		if r.addOnly || e.Kind == savetree.Log || isSameFile(root, name, info, f) {
+			return false, nil
+		}
+		if owner := int(info.Sys().(*syscall.Stat_t).Uid); r.uid >= 0 && owner != r.uid && r.isLasting {
+			return false, fmt.Errorf("%s belongs to another user and differs from the checkpoint; move it, or use another directory", f.Path)
+		}
+		if err := r.takeOut(f.Path); err != nil {
+			return false, err
+		}
+	}
+	if f.Mode.IsDir() {
+		return false, root.MkdirAll(name, f.Mode.Perm()|0o700)
+	}
+	return true, root.MkdirAll(path.Dir(name), 0o755)
+}
+
+// isSameFile reports whether the directory already has f. A link that the tree records as a file counts.
+func isSameFile(root *taskfs.Dir, name string, info fs.FileInfo, f savetree.File) bool {
+	if info.Mode()&fs.ModeSymlink != 0 {
+		if target, err := root.Readlink(name); err == nil && target == f.Link {
+			return true
+		}
+		var err error
+		if info, err = root.Stat(name); err != nil || !f.Mode.IsRegular() {
+			return false
+		}
+	}
+	return info.Mode().Type() == f.Mode.Type() && (f.Mode.IsDir() || info.Size() == f.Size && info.ModTime().UnixNano() == f.Modified)
+}
+
+// create copies a file or link from the resume directory, or from the nodes that have it.
+func (r *treeRestore) create(ctx context.Context, from *taskfs.Dir, e *savetree.Entry, f savetree.File) error {
+	root, name := r.dir.Root, path.Join(r.dir.Path, f.Path)
+	var err error
+	switch {
+	case !f.Mode.IsRegular():
+		err = root.Symlink(f.Link, name)
+	case r.tree.onDemand[f.Path]:
+		err = r.copyFromPeers(ctx, f, name)
+	case r.mayLink(from, e, f) && root.LinkFrom(from, f.Path, name) == nil:
+	default:
+		err = copyFile(from, f.Path, root, name, f.Mode.Perm())
+	}
+	if err != nil {
+		return err
+	}
+	return root.SetModified(name, f.Modified)
+}
+
+func (r *treeRestore) copyFromPeers(ctx context.Context, f savetree.File, name string) error {
+	out, err := r.dir.Root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, f.Mode.Perm())
+	if err != nil {
+		return err
+	}
+	err = r.tree.file(f).CopyTo(ctx, out)
+	if _, isWriteError := errors.AsType[*fs.PathError](err); err != nil && !isWriteError {
+		err = sourceError{r.tree.parts[f.Part].ExplainReadError(err)}
+	}
+	if err = errors.Join(err, out.Close()); err != nil {
+		_ = r.dir.Root.RemoveAll(name) // the file has its full size, and would look complete
+	}
+	return err
+}
+
+// mayLink reports whether the checkpoint directory and the resume directory can share a file. The file
+// must be the task's own, and one that the script does not overwrite.
+func (r *treeRestore) mayLink(from *taskfs.Dir, e *savetree.Entry, f savetree.File) bool {
+	info, err := from.Lstat(f.Path)
+	if err != nil || !checkpoint.IsImmutable(e) {
+		return false
+	}
+	return r.uid < 0 || int(info.Sys().(*syscall.Stat_t).Uid) == r.uid
+}
+
+func copyFile(from *taskfs.Dir, name string, to *taskfs.Dir, toName string, perm fs.FileMode) error {
+	in, err := from.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK in case name is a named pipe
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := to.OpenFile(toName, os.O_WRONLY|os.O_CREATE|os.O_EXCL, perm)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in) // uses reflinks if the file system supports them
+	return errors.Join(err, out.Close())
+}

@@ -1,0 +1,163 @@
+package save
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+
+	"llmos/agent/checkpoint"
+	"llmos/transport/chunk"
+)
+
+// This file copies a finished save into the store and chooses its key.
+
+// maxDeepScans is the number of most recently stored directories whose files every scan examines. An
+// older directory is examined only if the directory itself changes or is announced, because a job
+// can have thousands of them.
+const maxDeepScans = 4
+
+// storeCandidate stores an entry or reports why it was rejected.
+func (sv *Saver) storeCandidate(f checkpointCandidate, ended bool) {
+	state, key := sv.state(f.path), sv.baseKey
+	key.Step = f.step()
+	if f.RejectReason != "" {
+		state.markHandled(f)
+		sv.manager.ReportRejected(key, f.Name, f.RejectReason)
+		return
+	}
+	if state.wasStored() && state.stored == f.Fingerprint && state.storedStep == key.Step || sv.isDuplicateStep(f) {
+		sv.recordStoredEntry(f.path, f.WriteTime)
+		state.markHandled(f)
+		return
+	}
+	start := sv.manager.Now()
+	ref, err := sv.storeAsNextRevision(f, key, ended)
+	switch {
+	case err == nil:
+		sv.markStored(f, ref)
+		sv.manager.Log().Info("checkpoint stored", "checkpoint", ref.Key, "bytes", ref.Size, "took", sv.manager.Now().Sub(start))
+		sv.manager.ReportStored(ref)
+	case sv.ctx.Err() != nil:
+	case errors.Is(err, checkpoint.ErrChanged) && !ended:
+	case errors.Is(err, checkpoint.ErrNoSpace):
+		state.retryAt = sv.manager.Now().Add(diskFullRetryDelay)
+		reason := err.Error()
+		if ended {
+			reason += "; " + sv.retainUnstoredCheckpoint(f.path)
+		}
+		sv.manager.ReportRejected(key, f.Name, reason)
+	default:
+		state.markHandled(f)
+		sv.manager.ReportRejected(key, f.Name, rejectionReason(err)+"; "+sv.retainUnstoredCheckpoint(f.path))
+	}
+}
+
+// markHandled makes the saver ignore the entry until the entry changes or is announced again.
+func (s *pathState) markHandled(f checkpointCandidate) {
+	s.handled, s.announcement, s.skipReason = f.Fingerprint, nil, ""
+}
+
+// storeAsNextRevision stores an entry without replacing an earlier save of the same step. If the
+// content equals that of the earlier save, the result is the earlier Ref.
+func (sv *Saver) storeAsNextRevision(f checkpointCandidate, key checkpoint.Key, ended bool) (checkpoint.Ref, error) {
+	root, rel := sv.rootAndRelPath(f.path)
+	src := checkpoint.Source{Root: root, Path: rel, Owner: sv.ownerUID, TaskExited: ended, FallbackLevel: f.fallbackLevel(), WorldSize: sv.worldSize, Proof: sv.proof}
+	if f.Fingerprint.Top != "" {
+		src.Verify = checkpoint.WatchForChanges(root, rel, f.Entry)
+	}
+	savedMS := f.LastChange().UnixMilli()
+	earlier, found := sv.latestSaveOf(key.Step)
+	if found {
+		// Servers without revisions replace a record only with a later save.
+		savedMS = max(savedMS, earlier.SavedMS+1)
+		if sv.useRevisions {
+			key.Revision = earlier.Revision + 1
+		}
+	}
+	ref, err := sv.storeInMemoryOrOnDisk(f, src, key, savedMS)
+	if err != nil || key.Revision == 0 || ref.Digest != earlier.Digest {
+		return ref, err
+	}
+	if _, kept := sv.manager.FindRef(earlier.Key, earlier.Digest); !kept {
+		return ref, nil
+	}
+	sv.manager.Store.DropRef(key)
+	sv.manager.Memory().DropRef(key)
+	return earlier, nil
+}
+
+// storedRefs returns the checkpoints of this task that the node has.
+func (sv *Saver) storedRefs() []checkpoint.Ref {
+	return slices.DeleteFunc(append(sv.manager.Store.Refs(), sv.manager.Memory().Refs()...), func(ref checkpoint.Ref) bool {
+		return ref.Artifact != "" || ref.Job != sv.baseKey.Job || ref.Epoch != sv.baseKey.Epoch || ref.Rank != sv.baseKey.Rank
+	})
+}
+
+// latestSaveOf returns this task's latest stored save of a step.
+func (sv *Saver) latestSaveOf(step int64) (latest checkpoint.Ref, found bool) {
+	for _, ref := range sv.storedRefs() {
+		if ref.Step == step && (!found || ref.Revision > latest.Revision) {
+			latest, found = ref, true
+		}
+	}
+	return latest, found
+}
+
+// markStored records that the entry was stored as ref.
+func (sv *Saver) markStored(f checkpointCandidate, ref checkpoint.Ref) {
+	state := sv.state(f.path)
+	if sv.isHardLinked(f) { // the store may have backdated the linked files
+		root, rel := sv.rootAndRelPath(f.path)
+		if now, exists := checkpoint.ScanEntry(root, rel, checkpoint.Fingerprint{}); exists && !now.WriteTime.After(f.WriteTime) {
+			f.Fingerprint = now.Fingerprint
+		}
+	}
+	sv.trackInMemory(f, ref.Key)
+	sv.recordStoredEntry(f.path, f.WriteTime)
+	state.markHandled(f)
+	state.stored, state.storedStep, state.renameUsed = f.Fingerprint, ref.Step, f.renamedAt
+	sv.noteStored(ref)
+	if !f.IsDir || !f.HasStep() {
+		return
+	}
+	sv.recentlyStored = append(slices.DeleteFunc(sv.recentlyStored, func(p string) bool { return p == f.path }), f.path)
+	if len(sv.recentlyStored) > maxDeepScans {
+		if oldest := sv.paths[sv.recentlyStored[0]]; oldest != nil {
+			oldest.handled.Tree = ""
+		}
+		sv.recentlyStored = sv.recentlyStored[1:]
+	}
+}
+
+// noteStored makes ref the newest checkpoint, unless the job would rather resume from another.
+func (sv *Saver) noteStored(ref checkpoint.Ref) {
+	order := cmp.Or(cmp.Compare(sv.newest.FallbackLevel, ref.FallbackLevel), cmp.Compare(ref.Step, sv.newest.Step), cmp.Compare(ref.Revision, sv.newest.Revision))
+	if ref.Tree != "" {
+		order = cmp.Compare(ref.Revision, sv.newest.Revision)
+	}
+	if !sv.hasStored || order >= 0 {
+		sv.newest, sv.hasStored = ref, true
+	}
+}
+
+// isDuplicateStep reports whether another file with the same embedded step was already stored, as
+// happens with Lightning's last.ckpt.
+func (sv *Saver) isDuplicateStep(f checkpointCandidate) bool {
+	if f.Step == 0 || f.announcement != nil {
+		return false
+	}
+	for p, state := range sv.paths {
+		if state.wasStored() && state.storedStep == f.Step && p != f.path {
+			return true
+		}
+	}
+	return false
+}
+
+// rejectionReason returns the reason why files cannot be stored.
+func rejectionReason(err error) string {
+	if rejected, ok := errors.AsType[chunk.DetailedError](err); ok && rejected.Kind == checkpoint.ErrRejected {
+		return rejected.Detail.Error()
+	}
+	return err.Error()
+}

@@ -1,0 +1,89 @@
+package save
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"path"
+	"strings"
+	"time"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/content/taskdir"
+	"llmos/transport/savetree"
+)
+
+// This file detects the finished saves in a checkpoint directory that is stored as a tree.
+
+// detectNextTree scans the directory and decides what to store. The decision is nil if the scan
+// failed, or if the directory lacks its on-demand files.
+func (sv *Saver) detectNextTree(dir checkpoint.TreeDir, obs *checkpoint.Observation) (*checkpoint.Decision, error) {
+	r, start := sv.tree, time.Now()
+	scan, err := r.Scan(dir, obs)
+	if errors.Is(err, checkpoint.ErrRejected) {
+		sv.reportOnce(path.Base(sv.scanDir), rejectionReason(err))
+	}
+	if err != nil || !sv.isDirComplete() {
+		return nil, err
+	}
+	sv.watchDirs(scan.Containers...)
+	decision := r.Plan(scan)
+	if pause := r.pacer.pauseAfter(time.Since(start)); pause > 0 && decision.Tree == nil {
+		r.nextScan = sv.manager.Now().Add(pause)
+	}
+	for _, name := range scan.Unselected {
+		sv.reportOnce(name, "the directory is not a checkpoint, but contains checkpoints; in the job file, set checkpoint: {path: "+name+"}")
+	}
+	for _, name := range decision.Resolved {
+		sv.forgetPath(path.Join(sv.scanDir, name))
+	}
+	return &decision, nil
+}
+
+// observe describes the task to the tracker. outside is an announced path that no tree can hold.
+func (sv *Saver) observe(ended bool, users taskdir.DirUsers) (obs *checkpoint.Observation, outside string) {
+	root, dir := sv.rootAndRelPath(sv.scanDir)
+	obs = &checkpoint.Observation{Announcements: map[string]checkpoint.Announcement{}, Tolerance: checkpoint.ClockTolerance(root, dir),
+		OnlyAnnounced: len(users.Ranks) > 0 && users.Ranks[0] < sv.baseKey.Rank}
+	obs.Leader, obs.Leads = sv.manager.LeaderTree(sv.baseKey)
+	obs.Task, obs.Now = sv.taskState(ended)
+	if obs.Task == checkpoint.TaskSucceeded && users.Running && !obs.OnlyAnnounced { // other ranks may still be writing
+		obs.Task = checkpoint.TaskTerminated
+	}
+	if sv.watcher != nil {
+		obs.Renames = sv.watcher.Renames()
+	}
+	for p, state := range sv.paths {
+		if state.announcement == nil {
+			continue
+		}
+		name, inside := sv.pathInTree(p)
+		if info, err := root.Lstat(path.Join(dir, name)); !inside || name == "." || err == nil && info.Mode()&fs.ModeSymlink != 0 {
+			return nil, state.announcement.Path
+		}
+		a := checkpoint.Announcement{Step: state.announcement.Step}
+		if ns := state.announcement.TimeNS; ns > 0 {
+			a.At = time.Unix(0, ns)
+		}
+		obs.Announcements[name] = a
+	}
+	return obs, ""
+}
+
+// pathInTree converts a saver path to a path relative to the checkpoint directory.
+func (sv *Saver) pathInTree(p string) (name string, inside bool) {
+	if sv.scanDir == "." {
+		return p, !strings.HasPrefix(p, homePathPrefix)
+	}
+	return cmp.Or(strings.TrimPrefix(strings.TrimPrefix(p, sv.scanDir), "/"), "."), savetree.IsWithin(p, sv.scanDir)
+}
+
+func (sv *Saver) treeDir() checkpoint.TreeDir {
+	dir := sv.task.TreeDir(sv.rootAndRelPath(sv.scanDir))
+	dir.Locate = func(name string) (string, bool) {
+		p, err := sv.resolveTaskPath(name)
+		name, inside := sv.pathInTree(p)
+		return name, inside && err == nil
+	}
+	return dir
+}

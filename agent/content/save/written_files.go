@@ -1,0 +1,205 @@
+package save
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/codecopy"
+	"llmos/agent/content/taskdir"
+	"llmos/agent/exec"
+	"llmos/agent/ondemand"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
+	"llmos/transport/chunk"
+)
+
+// This file stores the files that a task writes into its private working directory.
+
+// Limits on the written files that one task stores in the cluster. A task holds its GPUs until the
+// files are stored.
+const (
+	maxBatchFiles       = 10_000
+	maxBatchBytes       = 256 << 20
+	maxInteractiveFiles = 200_000
+	maxInteractiveBytes = 4 << 30
+)
+
+// SaveWrittenFiles stores the files that an ended task has written, up to the limits, and waits until
+// the servers have recorded them. It returns a notice about the files that only stay on this node.
+// saving is called before any file is stored.
+func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end exec.Exit, saving func()) (notice string) {
+	dir := res.manager.Site().TaskDir(a.GetTask().GetId())
+	isBuild := slices.ContainsFunc(a.GetOutputs(), func(o *pb.OutputSpec) bool { return o.GetPath() == taskconventions.EnvironmentDir })
+	switch {
+	case isBuild:
+		return ""
+	case taskdir.IsInteractive(a):
+		if !codecopy.IsInteractive(dir) { // a partial restore must not replace the stored files
+			return ""
+		}
+	case codecopy.IsHomeEmpty(dir):
+		return ""
+	}
+	if end.OutputMissing {
+		if err := codecopy.KeepHiddenFiles(dir); err != nil {
+			res.manager.Log().Warn("failed to retain the hidden files of a task", "task", a.GetTask().GetId(), "error", err)
+		}
+	}
+	saves := res.storedSavePaths(a)
+	if err := codecopy.NarrowCheckpointDir(dir, saves); err != nil {
+		res.manager.Log().Warn("failed to retain the files in the checkpoint directory of a task", "task", a.GetTask().GetId(), "error", err)
+	}
+	stored := slices.Concat(saves, storedOutputPaths(a, end))
+	omitted, err := res.storeWithinLimits(ctx, a, stored, saving)
+	isScratch := err != nil || omitted.Bytes > maxBatchBytes
+	// Leftover files would keep the next job with such a request off the node.
+	if omitted.Bytes > maxBatchBytes && a.GetRole().GetResources().GetDiskBytes() > 0 && end.UnsavedResults == "" && !codecopy.IsTracked(dir) {
+		return fmt.Sprintf("%s of written files were deleted with the job's requested disk space; to keep such files, declare an output", humanize.Bytes(omitted.Bytes))
+	}
+	if err := codecopy.TrackPrivateDir(dir, stored, isScratch); err != nil {
+		res.manager.Log().Warn("failed to retain the written files of a task", "task", a.GetTask().GetId(), "error", err)
+	}
+	if err != nil || omitted.Files > 0 && !res.isInterruptedSave(a, end, omitted) {
+		if err := exec.MarkUnstoredFiles(dir); err != nil {
+			res.manager.Log().Warn("failed to record that a task has unstored files", "task", a.GetTask().GetId(), "error", err)
+		}
+	}
+	return res.describeOmittedFiles(a, omitted, err)
+}
+
+// isInterruptedSave reports whether a task was stopped, and all omitted files are in its checkpoint
+// directory. Such files are the rest of an unfinished save, for which no pool should keep a host.
+func (res *Results) isInterruptedSave(a *pb.Assignment, end exec.Exit, omitted codecopy.Omitted) bool {
+	if end.State != exec.Stopped || a.GetCheckpoint() == nil {
+		return false
+	}
+	base, dir := res.manager.Task(a).LocateCheckpointDir()
+	isInHome := base == exec.HomeDir(res.manager.Site().TaskDir(a.GetTask().GetId()))
+	return isInHome && dir != "." && strings.HasPrefix(omitted.Dir+"/", dir+"/")
+}
+
+// describeOmittedFiles returns the notice for a result of storeWithinLimits, or "".
+func (res *Results) describeOmittedFiles(a *pb.Assignment, omitted codecopy.Omitted, err error) string {
+	what, why := "the written files are", fmt.Sprint("they could not be stored: ", err)
+	switch {
+	case err != nil:
+	case omitted.Files == 0 && omitted.Unreadable > 0:
+		return fmt.Sprintf("llmos did not store %s that the task's user cannot read, or whose name or depth is not supported; see %s on node %s",
+			humanize.Plural(omitted.Unreadable, "written path"), res.manager.Site().Workdir(a), res.manager.Site().NodeName)
+	case omitted.Files == 0:
+		return ""
+	case a.GetTooManyArtifacts():
+		why = "the cluster has too many artifacts"
+	default:
+		files, bytes := writtenFileLimits(a)
+		what = fmt.Sprintf("%s (%s) %s", humanize.Plural(omitted.Files, "written file"), humanize.Bytes(omitted.Bytes), humanize.IsOrAre(omitted.Files))
+		why = fmt.Sprintf("llmos moves at most %s in %d files", humanize.Bytes(bytes), files)
+	}
+	return fmt.Sprintf("%s only on node %s, for up to %d days, because %s; to keep such files, declare an output, or run: llmos pull --rank %d %s",
+		what, res.manager.Site().NodeName, exec.WorkdirRetention/(24*time.Hour), why, a.GetTask().GetRank(), a.GetTask().GetJobId())
+}
+
+func writtenFileLimits(a *pb.Assignment) (files int, bytes int64) {
+	switch {
+	case taskdir.IsInteractive(a):
+		return maxInteractiveFiles, maxInteractiveBytes
+	case a.GetTooManyArtifacts():
+		return 0, 0
+	}
+	return maxBatchFiles, maxBatchBytes
+}
+
+// storedOutputPaths returns the paths of the working directory that the cluster stores as outputs.
+func storedOutputPaths(a *pb.Assignment, end exec.Exit) (paths []string) {
+	if end.State == exec.Succeeded || taskconventions.IsPythonFunction(a.GetRole().GetCommand()) {
+		for _, out := range a.GetOutputs() {
+			paths = append(paths, path.Clean(out.GetPath()))
+		}
+	}
+	return paths
+}
+
+func (res *Results) storeWithinLimits(ctx context.Context, a *pb.Assignment, excluded []string, saving func()) (codecopy.Omitted, error) {
+	task := a.GetTask()
+	written, err := codecopy.Scan(res.manager.Site().TaskDir(task.GetId()), excluded)
+	if err != nil {
+		return codecopy.Omitted{}, err
+	}
+	defer written.Close()
+	written.Limit(writtenFileLimits(a))
+	// If the user has deleted the restored files, an empty version must replace them.
+	if written.IsEmpty() && !slices.ContainsFunc(a.GetInputs(), taskdir.IsWrittenFilesInput) {
+		return written.Omitted, nil
+	}
+	saving()
+	m, err := res.addWrittenFiles(ctx, written, taskdir.IsInteractive(a))
+	if err != nil {
+		return written.Omitted, err
+	}
+	defer res.manager.Store.Unpin(m.Digest())
+	name := taskconventions.WrittenFilesArtifact(task.GetJobId(), a.GetJobSubmittedMs(), task.GetRank(), "")
+	key := checkpoint.Key{Artifact: name, Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}
+	ref := checkpoint.Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: res.manager.Now().UnixMilli()}
+	if err := res.manager.Store.PutRef(ref); err != nil {
+		return written.Omitted, err
+	}
+	waitForAck := res.manager.ReportOutput(ref, "", nil)
+	if !waitForAck(ctx) {
+		return written.Omitted, errOutputCorrupt
+	}
+	return written.Omitted, nil
+}
+
+// addWrittenFiles adds a copy of the files to the store, and pins the content for the caller.
+func (res *Results) addWrittenFiles(ctx context.Context, written *codecopy.Written, withLayout bool) (*chunk.Manifest, error) {
+	return res.manager.Store.AddGenerated(ctx, "files", written.Bytes(), func(dest string) error {
+		if err := written.CopyTo(ctx, dest); err != nil || !withLayout {
+			return err
+		}
+		return written.WriteLayout(dest)
+	})
+}
+
+// ListWrittenFiles returns all files that the requested task has written, for a download. It
+// returns nil if the task has none. The caller must close the result.
+func (res *Results) ListWrittenFiles(req *pb.StoreWrittenFilesRequest) (*codecopy.Written, error) {
+	site := res.manager.Site()
+	dir, found := site.FindTaskDir(req.GetTaskId())
+	exit, _ := exec.ReadExit(dir) // an unreadable record is treated like a missing one
+	if !found || exit != nil && time.Since(time.UnixMilli(exit.EndedMS)) > exec.WorkdirRetention {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s no longer has the files of task %s", site.NodeName, req.GetTaskId()).
+			Hint("to keep a file permanently, list it in the job's outputs")
+	}
+	if exit != nil && !req.GetLive() {
+		if err := (ondemand.Mount{TaskDir: dir}).Remove(); err != nil {
+			return nil, err
+		}
+		if err := codecopy.KeepWrittenFiles(dir); err != nil {
+			return nil, err
+		}
+		if !exec.IsWorkdirRetained(dir, time.Now()) {
+			return nil, nil
+		}
+	}
+	written, err := codecopy.Scan(dir, nil)
+	if err != nil {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s cannot list the files in %s: %w", site.NodeName, exec.HomeDir(dir), err)
+	}
+	if len(written.Files) == 0 {
+		written.Close()
+		return nil, nil
+	}
+	return written, nil
+}
+
+// AddWrittenFiles adds a copy of the listed files to the store, and pins the content for the caller.
+func (res *Results) AddWrittenFiles(ctx context.Context, written *codecopy.Written) (*chunk.Manifest, error) {
+	return res.addWrittenFiles(ctx, written, false)
+}
