@@ -92,11 +92,11 @@ func (s *Service) UploadPart(ctx context.Context, req *pb.UploadPartRequest) (*p
 		return nil, err
 	}
 	if len(v.Parts) != 1 {
-		return nil, invalidArgumentError("the request has %d parts, expected 1", len(v.Parts))
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has %d parts, expected 1", len(v.Parts))
 	}
 	d, err := checkpoint.ParseDigest(v.Parts[0].GetManifestSha256())
 	if err != nil {
-		return nil, invalidArgumentError("%w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%w", err)
 	}
 	defer s.manager.pinDigest(d)()
 	c, err := s.manager.Store.Open(d)

@@ -10,13 +10,13 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/agent/importer"
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
-	"llmos/transport/objstore"
 )
 
 const (
@@ -26,18 +26,6 @@ const (
 	// maxImportCalls limits the calls that resolve a URL, download it or wait for a download.
 	maxImportCalls = 256
 )
-
-// remoteContent is content that an import can download.
-type remoteContent struct {
-	// source identifies the exact content, and starts with importsource.VerifiedPrefix. It is empty
-	// if the content is not known before the download.
-	source    string
-	bytes     int64
-	ggufFile  string           // see FetchProgress.gguf_file
-	selection *pb.HubSelection // nil unless the content is on a hub
-	// download creates a file or directory in dest, and returns its name.
-	download func(ctx context.Context, dest *chunk.Import) (name string, err error)
-}
 
 // FetchContent downloads a URL into the store, so that the user can create an artifact version from
 // the content. Only the imports of job inputs share downloads. Every call reuses the files that
@@ -53,20 +41,19 @@ func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerSt
 	}
 	var progress atomic.Pointer[importProgress] // replaced if the call joins a shared download
 	progress.Store(&importProgress{})
-	remote, err := resolveImport(ctx, req, downloadRequest{URL: req.GetUrl(), SHA256: req.GetSha256(), externalOnly: req.GetOutside(),
-		hubEndpoint: req.GetHubEndpoint(), hubToken: string(req.GetHubToken()), retrier: newRetrier(), onProgress: func(bytes, total int64) { progress.Load().set(bytes, total) }})
+	remote, err := importer.Resolve(ctx, req, func(bytes, total int64) { progress.Load().set(bytes, total) })
 	if err != nil {
 		return err
 	}
 	if req.GetAsInput() && req.GetResolveOnly() {
-		return stream.Send(&pb.FetchProgress{BytesTotal: remote.bytes, Source: remote.source, GgufFile: remote.ggufFile, HubSelection: remote.selection})
+		return stream.Send(&pb.FetchProgress{BytesTotal: remote.Bytes, Source: remote.Source, GgufFile: remote.GGUFFile, HubSelection: remote.Selection})
 	}
 	var m *chunk.Manifest
 	add := func() (*chunk.Manifest, error) { return s.addRemoteContent(stream, req, remote) }
 	stopReports := reportProgress(stream, &progress)
 	if req.GetAsInput() {
 		// The queue is part of the key, because another queue may lack access to the remote content.
-		m, err = s.imports.run(ctx, req.GetAsQueue()+" "+remote.source, &progress, s.manager.Store.Has, add)
+		m, err = s.imports.run(ctx, req.GetAsQueue()+" "+remote.Source, &progress, s.manager.Store.Has, add)
 	} else {
 		m, err = add()
 	}
@@ -77,29 +64,16 @@ func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerSt
 	d := m.Digest()
 	err = s.manager.Store.RecordProof(d, req.GetUploaderId())
 	if err == nil && req.GetAsInput() {
-		err = s.manager.Store.RecordProof(d, importsource.ProofID(req.GetUploaderId(), remote.source))
+		err = s.manager.Store.RecordProof(d, importsource.ProofID(req.GetUploaderId(), remote.Source))
 	}
 	if err != nil {
 		return s.toAPIError(err)
 	}
-	return stream.Send(&pb.FetchProgress{Bytes: m.TotalSize(), BytesTotal: m.TotalSize(), Whole: manifestToStat(m), ManifestSha256: d[:], Source: remote.source, HubSelection: remote.selection})
-}
-
-// resolveImport determines what a request would download.
-func resolveImport(ctx context.Context, req *pb.FetchContentRequest, r downloadRequest) (*remoteContent, error) {
-	switch {
-	case importsource.IsHub(r.URL):
-		return r.resolveHub(ctx, os.Getenv(importsource.EndpointEnv))
-	case !req.GetAsInput():
-		return &remoteContent{download: r.download}, nil
-	case objstore.IsExternalAddress(r.URL):
-		return r.resolveS3(ctx)
-	}
-	return nil, invalidArgumentError("%s cannot be a job input", redactURL(r.URL)).Hint("use an hf or s3 URL, or import the file with llmos data push --from")
+	return stream.Send(&pb.FetchProgress{Bytes: m.TotalSize(), BytesTotal: m.TotalSize(), Whole: manifestToStat(m), ManifestSha256: d[:], Source: remote.Source, HubSelection: remote.Selection})
 }
 
 // addRemoteContent downloads content into the store. The content stays pinned for uploadRetention.
-func (s *Service) addRemoteContent(stream grpc.ServerStream, req *pb.FetchContentRequest, remote *remoteContent) (*chunk.Manifest, error) {
+func (s *Service) addRemoteContent(stream grpc.ServerStream, req *pb.FetchContentRequest, remote *importer.Remote) (*chunk.Manifest, error) {
 	done, err := s.admitTransfer(stream)
 	if err != nil {
 		return nil, err
@@ -115,7 +89,7 @@ func (s *Service) addRemoteContent(stream grpc.ServerStream, req *pb.FetchConten
 		queue = ""
 	}
 	dest := s.manager.Store.BeginImport(dir, queue, clienttransfer.UploaderFromProto(req.GetUploader()))
-	name, err := remote.download(stream.Context(), dest)
+	name, err := remote.Download(stream.Context(), dest)
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"llmos/agent/checkpoint"
+	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
 	"llmos/transport/savetree"
@@ -34,7 +35,7 @@ func (s *Service) ExtractWeights(ctx context.Context, req *pb.ExtractWeightsRequ
 	}
 	d, err := checkpoint.ParseDigest(req.GetManifestSha256())
 	if err != nil {
-		return nil, invalidArgumentError("%w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%w", err)
 	}
 	defer s.manager.pinDigest(d)()
 	if len(req.GetStored().GetParts()) > 0 {

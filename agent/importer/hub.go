@@ -1,4 +1,4 @@
-package content
+package importer
 
 import (
 	"cmp"
@@ -66,7 +66,7 @@ type hubImport struct {
 
 // resolveHub resolves an hf:// URL to the files of one commit. operatorEndpoint is the hub that the
 // node's operator configured, if any. That hub may be on the node itself.
-func (r downloadRequest) resolveHub(ctx context.Context, operatorEndpoint string) (*remoteContent, error) {
+func (r downloadRequest) resolveHub(ctx context.Context, operatorEndpoint string) (*Remote, error) {
 	h, err := r.newHubImport(strings.TrimRight(operatorEndpoint, "/"))
 	if err != nil {
 		return nil, err
@@ -76,17 +76,17 @@ func (r downloadRequest) resolveHub(ctx context.Context, operatorEndpoint string
 		return nil, h.describeError("", err)
 	}
 	files := selection.files
-	c := &remoteContent{source: h.source(selection), selection: h.describe(selection)}
-	c.ggufFile = findGGUFModel(files, c.selection.Directory, h.repo.Quantization)
+	c := &Remote{Source: h.source(selection), Selection: h.describe(selection)}
+	c.GGUFFile = findGGUFModel(files, c.Selection.Directory, h.repo.Quantization)
 	for _, f := range files {
-		if c.bytes += f.Size; c.bytes < 0 {
+		if c.Bytes += f.Size; c.Bytes < 0 {
 			return nil, h.describeError("", h.notAHubError())
 		}
 	}
-	c.download = func(ctx context.Context, dest *chunk.Import) (string, error) {
+	c.Download = func(ctx context.Context, dest *chunk.Import) (string, error) {
 		into := *h
 		into.downloadRequest = h.into(dest)
-		return h.repo.Name, into.downloadSelection(ctx, selection, c.bytes)
+		return h.repo.Name, into.downloadSelection(ctx, selection, c.Bytes)
 	}
 	return c, nil
 }

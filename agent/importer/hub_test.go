@@ -1,4 +1,4 @@
-package content
+package importer
 
 import (
 	"cmp"
@@ -97,7 +97,7 @@ func TestHubImportHandlesFaults(t *testing.T) {
 		r.retrier.sleep = func(_ context.Context, d time.Duration) error { delays = append(delays, d); return nil }
 		c, err := r.resolveHub(t.Context(), hub.URL)
 		if err == nil {
-			_, err = c.download(t.Context(), newImportStore(t, 0).BeginImport(t.TempDir(), "", chunk.Uploader{}))
+			_, err = c.Download(t.Context(), newImportStore(t, 0).BeginImport(t.TempDir(), "", chunk.Uploader{}))
 		}
 		return err
 	}

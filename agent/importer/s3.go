@@ -1,4 +1,4 @@
-package content
+package importer
 
 import (
 	"cmp"
@@ -71,10 +71,10 @@ func (r downloadRequest) withS3Key(use func(s s3Import, key string) (string, err
 }
 
 // resolveS3 identifies the current objects at an s3:// address by a hash of their listing.
-func (r downloadRequest) resolveS3(ctx context.Context) (*remoteContent, error) {
-	c := &remoteContent{}
+func (r downloadRequest) resolveS3(ctx context.Context) (*Remote, error) {
+	c := &Remote{}
 	var err error
-	c.source, err = r.withS3Key(func(s s3Import, key string) (string, error) {
+	c.Source, err = r.withS3Key(func(s s3Import, key string) (string, error) {
 		prefix := key
 		if prefix != "" && !strings.HasSuffix(prefix, "/") {
 			prefix += "/"
@@ -96,16 +96,16 @@ func (r downloadRequest) resolveS3(ctx context.Context) (*remoteContent, error) 
 		for _, k := range t.files {
 			fmt.Fprintf(sum, "%q %q %d %d\n", k.Name, k.ETag, k.Bytes, k.Modified.Unix())
 		}
-		c.bytes = t.totalBytes
+		c.Bytes = t.totalBytes
 		return fmt.Sprintf("%s%.200s with listing %x", importsource.VerifiedPrefix, strings.ToValidUTF8(s.address.String(), "?"), sum.Sum(nil)[:16]), nil
 	})
-	c.download = func(ctx context.Context, dest *chunk.Import) (string, error) {
+	c.Download = func(ctx context.Context, dest *chunk.Import) (string, error) {
 		name, err := r.download(ctx, dest)
 		if err != nil {
 			return "", err
 		}
 		after, err := r.resolveS3(ctx)
-		if err == nil && after.source != c.source {
+		if err == nil && after.Source != c.Source {
 			err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the objects changed during the import").Hint("wait until nothing writes to the prefix, and run the command again")
 		}
 		return name, err

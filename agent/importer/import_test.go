@@ -1,4 +1,4 @@
-package content
+package importer
 
 import (
 	"bytes"
@@ -109,7 +109,7 @@ func (s *importSource) importInto(t *testing.T, store *chunk.Store, url string) 
 		return nil, err
 	}
 	dest := store.BeginImport(t.TempDir(), "red", chunk.Uploader{ReadsAll: true})
-	name, err := remote.download(t.Context(), dest)
+	name, err := remote.Download(t.Context(), dest)
 	if err != nil {
 		return nil, err
 	}

@@ -1,4 +1,4 @@
-package content
+package importer
 
 import (
 	"crypto/sha256"

@@ -1,4 +1,4 @@
-package content
+package importer
 
 import (
 	"context"
@@ -44,18 +44,18 @@ func denyBucketRequests(w http.ResponseWriter, r *http.Request) bool {
 func TestSingleS3ObjectNeedsNoListPermission(t *testing.T) {
 	source := newFaultySource(modelObjects(), injectedFault{})
 	address := bucketWithFilter(t, source, denyBucketRequests)
-	resolve := func(key string) (*remoteContent, error) {
+	resolve := func(key string) (*Remote, error) {
 		return downloadRequest{URL: address(key), retrier: instantRetrier()}.resolveS3(t.Context())
 	}
 	if got, err := importFiles(t.TempDir(), address("model/a"), instantRetrier()); err != nil || got["a"] != testFileContent {
 		t.Errorf("importFiles() without list permission = %v, %v; want the whole file a", got, err)
 	}
 	input, err := resolve("model/a")
-	if err != nil || input.bytes != int64(len(testFileContent)) {
+	if err != nil || input.Bytes != int64(len(testFileContent)) {
 		t.Fatalf("resolving the S3 job input returned %+v, %v; want %d bytes", input, err, len(testFileContent))
 	}
 	dir := t.TempDir()
-	name, err := input.download(t.Context(), newImportStore(t, 0).BeginImport(dir, "", chunk.Uploader{}))
+	name, err := input.Download(t.Context(), newImportStore(t, 0).BeginImport(dir, "", chunk.Uploader{}))
 	if got, _ := os.ReadFile(filepath.Join(dir, name)); err != nil || string(got) != testFileContent {
 		t.Errorf("the downloaded S3 job input is %q (error %v), want %q", got, err, testFileContent)
 	}
@@ -69,7 +69,7 @@ func TestSingleS3ObjectNeedsNoListPermission(t *testing.T) {
 	source.mu.Lock()
 	source.then.Change = "replace"
 	source.mu.Unlock()
-	if changed, err := resolve("model/a"); err != nil || changed.source == input.source {
+	if changed, err := resolve("model/a"); err != nil || changed.Source == input.Source {
 		t.Errorf("resolving a replaced object returned %+v, %v; want a new source", changed, err)
 	}
 }
