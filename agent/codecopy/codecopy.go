@@ -49,7 +49,7 @@ func Install(taskDir, staged string, hasCheckpointDir bool) error {
 	if hasCheckpointDir {
 		x.CheckpointDir = filepath.Base(exec.DefaultCheckpointDir(taskDir))
 	}
-	if !awaitLaterChangeTime(SpareLink(taskDir), newestChange) {
+	if !awaitLaterChangeTime(RecycledCodeLink(taskDir), newestChange) {
 		x.ChangedNS = nil
 	}
 	return writeIndex(taskDir, x)
@@ -77,7 +77,7 @@ func KeepWrittenFiles(taskDir string) error {
 	kept := true
 	if err = errors.Join(gob.NewDecoder(f).Decode(&c.index), procfs.CheckNoMountsUnder(taskDir)); err == nil {
 		if c.root, err = os.OpenRoot(exec.HomeDir(taskDir)); err == nil {
-			_ = recycle(taskDir, c.root, &c.index) // without a spare, the next task copies its code
+			_ = recycle(taskDir, c.root, &c.index) // without recycled code, the next task copies its code
 			kept, err = c.cleanDir(".", maxDepth)
 			c.root.Close()
 		}

@@ -15,17 +15,17 @@ import (
 	"llmos/transport/chunk"
 )
 
-// This file moves the unchanged code files of a finished task into a spare, a directory from which
+// This file moves the unchanged code files of a finished task into a directory of recycled code, from which
 // one later task takes them. See "Uploaded code" in agent/content/DESIGN.md.
 
 const (
-	spareLinkName = "code.spare" // in a task directory; links to the spare that receives the task's files
+	recycledLinkName = "code.spare" // in a task directory; links to the task's recycled code
 
-	// Entries of a spare.
-	spareRootName    = "root" // the files; exists once it is complete
-	sparePartialName = "partial"
-	spareStagedName  = "staged"  // the stagedCode
-	spareOfferedName = "offered" // the chunk.Parts in the root
+	// Entries of a directory of recycled code.
+	recycledRootName    = "root" // the files; exists once it is complete
+	recycledPartialName = "partial"
+	recycledStagedName  = "staged"  // the stagedCode
+	recycledOfferedName = "offered" // the chunk.Parts in the root
 
 	maxClockTick = 20 * time.Millisecond // upper bound on the resolution of file times
 )
@@ -38,31 +38,31 @@ type stagedCode struct {
 	ModifiedNS int64 // of every file; a file with another time was not staged, or has changed
 }
 
-// SpareLink returns a path that exists for as long as the task in taskDir may write to its spare.
-func SpareLink(taskDir string) string { return filepath.Join(taskDir, spareLinkName) }
+// RecycledCodeLink returns a path that exists for as long as the task in taskDir may write to its directory of recycled code.
+func RecycledCodeLink(taskDir string) string { return filepath.Join(taskDir, recycledLinkName) }
 
-// OfferSpare returns the files in a spare, which can be empty.
-func OfferSpare(spare string) *chunk.Recycling {
-	r := &chunk.Recycling{Dir: filepath.Join(spare, spareRootName)}
-	if readGob(filepath.Join(spare, spareOfferedName), &r.Offered) != nil {
+// OfferRecycledCode returns the files in a directory of recycled code, which can be empty.
+func OfferRecycledCode(recycled string) *chunk.Recycling {
+	r := &chunk.Recycling{Dir: filepath.Join(recycled, recycledRootName)}
+	if readGob(filepath.Join(recycled, recycledOfferedName), &r.Offered) != nil {
 		r.Offered = nil
 	}
 	return r
 }
 
-// ClearSpare deletes the files that remain in a spare after OfferSpare.
-func ClearSpare(spare string) error {
-	for _, name := range []string{spareOfferedName, spareStagedName, spareRootName} {
-		if err := os.RemoveAll(filepath.Join(spare, name)); err != nil {
+// ClearRecycledCode deletes the files that remain in a directory of recycled code after OfferRecycledCode.
+func ClearRecycledCode(recycled string) error {
+	for _, name := range []string{recycledOfferedName, recycledStagedName, recycledRootName} {
+		if err := os.RemoveAll(filepath.Join(recycled, name)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// RecordStaged records in a cleared spare that the directory staged consists of parts. It gives all
+// RecordStaged records in the cleared directory recycled that the directory staged consists of parts. It gives all
 // files a recent modification time, so that build tools treat recycled files like new copies.
-func RecordStaged(spare, staged string, parts chunk.Parts) error {
+func RecordStaged(recycled, staged string, parts chunk.Parts) error {
 	dir, err := os.Open(staged)
 	if err != nil {
 		return err
@@ -81,7 +81,7 @@ func RecordStaged(spare, staged string, parts chunk.Parts) error {
 			}
 		}
 	}
-	return writeGob(filepath.Join(spare, spareStagedName), code)
+	return writeGob(filepath.Join(recycled, recycledStagedName), code)
 }
 
 func pathInHome(e chunk.PartEntry) string {
@@ -95,12 +95,12 @@ func changeTimeOf(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).
 
 // awaitLaterChangeTime reports whether a change to a file now gets a later time than newest. It
 // waits for at most one tick of the file system's clock.
-func awaitLaterChangeTime(spare string, newest int64) bool {
+func awaitLaterChangeTime(recycled string, newest int64) bool {
 	for range maxClockTick / time.Millisecond {
-		if os.Chmod(spare, 0o700) != nil {
+		if os.Chmod(recycled, 0o700) != nil {
 			return false
 		}
-		if info, err := os.Stat(spare); err == nil && changeTimeOf(info) > newest {
+		if info, err := os.Stat(recycled); err == nil && changeTimeOf(info) > newest {
 			return true
 		}
 		time.Sleep(time.Millisecond)
@@ -108,7 +108,7 @@ func awaitLaterChangeTime(spare string, newest int64) bool {
 	return false
 }
 
-// recycler moves files from a working directory into a spare.
+// recycler moves files from a working directory into a directory of recycled code.
 type recycler struct {
 	index *index
 	code  stagedCode
@@ -116,16 +116,16 @@ type recycler struct {
 	dest  string
 }
 
-// recycle moves the unchanged parts of a finished task's code into the task's spare. After an error,
-// the spare stays incomplete and is never used.
+// recycle moves the unchanged parts of a finished task's code into the task's directory of recycled code. After an error,
+// that directory stays incomplete and is never used.
 func recycle(taskDir string, home *os.Root, x *index) error {
-	spare, err := os.Readlink(SpareLink(taskDir))
+	recycled, err := os.Readlink(RecycledCodeLink(taskDir))
 	if err != nil {
 		return err
 	}
-	defer os.Remove(SpareLink(taskDir))
-	r := recycler{index: x, home: home, dest: filepath.Join(spare, sparePartialName)}
-	if err := readGob(filepath.Join(spare, spareStagedName), &r.code); err != nil {
+	defer os.Remove(RecycledCodeLink(taskDir))
+	r := recycler{index: x, home: home, dest: filepath.Join(recycled, recycledPartialName)}
+	if err := readGob(filepath.Join(recycled, recycledStagedName), &r.code); err != nil {
 		return err
 	}
 	if err := os.Mkdir(r.dest, 0o700); err != nil {
@@ -143,10 +143,10 @@ func recycle(taskDir string, home *os.Root, x *index) error {
 	if len(r.code.Parts) == 0 {
 		return errNotRecyclable
 	}
-	if err := writeGob(filepath.Join(spare, spareOfferedName), r.code.Parts); err != nil {
+	if err := writeGob(filepath.Join(recycled, recycledOfferedName), r.code.Parts); err != nil {
 		return err
 	}
-	return os.Rename(r.dest, filepath.Join(spare, spareRootName))
+	return os.Rename(r.dest, filepath.Join(recycled, recycledRootName))
 }
 
 func (r *recycler) movePart(entries []chunk.PartEntry) error {

@@ -27,9 +27,9 @@ func (mgr *Manager) linkHeldArtifacts(all []*pb.Holding) {
 	}
 }
 
-// makeSpareEvictable unpins a spare replica so that it can be evicted when disk space is needed. An
+// makeSurplusEvictable unpins a surplus replica so that it can be evicted when disk space is needed. An
 // eviction is reported when the servers next list the replica.
-func (mgr *Manager) makeSpareEvictable(holding *pb.Holding, d checkpoint.Digest) {
+func (mgr *Manager) makeSurplusEvictable(holding *pb.Holding, d checkpoint.Digest) {
 	mgr.Store.RemoveRefKeepContent(KeyFromProto(holding.GetCheckpoint()))
 	if !mgr.Store.Has(d) {
 		mgr.reportMissing(holding.GetCheckpoint(), d, "the replica was evicted to free disk space, because other replicas exist")

@@ -24,8 +24,8 @@ func TestNodeKeepsArtifactReplicaWhileServersRequireIt(t *testing.T) {
 		t.Fatalf("the node reported %v, want 1 report of artifact model with tag best from job j-1", said)
 	}
 	version := checkpoint.Key{Artifact: "model", Epoch: 7}
-	holding := func(spare bool) *pb.Holdings {
-		return &pb.Holdings{Holdings: []*pb.Holding{{Held: true, Spare: spare, Checkpoint: &pb.Checkpoint{Artifact: "model", Epoch: 7, Name: "s.pt", ManifestSha256: d[:]}}}}
+	holding := func(surplus bool) *pb.Holdings {
+		return &pb.Holdings{Holdings: []*pb.Holding{{Held: true, Spare: surplus, Checkpoint: &pb.Checkpoint{Artifact: "model", Epoch: 7, Name: "s.pt", ManifestSha256: d[:]}}}}
 	}
 	checkArtifact := func(what string, named bool, reports int) {
 		t.Helper()
@@ -43,7 +43,7 @@ func TestNodeKeepsArtifactReplicaWhileServersRequireIt(t *testing.T) {
 		t.Error("the store still has the task's reference to the artifact, want it dropped")
 	}
 	v.SetWantedHoldings(holding(true))
-	checkArtifact("spare", false, 0)
+	checkArtifact("surplus", false, 0)
 	v.SetWantedHoldings(holding(false))
 	checkArtifact("wanted again", true, 0)
 	v.SetWantedHoldings(holding(true))

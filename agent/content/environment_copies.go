@@ -48,13 +48,13 @@ type environmentCopies struct {
 	mu           sync.Mutex
 	beingCreated map[string]chan struct{} // by name; closed when the attempt has ended
 	idleBytes    int64                    // as of the last call to evict
-	// ownSparePrefix starts the names of this process's spares. A crash can damage other spares.
-	ownSparePrefix string
+	// ownRecycledPrefix starts the names of this process's recycled code. A crash can damage the recycled code of other processes.
+	ownRecycledPrefix string
 }
 
 func newEnvironmentCopies(dir string) *environmentCopies {
 	c := &environmentCopies{dir: dir, beingCreated: map[string]chan struct{}{}}
-	c.ownSparePrefix = sparePrefix + rand.Text() + "-"
+	c.ownRecycledPrefix = recycledPrefix + rand.Text() + "-"
 	c.canOverlay = sync.OnceValue(c.probeOverlay)
 	return c
 }
@@ -150,10 +150,10 @@ func writeCopyRecord(dir string, record copyRecord) error {
 	return os.WriteFile(filepath.Join(dir, copyRecordName), data, 0o600)
 }
 
-// isUsable reports whether the copy in dir is complete, and is not the spare of an earlier process.
+// isUsable reports whether the copy in dir is complete, and is not the recycled code of an earlier process.
 func (c *environmentCopies) isUsable(dir string) bool {
 	name := filepath.Base(dir)
-	if strings.HasPrefix(name, sparePrefix) && !strings.HasPrefix(name, c.ownSparePrefix) {
+	if strings.HasPrefix(name, recycledPrefix) && !strings.HasPrefix(name, c.ownRecycledPrefix) {
 		return false
 	}
 	_, err := os.Lstat(filepath.Join(dir, copyRootName))

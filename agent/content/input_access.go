@@ -35,7 +35,7 @@ type inputStaging struct {
 	uid, gid    int
 	isProtected bool   // a mount keeps the task from writing to the files
 	scope       string // the tasks that share a copy, if a copy is needed; empty for a private copy
-	spare       string // the directory with recycled code files, or ""
+	recycled    string // the directory with recycled code files, or ""
 }
 
 // ownerScope returns the scope of the copies that the jobs of one owner in one queue share.

@@ -56,7 +56,7 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 		if mgr.sharesEnvironment(in) {
 			continue
 		}
-		staging := inputStaging{dir: dir, uid: uid, gid: gid, spare: mgr.claimCodeSpare(a, in, uid, gid)}
+		staging := inputStaging{dir: dir, uid: uid, gid: gid, recycled: mgr.claimRecycledCode(a, in, uid, gid)}
 		if err := mgr.chooseInputAccess(a, i, &staging, spec); err != nil {
 			errs[i] = fmt.Errorf("cannot stage input %s: %w", in.GetName(), err)
 			cancel()
@@ -137,7 +137,7 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	// yet.
 	dir := s.dir
 	tmp := filepath.Join(dir, ".staged-"+strings.ReplaceAll(in.GetPath(), "/", "%"))
-	path, err := mgr.stageWithSpare(ctx, d, tmp, o, s.spare)
+	path, err := mgr.stageWithRecycledCode(ctx, d, tmp, o, s.recycled)
 	if errors.Is(err, checkpoint.ErrCorrupt) {
 		mgr.ReportCorrupt(d, err.Error())
 		return errors.Join(err, errTryAnotherReplica)

@@ -405,7 +405,7 @@ func (mgr *Manager) wantedNewestFirst() []*pb.Holding {
 // servers. It returns true if no fetch is needed or possible.
 func (mgr *Manager) reconcileHolding(holding *pb.Holding, d checkpoint.Digest) bool {
 	if holding.GetSpare() {
-		mgr.makeSpareEvictable(holding, d)
+		mgr.makeSurplusEvictable(holding, d)
 		return true
 	}
 	key := KeyFromProto(holding.GetCheckpoint())

@@ -19,7 +19,7 @@ func TestLostReplicaReportDescribesCorruption(t *testing.T) {
 		"second reader": func(v *Manager, c *pb.Checkpoint) {
 			v.ReportCorrupt(checkpoint.Digest(c.ManifestSha256), "a part is missing")
 		},
-		"fetch loop with a spare replica": func(v *Manager, c *pb.Checkpoint) {
+		"fetch loop with a surplus replica": func(v *Manager, c *pb.Checkpoint) {
 			v.reconcileHolding(&pb.Holding{Checkpoint: c, Held: true, Spare: true}, checkpoint.Digest(c.ManifestSha256))
 		},
 	} {

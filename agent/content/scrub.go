@@ -62,7 +62,7 @@ func (mgr *Manager) reportDamagedRefs() {
 		}
 	}
 	select {
-	case mgr.wakeFetch <- struct{}{}: // the fetch loop reports spare replicas, which have no Ref
+	case mgr.wakeFetch <- struct{}{}: // the fetch loop reports surplus replicas, which have no Ref
 	default:
 	}
 }

@@ -166,9 +166,9 @@ func (rs *Restorer) stageWhatFits(ctx context.Context, a *pb.Assignment, tree *s
 	}
 	need := tree.sizeOf(func(savetree.File) bool { return true })
 	nextSave := 2 * tree.sizeOf(func(f savetree.File) bool { return tree.plan.Likely[f.Path] }) // in the directory and in the store
-	spare := rs.availableBytes() + rs.manager.Store.SharedCopyBytes(taskdir.RestoreScope(a)) - need - nextSave
+	freeBytes := rs.availableBytes() + rs.manager.Store.SharedCopyBytes(taskdir.RestoreScope(a)) - need - nextSave
 	hasAllParts := !slices.ContainsFunc(tree.parts, func(p *content.Part) bool { return !p.IsLocal() })
-	if (!hasAllParts || spare < 0) && !tree.wholeParts && rs.canMountFor(a) {
+	if (!hasAllParts || freeBytes < 0) && !tree.wholeParts && rs.canMountFor(a) {
 		tree.onDemand = map[string]bool{}
 		tree.forEachFile(func(_ *savetree.Entry, f savetree.File) {
 			if isDeferrable(f) {
@@ -178,9 +178,9 @@ func (rs *Restorer) stageWhatFits(ctx context.Context, a *pb.Assignment, tree *s
 		return rs.stageMerged(ctx, a, tree, dir)
 	}
 	// All nodes need a single part, and can relay it to each other if they store it.
-	tree.wholeParts = tree.wholeParts || len(tree.parts) == 1 && spare > need
+	tree.wholeParts = tree.wholeParts || len(tree.parts) == 1 && freeBytes > need
 	var noSpace error
-	if hasAllParts || spare >= 0 { // links and reflinks may need no space
+	if hasAllParts || freeBytes >= 0 { // links and reflinks may need no space
 		if noSpace = rs.stageMerged(ctx, a, tree, dir); !errors.Is(noSpace, checkpoint.ErrNoSpace) {
 			return noSpace
 		}
