@@ -15,8 +15,8 @@ import (
 	"llmos/transport/chunk"
 )
 
-// This file moves the unchanged code files of a finished task into a directory of recycled code, from which
-// one later task takes them. See "Uploaded code" in agent/content/DESIGN.md.
+// This file moves the unchanged code files of a finished task into a directory of recycled code,
+// from which one later task takes them. See "Uploaded code" in agent/content/DESIGN.md.
 
 const (
 	recycledLinkName = "code.spare" // in a task directory; links to the task's recycled code
@@ -38,7 +38,8 @@ type stagedCode struct {
 	ModifiedNS int64 // of every file; a file with another time was not staged, or has changed
 }
 
-// RecycledCodeLink returns a path that exists for as long as the task in taskDir may write to its directory of recycled code.
+// RecycledCodeLink returns a path that exists for as long as the task in taskDir may write to its
+// directory of recycled code.
 func RecycledCodeLink(taskDir string) string { return filepath.Join(taskDir, recycledLinkName) }
 
 // OfferRecycledCode returns the files in a directory of recycled code, which can be empty.
@@ -50,7 +51,8 @@ func OfferRecycledCode(recycled string) *chunk.Recycling {
 	return r
 }
 
-// ClearRecycledCode deletes the files that remain in a directory of recycled code after OfferRecycledCode.
+// ClearRecycledCode deletes the files that remain in a directory of recycled code after
+// OfferRecycledCode.
 func ClearRecycledCode(recycled string) error {
 	for _, name := range []string{recycledOfferedName, recycledStagedName, recycledRootName} {
 		if err := os.RemoveAll(filepath.Join(recycled, name)); err != nil {
@@ -60,8 +62,9 @@ func ClearRecycledCode(recycled string) error {
 	return nil
 }
 
-// RecordStaged records in the cleared directory recycled that the directory staged consists of parts. It gives all
-// files a recent modification time, so that build tools treat recycled files like new copies.
+// RecordStaged records in the cleared directory recycled that the directory staged consists of
+// parts. It gives all files a recent modification time, so that build tools treat recycled files
+// like new copies.
 func RecordStaged(recycled, staged string, parts chunk.Parts) error {
 	dir, err := os.Open(staged)
 	if err != nil {
@@ -116,8 +119,8 @@ type recycler struct {
 	dest  string
 }
 
-// recycle moves the unchanged parts of a finished task's code into the task's directory of recycled code. After an error,
-// that directory stays incomplete and is never used.
+// recycle moves the unchanged parts of a finished task's code into the task's directory of recycled
+// code. After an error, that directory stays incomplete and is never used.
 func recycle(taskDir string, home *os.Root, x *index) error {
 	recycled, err := os.Readlink(RecycledCodeLink(taskDir))
 	if err != nil {

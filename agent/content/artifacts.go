@@ -27,8 +27,8 @@ func (mgr *Manager) linkHeldArtifacts(all []*pb.Holding) {
 	}
 }
 
-// makeSurplusEvictable unpins a surplus replica so that it can be evicted when disk space is needed. An
-// eviction is reported when the servers next list the replica.
+// makeSurplusEvictable unpins a surplus replica so that it can be evicted when disk space is
+// needed. An eviction is reported when the servers next list the replica.
 func (mgr *Manager) makeSurplusEvictable(holding *pb.Holding, d checkpoint.Digest) {
 	mgr.Store.RemoveRefKeepContent(KeyFromProto(holding.GetCheckpoint()))
 	if !mgr.Store.Has(d) {

@@ -48,7 +48,8 @@ type environmentCopies struct {
 	mu           sync.Mutex
 	beingCreated map[string]chan struct{} // by name; closed when the attempt has ended
 	idleBytes    int64                    // as of the last call to evict
-	// ownRecycledPrefix starts the names of this process's recycled code. A crash can damage the recycled code of other processes.
+	// ownRecycledPrefix starts the names of this process's recycled code. A crash can damage the
+	// recycled code of other processes.
 	ownRecycledPrefix string
 }
 
@@ -150,7 +151,8 @@ func writeCopyRecord(dir string, record copyRecord) error {
 	return os.WriteFile(filepath.Join(dir, copyRecordName), data, 0o600)
 }
 
-// isUsable reports whether the copy in dir is complete, and is not the recycled code of an earlier process.
+// isUsable reports whether the copy in dir is complete, and is not the recycled code of an earlier
+// process.
 func (c *environmentCopies) isUsable(dir string) bool {
 	name := filepath.Base(dir)
 	if strings.HasPrefix(name, recycledPrefix) && !strings.HasPrefix(name, c.ownRecycledPrefix) {

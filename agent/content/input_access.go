@@ -68,8 +68,8 @@ func (mgr *Manager) chooseInputAccess(a *pb.Assignment, i int, s *inputStaging, 
 	return nil
 }
 
-// ShareReadOnlyFiles returns a chunk.StageOptions.Share for files that tasks must not change. The result
-// is nil for small content.
+// ShareReadOnlyFiles returns a chunk.StageOptions.Share for files that tasks must not change. The
+// result is nil for small content.
 func ShareReadOnlyFiles(m *chunk.Manifest, scope string, uid, gid int) func(file int) chunk.SharedCopy {
 	if m.TotalSize() < minSharedInputBytes {
 		return nil

@@ -479,8 +479,8 @@ func contentDisplayName(c *pb.Checkpoint) string {
 	return fmt.Sprintf("checkpoint %s@%d, rank %d", c.GetJobId(), c.GetStep(), c.GetRank())
 }
 
-// LeaderTree returns what the servers know of the rank that leads a task's gang, or nil if that is the
-// task's own rank or not known yet.
+// LeaderTree returns what the servers know of the rank that leads a task's gang, or nil if that is
+// the task's own rank or not known yet.
 func (mgr *Manager) LeaderTree(task checkpoint.Key) (other *checkpoint.LeaderTree, isOwn bool) {
 	mgr.mu.Lock()
 	defer mgr.mu.Unlock()

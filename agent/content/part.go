@@ -60,7 +60,8 @@ type Part struct {
 	releases     []func()
 }
 
-// OpenPart returns the part that holding describes. The node keeps the part until Release is called.
+// OpenPart returns the part that holding describes. The node keeps the part until Release is
+// called.
 func (mgr *Manager) OpenPart(holding *pb.Holding) (*Part, error) {
 	d, err := checkpoint.ParseDigest(holding.GetCheckpoint().GetManifestSha256())
 	if err != nil {
@@ -102,8 +103,8 @@ func (p *Part) File(path string, size int64) *SourceFile {
 	return &SourceFile{source: p.source, path: path, size: size}
 }
 
-// ExplainReadError classifies an error from the part's source. A timeout or a local error is the node's
-// fault, and the next attempt resumes from the same step.
+// ExplainReadError classifies an error from the part's source. A timeout or a local error is the
+// node's fault, and the next attempt resumes from the same step.
 func (p *Part) ExplainReadError(err error) error {
 	_, isDefinite := errors.AsType[*NoIntactCopyError](err)
 	if err == nil || isDefinite || errors.Is(err, checkpoint.ErrNoSpace) || errors.Is(err, context.Canceled) {

@@ -21,7 +21,8 @@ import (
 
 // This file handles the code that a user uploaded with a job.
 
-// InstallProject activates a task's environment, and moves its staged code into its working directory.
+// InstallProject activates a task's environment, and moves its staged code into its working
+// directory.
 func (mgr *Manager) InstallProject(ctx context.Context, a *pb.Assignment, inputsDir string, spec *exec.Spec) error {
 	for _, in := range a.GetInputs() { // first, because a build can add files to the code
 		if in.GetUse() != pb.InputUse_INPUT_USE_ENVIRONMENT {

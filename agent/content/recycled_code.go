@@ -23,7 +23,8 @@ const (
 	minRecycledCodeBytes = 1 << 20 // smaller code is always copied
 )
 
-// claimRecycledCode returns the directory of recycled code for an input of a task, or "" if the input is not recycled.
+// claimRecycledCode returns the directory of recycled code for an input of a task, or "" if the
+// input is not recycled.
 func (mgr *Manager) claimRecycledCode(a *pb.Assignment, in *pb.AssignedInput, uid, gid int) string {
 	size := in.GetContent().GetCheckpoint().GetSizeBytes()
 	if in.GetUse() != pb.InputUse_INPUT_USE_CODE || in.GetParts() > 1 || size < minRecycledCodeBytes {
@@ -43,8 +44,8 @@ func (mgr *Manager) claimRecycledCode(a *pb.Assignment, in *pb.AssignedInput, ui
 	return recycled
 }
 
-// claimRecycledDir returns an unused directory of recycled code in a scope, or else a new one. It creates link, and the directory
-// belongs to the caller until link is deleted.
+// claimRecycledDir returns an unused directory of recycled code in a scope, or else a new one. It
+// creates link, and the directory belongs to the caller until link is deleted.
 func (c *environmentCopies) claimRecycledDir(scope, link string) (string, error) {
 	prefix := fmt.Sprintf("%s%x-", c.ownRecycledPrefix, sha256.Sum256([]byte(scope)))
 	recycled := filepath.Join(c.dir, prefix+rand.Text())
@@ -64,7 +65,8 @@ func (c *environmentCopies) claimRecycledDir(scope, link string) (string, error)
 	return recycled, addCopyUser(recycled, link)
 }
 
-// stageWithRecycledCode is like Store.StageFiles, and takes the unchanged files from the directory recycled unless recycled is empty.
+// stageWithRecycledCode is like Store.StageFiles, and takes the unchanged files from the directory
+// recycled unless recycled is empty.
 func (mgr *Manager) stageWithRecycledCode(ctx context.Context, d checkpoint.Digest, dst string, o chunk.StageOptions, recycled string) (string, error) {
 	if recycled == "" {
 		return mgr.Store.StageFiles(ctx, d, dst, o)

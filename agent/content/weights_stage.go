@@ -24,7 +24,8 @@ import (
 
 // This file stages the weights of a service's replica.
 
-// StageStartWeights stages the version with which a task starts. The task's inputs must be in inputsDir.
+// StageStartWeights stages the version with which a task starts. The task's inputs must be in
+// inputsDir.
 func (mgr *Manager) StageStartWeights(ctx context.Context, a *pb.Assignment, inputsDir string, spec *exec.Spec) error {
 	held := a.GetWeights().GetTarget()
 	if held == nil {

@@ -2,7 +2,8 @@ package save
 
 import "llmos/agent/content"
 
-// Results stores the outputs and the written files of a node's tasks. It is safe for concurrent use.
+// Results stores the outputs and the written files of a node's tasks. It is safe for concurrent
+// use.
 type Results struct {
 	manager *content.Manager
 }

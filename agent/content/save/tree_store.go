@@ -91,7 +91,8 @@ func (sv *Saver) addPart(add func(*checkpoint.Store) (*chunk.Manifest, error), d
 	})
 }
 
-// openStoredPart opens a part in either tier. It prefers memory, where the next tree can link the files.
+// openStoredPart opens a part in either tier. It prefers memory, where the next tree can link the
+// files.
 func (sv *Saver) openStoredPart(d checkpoint.Digest) (*chunk.Content, error) {
 	return cmp.Or(sv.manager.Memory().FindStoreWith(d), sv.manager.Store).Open(d)
 }

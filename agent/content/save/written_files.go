@@ -199,7 +199,8 @@ func (res *Results) ListWrittenFiles(req *pb.StoreWrittenFilesRequest) (*codecop
 	return written, nil
 }
 
-// AddWrittenFiles adds a copy of the listed files to the store, and pins the content for the caller.
+// AddWrittenFiles adds a copy of the listed files to the store, and pins the content for the
+// caller.
 func (res *Results) AddWrittenFiles(ctx context.Context, written *codecopy.Written) (*chunk.Manifest, error) {
 	return res.addWrittenFiles(ctx, written, false)
 }

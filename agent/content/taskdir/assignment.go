@@ -36,8 +36,8 @@ func IsWrittenFilesInput(in *pb.AssignedInput) bool {
 	return in.GetPath() == taskconventions.WrittenFilesInput
 }
 
-// RestoreScope returns the scope of the copies that the node's ranks of an attempt share, as they would
-// on a shared file system.
+// RestoreScope returns the scope of the copies that the node's ranks of an attempt share, as they
+// would on a shared file system.
 func RestoreScope(a *pb.Assignment) string {
 	return fmt.Sprintf("restore %s %d", a.GetTask().GetJobId(), a.GetTask().GetEpoch())
 }

@@ -75,8 +75,8 @@ func (t Task) OpenCheckpointDir() (*CheckpointDir, error) {
 	return &CheckpointDir{Root: root, Path: rel}, nil
 }
 
-// IsLastingDir reports whether the checkpoint directory is in a workdir, which outlives the task and
-// which other tasks may use.
+// IsLastingDir reports whether the checkpoint directory is in a workdir, which outlives the task
+// and which other tasks may use.
 func (t Task) IsLastingDir(d *CheckpointDir) bool {
 	return d.Root.Name() != exec.HomeDir(t.dir()) && !t.Memory.ContainsPath(d.Root.Name())
 }

@@ -102,8 +102,8 @@ func (s *SharedDir) touch(name string) error {
 	return err
 }
 
-// RestoreOnce calls restore in exactly one of the attempt's tasks that share the directory. The other
-// tasks wait until that call has returned.
+// RestoreOnce calls restore in exactly one of the attempt's tasks that share the directory. The
+// other tasks wait until that call has returned.
 func (s *SharedDir) RestoreOnce(ctx context.Context, restore func() error) error {
 	claim, rank := s.pathOf(s.attempt+"+"+claimName), strconv.Itoa(int(s.rank))
 	if s.touch(s.marker) != nil {

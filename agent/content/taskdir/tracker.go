@@ -57,8 +57,9 @@ func (t Task) TrackerPath() string {
 	return filepath.Join(t.Site.RecordDir(t.id()), trackerFile)
 }
 
-// SaveBaseline writes the tracker of a task that has not started. It does not sync the file, because a
-// sync can wait for the restored files to reach the disk. A power failure ends the task in any case.
+// SaveBaseline writes the tracker of a task that has not started. It does not sync the file,
+// because a sync can wait for the restored files to reach the disk. A power failure ends the task
+// in any case.
 func (t Task) SaveBaseline(tracker *checkpoint.TreeTracker) error {
 	var state bytes.Buffer
 	if err := tracker.Save(&state); err != nil {
