@@ -99,6 +99,7 @@ func (t *task) buildReport() *pb.TaskReport {
 	r.Unkept = e.UnsavedResults
 	r.OutputMissing = e.OutputMissing && !e.Blameless
 	r.FilesNotice = e.FilesNotice
+	r.SavesStored = e.SavesStored
 	r.ProgramFailed = e.ProgramFailed
 	r.Metrics = t.metrics()
 	r.GpuMeter = t.gpuMeter.finalReading(e.EndedMS)

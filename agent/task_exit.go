@@ -27,6 +27,7 @@ var exitStages = []func(*taskExit, context.Context){
 	(*taskExit).saveOutputs,
 	(*taskExit).excuseRestoreFailure, // an output can contain on-demand files
 	(*taskExit).saveWrittenFiles,
+	(*taskExit).noteStoredSaves,
 	(*taskExit).runEpilog,
 }
 
@@ -155,6 +156,11 @@ func (e *taskExit) saveWrittenFiles(ctx context.Context) {
 	if e.exit.OutputMissing && e.assignment.GetJobSubmittedMs() != 0 {
 		e.exit.AmendReason(e.exit.Reason + "; to download the files that the job wrote, run: llmos pull " + e.assignment.GetTask().GetJobId())
 	}
+}
+
+// noteStoredSaves records whether the gang's later steps can do without the task.
+func (e *taskExit) noteStoredSaves(context.Context) {
+	e.exit.SavesStored = e.exit.State == exec.Succeeded && e.saver.HasStoredAllSaves()
 }
 
 // withWrittenFilesSaved stores the written files of an ended task, and returns its amended exit.

@@ -82,6 +82,12 @@ func (a *applier) checkpointAtStateVersion(c *pb.Checkpoint) *pb.Checkpoint {
 		c.Tree.Model = nil
 		c.Tree.FinalModel = nil
 	}
+	if !a.txn.Supports(stateversion.RestoredSaves) && state.DescribesRestoredSave(c.GetTree()) {
+		c = state.CopyCheckpoint(c)
+		c.Tree = state.CopyCheckpointTree(c.Tree)
+		c.Tree.RestoredEntry = false
+		c.Tree.Saves = slices.DeleteFunc(slices.Clone(c.Tree.Saves), (*pb.TreeSave).GetRestored)
+	}
 	if a.txn.Supports(stateversion.Revisions) || c.GetRevision() == 0 && c.GetFallbackLevel() == 0 {
 		return c
 	}

@@ -102,6 +102,9 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 			next.ExitCode = 1
 			next.Reason = a.txn.Textf("output %s was not recorded", name)
 		}
+		isSuccess := next.State == pb.TaskState_TASK_STATE_SUCCEEDED
+		next.SavesStored = isSuccess && report.SavesStored && a.txn.Supports(stateversion.RestoredSaves)
+		next.UnstoredFiles = report.FilesNotice != "" && a.txn.Supports(stateversion.UnstoredFiles)
 		if f := a.applyFileReport(task, report); f != nil {
 			return false, f
 		}
@@ -184,6 +187,9 @@ func (a *applier) finishTask(task *pb.Task, report *pb.TaskReport) *pb.Fault {
 		return f
 	}
 	a.releaseAndCharge(task)
+	if f := a.matchSucceededTask(task); f != nil {
+		return f
+	}
 	if task.StartedMs > 0 || task.State == pb.TaskState_TASK_STATE_SUCCEEDED {
 		if f := a.markJobStarted(task.JobId); f != nil {
 			return f

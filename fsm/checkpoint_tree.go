@@ -87,6 +87,7 @@ type treeMatcher struct {
 	keepers []int32        // see Attempt.keeper_ranks
 	// The ranks below this number must save each step, because the job says so.
 	trainingTasks int32
+	succeeded     int32 // number of tasks that have succeeded
 }
 
 // newTreeMatcher returns the matcher for an attempt that has at least one tree part.
@@ -97,6 +98,7 @@ func newTreeMatcher(txn *state.Txn, job *pb.Job, epoch uint64) *treeMatcher {
 	if m.ranks() == pb.CheckpointRanks_CHECKPOINT_RANKS_EACH {
 		m.trainingTasks = cmp.Or(first.TrainingTasks, m.world)
 	}
+	_, _, m.succeeded = txn.AttemptTaskCounts(job.Id, epoch)
 	if txn.HasRepeatedRevisions(job.Id) {
 		m.loadAllParts()
 	}
@@ -269,8 +271,12 @@ func hasSameStep(a, b *pb.TreeMember) bool { return a.GetStep() == b.GetStep() }
 func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb.TreeMember {
 	parts := m.partsOf(rank)
 	shared := append(make([]*pb.TreeSave, 0, maxTreeSaves), leader.Tree.Saves...)
+	countsRestored := state.DescribesRestoredSave(leader.Tree)
 	shared = slices.DeleteFunc(shared, func(save *pb.TreeSave) bool {
-		return !slices.ContainsFunc(parts, func(c *pb.Checkpoint) bool { return saveOfSeries(c, save.Series) != nil })
+		return !slices.ContainsFunc(parts, func(c *pb.Checkpoint) bool {
+			own := saveOfSeries(c, save.Series)
+			return own != nil && (countsRestored || !own.Restored)
+		})
 	})
 	everySave := m.writesEverySave(leader, previous, rank, parts, len(shared) > 0)
 	required := (len(shared) > 0 || everySave) && m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST
@@ -281,7 +287,7 @@ func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 		return len(shared) > 0 && (rank >= m.trainingTasks || shared[0] == leader.Tree.Saves[0]) || everySave && hasPrimarySave(c, leader)
 	}
 	// A rank that must mark each of its saves has not finished a save that is only quiet.
-	needsEvidence := rank < m.trainingTasks && leader.Tree.Explicit
+	needsEvidence := rank < m.trainingTasks && leader.Tree.Explicit && !leader.Tree.RestoredEntry
 	for _, c := range parts {
 		if c.Tree.State == pb.TreeState_TREE_STATE_WRITING {
 			if slices.ContainsFunc(shared, func(save *pb.TreeSave) bool { return isSameSave(save, saveOfSeries(c, save.Series)) }) {
@@ -291,7 +297,7 @@ func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision, Required: required}
 		}
 	}
-	if required {
+	if required && !m.hasLeftEarlier(leader, rank, parts) {
 		return &pb.TreeMember{Rank: rank, Required: true}
 	}
 	for _, c := range parts {
@@ -328,7 +334,9 @@ func (m *treeMatcher) writesEverySave(leader, previous *pb.Checkpoint, rank int3
 	wasRequired := func(of *pb.Checkpoint) bool {
 		return state.FindTreeMember(of.GetTree().GetMembers(), rank).GetRequired()
 	}
-	hasSaved := func() bool { return isSavingRank(m.job, rank) || m.wroteResumedSave(leader, rank) }
+	hasSaved := func() bool {
+		return isSavingRank(m.job, rank) || m.wroteResumedSave(leader, rank) || slices.ContainsFunc(parts, listsRestoredSave)
+	}
 	switch {
 	case len(parts) == 0:
 		isExpected := rank < m.trainingTasks || wasRequired(leader) || wasRequired(previous) || hasSaved()
@@ -360,6 +368,10 @@ func (m *treeMatcher) resumedPart(rank int32) *pb.Checkpoint {
 	return m.txn.MemberPart(m.resumed, member)
 }
 
+func listsRestoredSave(c *pb.Checkpoint) bool {
+	return slices.ContainsFunc(c.Tree.Saves, (*pb.TreeSave).GetRestored)
+}
+
 func saveOfSeries(c *pb.Checkpoint, series uint64) *pb.TreeSave {
 	if at := slices.IndexFunc(c.Tree.Saves, func(s *pb.TreeSave) bool { return s.Series == series }); at >= 0 {
 		return c.Tree.Saves[at]
@@ -369,6 +381,9 @@ func saveOfSeries(c *pb.Checkpoint, series uint64) *pb.TreeSave {
 
 // hasPrimarySave reports whether a part has the save after which the leading rank's part is named.
 func hasPrimarySave(c, leader *pb.Checkpoint) bool {
+	if leader.Tree.RestoredEntry {
+		return c.Tree.RestoredEntry
+	}
 	if len(leader.Tree.Saves) == 0 || len(c.Tree.Saves) == 0 {
 		return false
 	}
@@ -382,6 +397,8 @@ func isSameSave(a, b *pb.TreeSave) bool {
 	switch {
 	case b == nil:
 		return false
+	case a.Restored || b.Restored:
+		return a.Restored == b.Restored
 	case a.Step >= 0 && b.Step >= 0:
 		return a.Step == b.Step
 	}
@@ -392,7 +409,7 @@ func isSameSave(a, b *pb.TreeSave) bool {
 // partners returns the leading rank and the ranks that have written its primary series repeatedly.
 // Later attempts wait for those ranks from their first save on.
 func (m *treeMatcher) partners(leader *pb.Checkpoint, changed int32) (ranks []int32) {
-	if leader == nil {
+	if leader == nil || leader.Tree.RestoredEntry {
 		return nil
 	}
 	members := leader.Tree.Members

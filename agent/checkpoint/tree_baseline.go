@@ -99,6 +99,7 @@ func (t *TreeTracker) inheritTree(dir TreeDir, r Restored, nodes map[string]*tre
 	}
 	written := slices.DeleteFunc(slices.Clone(r.Own.Entries), func(e savetree.Entry) bool { return e.WrittenFiles == 0 || e.Kind == savetree.Log })
 	slices.SortFunc(written, compareWritten)
+	t.RestoredSeries = seriesOfLatestSave(written, r.Older)
 	for _, e := range written {
 		if stored := t.storedEntry(e.Path); stored != nil {
 			stored.WrittenFiles = e.WrittenFiles

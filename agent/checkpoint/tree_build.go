@@ -21,6 +21,7 @@ type TreeSave struct {
 	Step         int64
 	Began, Saved time.Time
 	Gap          time.Duration
+	Restored     bool
 }
 
 func (p *treePlanner) buildTree() *TreePlan {
@@ -56,6 +57,10 @@ func (p *treePlanner) buildTree() *TreePlan {
 	p.applyRetention(plan)
 	trimRemovals(&x)
 	p.describeSaves(plan)
+	p.describeRestoredSave(plan)
+	if p.onlyEditsRestoredTree(plan) {
+		plan.Primary.Shard = true // the part must not lead
+	}
 	return plan
 }
 
@@ -86,6 +91,7 @@ func (p *treePlanner) keptEntries(plan *TreePlan) (kept []savetree.Entry) {
 			}
 		case !p.present[e.Path] && p.mayRemove(&e):
 			plan.remove(p.removalOf(&e, e.Files[0]))
+			p.dateDeletion(plan, &e)
 		case parents[e.Path]: // the directory has become a container
 			e.Files = slices.DeleteFunc(slices.Clone(e.Files), func(f savetree.File) bool { return isReplaced(f.Path) })
 			if slices.ContainsFunc(e.Files, func(f savetree.File) bool { return !f.Mode.IsDir() }) {
@@ -117,8 +123,7 @@ func (p *treePlanner) mayRemove(e *savetree.Entry) bool {
 	if e.Kind == savetree.Log {
 		return true
 	}
-	hasSuccessor := slices.ContainsFunc(p.items, func(it *treeItem) bool { return p.ready[it] && it.isNewSave() && it.Level <= max(e.Level, LevelLatest) })
-	if savetree.IsWithin(e.Path, p.Index.Primary) && !hasSuccessor {
+	if !p.mayRecordDeletion(e, p.pendingFor(e.Path).missing) && !p.hasSuccessor(e) {
 		return false
 	}
 	return p.blocker == nil || p.pendingFor(e.Path).missing < p.blocker.Began-int64(burstGap)
@@ -162,7 +167,7 @@ func (p *treePlanner) choosePrimary(plan *TreePlan) *savetree.Entry {
 	}
 	comparePreference := func(a, b *savetree.Entry) int {
 		isOwn := func(e *savetree.Entry) bool { return !e.OtherJob && e.Level <= LevelLatest }
-		return cmp.Or(compareBool(p.Rank > 0 && !a.Inherited, p.Rank > 0 && !b.Inherited), compareBool(isOwn(a), isOwn(b)),
+		return cmp.Or(compareBool(p.isOwnShard(a), p.isOwnShard(b)), compareBool(isOwn(a), isOwn(b)),
 			cmp.Compare(b.Level, a.Level))
 	}
 	latest := slices.MaxFunc(candidates, func(a, b *savetree.Entry) int { return cmp.Or(comparePreference(a, b), compareWritten(*a, *b)) })

@@ -71,30 +71,69 @@ func (t *TreeTracker) hasOnlyRestoredFiles() bool {
 	return !slices.ContainsFunc(t.Index.Entries, func(e savetree.Entry) bool { return !e.Inherited })
 }
 
-// PlanKeptPart returns a tree of only restored files if the gang's recovery points need one from this rank,
-// and otherwise nil. It needs no scan, so a rank whose directory cannot be stored still keeps its files.
-func (t *TreeTracker) PlanKeptPart(dir TreeDir, obs *Observation) *TreePlan {
-	if !t.HasKeepers || t.PerRank && !t.IsAuxiliary { // without a save of this rank, no step is usable
+// PlanRestoredPart returns a tree of only restored files if the gang's recovery points need one from this
+// rank, and otherwise nil. It needs no scan, so a rank whose directory cannot be stored still contributes
+// its restored files.
+func (t *TreeTracker) PlanRestoredPart(c TreeCopier, obs *Observation) *TreePlan {
+	if t.PerRank && !t.IsAuxiliary && !t.ReportsRestored { // without a save of this rank, no step is usable
 		return nil
 	}
-	// Another rank can still save after this task has ended. Such a save is unusable if it lacks this rank's shard.
-	mayBeNeeded := obs.Leader != nil || obs.Task != TaskRunning && !t.WroteLatestSave
-	if !mayBeNeeded {
+	var plan *TreePlan
+	switch {
+	case !t.hasOnlyRestoredFiles() && !t.OwesPart:
 		return nil
-	}
-	plan := t.PlanOwedPart(obs.Now)
-	if plan == nil && t.Revision > 0 && t.hasOnlyRestoredFiles() {
+	case t.mustStorePart(obs), t.Revision > 0 && t.HasKeepers && obs.Leader != nil:
 		plan = t.planStoredTree(obs.Now)
-	}
-	if plan == nil {
+	case t.owesPart(obs) && obs.Task != TaskRunning && t.storeHasOwnFiles(c):
+		// Another rank can still save alone, and the part needs no space and no transfer.
+		plan = t.planStoredTree(obs.Now)
+	default:
 		return nil
 	}
-	p := &treePlanner{TreeTracker: t, TreeScan: &TreeScan{dir: dir, obs: obs}}
-	p.dropSavesThatLeaderLacks(plan)
-	if !t.OwesPart && len(plan.dropped) == 0 {
+	if t.HasKeepers {
+		p := &treePlanner{TreeTracker: t, TreeScan: &TreeScan{dir: c.Dir, obs: obs}}
+		p.dropSavesThatLeaderLacks(plan)
+	}
+	if !t.owesPart(obs) && len(plan.dropped) == 0 {
 		return nil
 	}
 	return plan
+}
+
+// owesPart reports whether a save of another rank is unusable until this rank has stored a part.
+func (t *TreeTracker) owesPart(obs *Observation) bool {
+	wroteShard := t.ReportsRestored && t.InGang && len(t.RestoredSeries) > 0 && !obs.OnlyAnnounced
+	return t.OwesPart || wroteShard && !t.HasStoredTree
+}
+
+// mustStorePart reports whether the rank owes a part that is worth fetching files for. After the task has
+// ended, that depends on how likely another rank is to save without this rank.
+func (t *TreeTracker) mustStorePart(obs *Observation) bool {
+	switch {
+	case !t.owesPart(obs):
+		return false
+	case obs.Leader != nil:
+		return true
+	case obs.Task == TaskRunning || !t.OwesPart:
+		return false
+	}
+	return !t.WroteLatestSave || obs.Task == TaskSucceeded && t.ReportsRestored
+}
+
+// storeHasOwnFiles reports whether the node's stores have all files that the rank includes in its parts.
+func (t *TreeTracker) storeHasOwnFiles(c TreeCopier) bool {
+	bases := openParts{open: c.Open, parts: map[Digest]*chunk.Content{}}
+	defer bases.close()
+	for _, e := range t.Index.Entries {
+		for _, f := range e.Files {
+			if tracked := t.Files[f.Path]; f.Mode.IsRegular() && !tracked.Elsewhere {
+				if base, _ := bases.find(f, tracked); base == nil {
+					return false
+				}
+			}
+		}
+	}
+	return t.ReportsRestored
 }
 
 // PlanOwedPart returns a tree of all restored files that the rank keeps, or nil if the rank owes no part.
@@ -117,6 +156,7 @@ func (t *TreeTracker) planStoredTree(now time.Time) *TreePlan {
 	if x.Primary == "" {
 		x.Primary = x.Name
 	}
+	t.describeRestoredSave(plan)
 	plan.Primary.Shard = true // the part must not lead
 	return plan
 }

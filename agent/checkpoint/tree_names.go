@@ -147,3 +147,13 @@ func StateDirName(dir string, uid int) string {
 func isStateDirName(name string) bool {
 	return strings.HasPrefix(name, ".") && strings.HasSuffix(name, stateDirSuffix)
 }
+
+// IsInSave reports whether a path is part of a numbered or a temporary save, judging by its names.
+func IsInSave(name string) bool {
+	for part := range strings.SplitSeq(name, "/") {
+		if isStepName(part) || savetree.IsTemporaryName(part) {
+			return true
+		}
+	}
+	return false
+}

@@ -33,6 +33,9 @@ type TreePlan struct {
 	Saved     time.Time // the latest change; zero if the plan only removes entries
 	Explicit  bool      // the task marked the primary entry as finished
 	First     bool      // no earlier save shows which ranks write the primary entry's series
+	Level     uint32    // the fallback level of the part, which decides whether the rank leads
+	// The servers are told that the primary entry is restored; see CheckpointTree.restored_entry.
+	RestoredEntry bool
 
 	accepted []*treeItem
 	dropped  map[string]DroppedEntry
@@ -45,6 +48,8 @@ type Decision struct {
 	Writing  *WritingSave
 	Skipped  []SkippedSave
 	Resolved []string // the announcements that need no further scan
+	// The directory has training state that neither the stored tree nor Tree has.
+	OmitsSave bool
 }
 
 // WritingSave is a save that a rank has not finished.
@@ -74,9 +79,10 @@ func (t *TreeTracker) Plan(s *TreeScan) (d Decision) {
 	slices.SortFunc(s.items, func(a, b *treeItem) int { return compareWritten(a.Entry, b.Entry) })
 	p.indexItems()
 	p.findFinished()
+	p.holdSavesThatLackRanks()
 	for p.holdIncompleteSaves() {
 	}
-	p.acceptShrunkPrimary()
+	p.acceptEarlierChanges()
 	d.Writing = p.findWriting()
 	d.Skipped = p.explainSkipped()
 	d.Resolved = p.resolveAnnouncements(&d)
@@ -85,6 +91,9 @@ func (t *TreeTracker) Plan(s *TreeScan) (d Decision) {
 	if p.isTreeDue() {
 		d.Tree = p.buildTree()
 	}
+	d.OmitsSave = slices.ContainsFunc(p.items, func(it *treeItem) bool {
+		return it.isNewSave() && (d.Tree == nil || !p.ready[it])
+	})
 	return d
 }
 
@@ -122,7 +131,7 @@ func (p *treePlanner) findFinished() {
 			p.ready[it] = p.isSideFileWhole(it)
 		case it.extends() && it.changed.Files == 0 && !it.isExplicit(): // files were deleted, or logs written
 			it.Shard = it.stored.Shard
-			p.ready[it] = len(it.Files) >= len(it.stored.Files) || it.Path != p.Index.Primary && p.isSettled(it, shortSettleDelay)
+			p.ready[it] = !it.hasShrunk() || p.mayRecordDeletion(it.stored, it.lastDeletion()) && p.isSettled(it, shortSettleDelay)
 		case p.isSaveFinished(it):
 			p.ready[it] = true
 		case p.isShardQuiet(it):
@@ -135,16 +144,6 @@ func (p *treePlanner) findFinished() {
 // hasShrunk reports whether the task has only deleted files from a stored save.
 func (it *treeItem) hasShrunk() bool {
 	return it.Kind == savetree.Save && it.extends() && it.changed.Files == 0 && len(it.Files) < len(it.stored.Files)
-}
-
-// acceptShrunkPrimary accepts the deletions in the latest stored save once that save has a successor.
-func (p *treePlanner) acceptShrunkPrimary() {
-	at := slices.IndexFunc(p.items, func(it *treeItem) bool { return it.Path == p.Index.Primary && it.hasShrunk() && it.problem == "" })
-	if at >= 0 && slices.ContainsFunc(p.items, func(it *treeItem) bool {
-		return p.ready[it] && it.stored == nil && it.isNewSave() && it.Series == p.items[at].Series
-	}) {
-		p.ready[p.items[at]] = true
-	}
 }
 
 // isNewSave reports whether the task has written or announced training state in an entry.
@@ -296,38 +295,6 @@ func (p *treePlanner) holdSideFiles() {
 			p.ready[it] = false
 		}
 	}
-}
-
-// isTreeDue reports whether the finished changes are worth a recovery point.
-func (p *treePlanner) isTreeDue() bool {
-	primary, newest := p.storedEntry(p.Index.Primary), p.newestSaveTime()
-	amends := func(at int64) bool {
-		return newest > 0 && (p.obs.Task == TaskSucceeded || at < newest+int64(amendWindow) && p.Amendments <= maxAmendments)
-	}
-	for _, it := range p.items {
-		switch {
-		case !p.ready[it] || it.Kind == savetree.Log:
-		case it.isNewSave(), it.isPointer && newest > 0 && p.Amendments <= maxAmendments:
-			return true
-		case it.hasShrunk() && p.blocker == nil && amends(it.lastDeletion()) && it.lastDeletion() < newest+int64(SettleDelay):
-			return true
-		case it.Kind == savetree.Save || it.isDir() || isHidden(it.Path):
-		case !it.renamed && !p.hasLived(it, shortSettleDelay) && p.obs.Task < TaskStopped && !(p.obs.Task != TaskRunning && path.Ext(it.Path) == ".json"):
-		case amends(it.Written):
-			return true
-		case !it.isPointer && p.blocker == nil && (p.Index.Primary == "" || primary != nil && primary.Kind == savetree.Side && it.Level <= primary.Level):
-			return true // the task keeps its state in small files
-		}
-	}
-	return p.blocker == nil && slices.ContainsFunc(p.Index.Entries, func(e savetree.Entry) bool {
-		if p.present[e.Path] || !p.present[p.Index.Primary] || e.Kind != savetree.Save {
-			return false
-		}
-		missing := p.pendingFor(e.Path).missing
-		settled := p.obs.Task != TaskRunning || p.obs.Now.UnixNano()-missing >= int64(shortSettleDelay)
-		// A script that deletes before it saves does so long after the previous save.
-		return settled && amends(missing) && (missing < newest+int64(SettleDelay) || p.obs.Task == TaskSucceeded)
-	})
 }
 
 // resolveAnnouncements returns the announcements that are stored already or can never be stored.

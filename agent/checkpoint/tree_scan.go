@@ -41,6 +41,8 @@ type Observation struct {
 	OnlyAnnounced bool
 	Leader        *LeaderTree // nil unless another rank is known to lead
 	Leads         bool        // this rank is known to lead
+	// The number of other ranks that write into the directory, and whose saves only this task records.
+	CoveredRanks int
 }
 
 // Announcement is a task's statement that a save is finished.
@@ -66,6 +68,8 @@ type TreeScan struct {
 	Unselected []string
 	// The subdirectories into which the task may rename a save.
 	Containers []string
+
+	restored map[fileStamp]*savetree.Entry // see restoredOrigin; nil until it is needed
 }
 
 // treeItem is an entry that differs from its stored version.
@@ -80,6 +84,8 @@ type treeItem struct {
 	probe    Entry // the result of inspecting a save
 	text     []byte
 	problem  string
+	// The latest change to the permissions of a file whose data is unchanged, or 0.
+	modeChanged int64
 
 	announcement *Announcement
 	renamed      bool
@@ -122,6 +128,10 @@ func (t *TreeTracker) Scan(dir TreeDir, obs *Observation) (*TreeScan, error) {
 			continue
 		}
 		it := t.describe(dir, n, obs)
+		if origin := t.restoredOrigin(s, it); origin != nil { // a new name does not make an old save the newest
+			it.Inherited = true
+			it.OtherJob = origin.OtherJob
+		}
 		if textBytes += len(it.text); textBytes > maxScanTextBytes {
 			it.text = nil
 		}
@@ -268,7 +278,7 @@ func (t *TreeTracker) isUnchanged(n *treeNode, obs *Observation) bool {
 			return !foreign || !n.isDir() && id != n.id
 		}
 		f, tracked := t.Files[n.path]
-		return !tracked || !n.isDir() && !f.matches(n.id)
+		return !tracked || !n.isDir() && (!f.matches(n.id) || f.ID.Mode != n.id.Mode)
 	})
 }
 
@@ -378,7 +388,7 @@ func (t *TreeTracker) compareFiles(it *treeItem) {
 		old, wasStored := earlier[n.path]
 		switch unchanged := wasTracked && tracked.matches(n.id); {
 		case unchanged && wasStored:
-			f = old
+			f = it.withCurrentMode(old, n)
 		case unchanged, n.isDir(), isLog, wasForeign && foreign == n.id:
 		case n.name() != doneMarker || !it.isDir():
 			it.changed = Shape{Files: it.changed.Files + 1, Bytes: it.changed.Bytes + n.id.Size}
@@ -394,6 +404,16 @@ func (t *TreeTracker) compareFiles(it *treeItem) {
 		}
 	}
 	it.fingerprint = string(digest.Sum(nil))
+}
+
+// withCurrentMode returns a stored file with the permissions that the file has now.
+func (it *treeItem) withCurrentMode(f savetree.File, n *treeNode) savetree.File {
+	if f.Mode != n.id.Mode {
+		f.Mode = n.id.Mode
+		f.ModeChanged = n.changed
+		it.modeChanged = max(it.modeChanged, n.changed)
+	}
+	return f
 }
 
 // inspect reads the formats of the files of a save.

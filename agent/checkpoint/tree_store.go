@@ -62,6 +62,7 @@ func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *Tr
 	p.Index.Entries = entries
 	p.Stored = new(*p.Index)
 	p.Stored.Entries = stored
+	p.Stored.Modes = listModeChanges(entries)
 	m, err := addWithIndex(ctx, s, src, p.Stored)
 	if err == nil && t.markDamagedFiles(m, p) {
 		s.Unpin(m.Digest())
@@ -69,6 +70,17 @@ func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *Tr
 		return nil, ErrDamaged
 	}
 	return m, err
+}
+
+func listModeChanges(entries []savetree.Entry) (changes []savetree.ModeChange) {
+	for _, e := range entries {
+		for _, f := range e.Files {
+			if f.Inherited && f.ModeChanged != 0 && f.Mode.IsRegular() {
+				changes = append(changes, savetree.ModeChange{Path: f.Path, Mode: f.Mode, Changed: f.ModeChanged})
+			}
+		}
+	}
+	return changes
 }
 
 func (t *TreeTracker) updateFile(name string, update func(*trackedFile)) {

@@ -30,6 +30,8 @@ type TreeOptions struct {
 	InMemory    bool // only the latest save of each series is kept
 	PerRank     bool // the job says that every rank saves
 	IsAuxiliary bool // the rank need not save, even with PerRank
+	// The servers match restored saves; see Assignment.restored_saves.
+	ReportsRestored bool
 }
 
 // trackerState is the part of a TreeTracker that survives a restart of the agent.
@@ -55,9 +57,13 @@ type trackerState struct {
 	HasOnDemandFiles bool
 	HasKeepers       bool     // each restored file is stored by one rank; see Keepers
 	OwesPart         bool     // the rank is a keeper, and has not stored a part yet
+	HasStoredTree    bool     // the task has stored a part with files
 	WroteLatestSave  bool     // the rank wrote a shard of the restored save, in an attempt with the same ranks
 	RestoredRotating []string // the series from which any rank of the restored tree deletes
 	OlderSaves       []string // the restored saves, except the latest, that the directory still has
+	// The series in which the rank wrote the latest restored save, with the preferred series first. The
+	// list becomes empty when the rank saves in that series again.
+	RestoredSeries []string
 }
 
 // trackedFile is a file as it was when the tracker stored or restored it.
@@ -66,6 +72,7 @@ type trackedFile struct {
 	Content  Digest // the task's part that has the data; zero if the task has not stored the file
 	IsLinked bool   // the store has a hard link to the file, and may set its time back
 	Text     []byte // the content of a small file that may name another entry
+	Since    uint32 // the revision of the first part with this version; 0 for a restored file
 
 	// The remaining fields describe a restored file.
 	Origin    FileOrigin // zero if the file in the directory differs from the checkpoint
@@ -86,8 +93,9 @@ type FileOrigin struct {
 	Sum  [sha256.Size]byte // see chunk.Manifest.FileSum
 }
 
-// matches reports whether a file with the given ID is unchanged.
+// matches reports whether a file with the given ID is unchanged, apart from its permissions.
 func (f trackedFile) matches(id FileID) bool {
+	id.Mode = id.Mode.Type() | f.ID.Mode.Perm()
 	if f.IsLinked && id.Modified < f.ID.Modified {
 		id.Modified = f.ID.Modified
 	}
@@ -183,22 +191,24 @@ func (t *TreeTracker) Contents() []Digest {
 	return slices.Collect(maps.Keys(used))
 }
 
-// Covers reports whether a path is an unchanged file of the tree, or an unchanged entry that the
-// retention rule omits. info is the current state of the path.
-func (t *TreeTracker) Covers(name string, info fs.FileInfo) bool {
+// StoredSince returns the revision of the first part that had a path as it is now, or 0 if the path was
+// restored. found is false unless the path is an unchanged file of the tree, or an unchanged entry that
+// the retention rule omits. info is the current state of the path.
+func (t *TreeTracker) StoredSince(name string, info fs.FileInfo) (revision uint32, found bool) {
 	var n treeNode
 	n.setInfo(info)
-	if dropped, found := t.Dropped[name]; found {
-		return trackedFile{ID: dropped.ID, IsLinked: t.InMemory}.matches(n.id)
+	if dropped, isDropped := t.Dropped[name]; isDropped {
+		return dropped.First, trackedFile{ID: dropped.ID, IsLinked: t.InMemory}.matches(n.id)
 	}
-	f, found := t.Files[name]
-	return found && !n.isDir() && f.matches(n.id)
+	f, isTracked := t.Files[name]
+	return f.Since, isTracked && !n.isDir() && f.matches(n.id)
 }
 
 // Commit records that the tree of a plan was stored as content.
 func (t *TreeTracker) Commit(p *TreePlan, content Digest) {
 	t.Revision++
 	t.OwesPart = false
+	t.HasStoredTree = true
 	files := make(map[string]trackedFile, len(t.Files))
 	for _, e := range p.Index.Entries {
 		for _, f := range e.Files {
@@ -229,7 +239,10 @@ func (t *TreeTracker) Commit(p *TreePlan, content Digest) {
 		t.Dropped[name] = dropped
 	}
 	for _, save := range p.Saves {
-		t.Reported[save.Series] = true
+		t.Reported[save.Series] = t.Reported[save.Series] || !save.Restored
+	}
+	if t.continuesRestoredSave(p.Index) {
+		t.RestoredSeries = nil
 	}
 	t.Explicit = p.Explicit
 	t.Files = files
@@ -240,9 +253,15 @@ func (t *TreeTracker) Commit(p *TreePlan, content Digest) {
 func (t *TreeTracker) commitEntry(it *treeItem, files map[string]trackedFile) {
 	for _, n := range it.nodes {
 		delete(t.Foreign, n.path)
-		if old, kept := files[n.path]; kept && !old.matches(n.id) {
-			files[n.path] = trackedFile{ID: n.id, IsLinked: it.hardLink, Text: pointerText(n, it.text)}
+		f, kept := files[n.path]
+		if !kept {
+			continue
 		}
+		if !f.matches(n.id) {
+			f = trackedFile{ID: n.id, IsLinked: it.hardLink, Text: pointerText(n, it.text), Since: t.Revision}
+		}
+		f.ID.Mode = n.id.Mode
+		files[n.path] = f
 	}
 	if t.Born[it.Path] == 0 {
 		t.Born[it.Path] = t.Revision

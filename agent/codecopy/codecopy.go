@@ -11,12 +11,14 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
+	"llmos/agent/ondemand"
 )
 
 // Install moves the staged file, or the entries of the staged directory, into the working directory
@@ -76,7 +78,7 @@ func KeepWrittenFiles(taskDir string) error {
 	c := cleaner{keepAll: exec.IsWorkdirRetained(taskDir, time.Now())}
 	kept := true
 	if err = errors.Join(gob.NewDecoder(f).Decode(&c.index), procfs.CheckNoMountsUnder(taskDir)); err == nil {
-		if c.root, err = os.OpenRoot(exec.HomeDir(taskDir)); err == nil {
+		if c.root, err = openFinishedHome(taskDir); err == nil {
 			_ = recycle(taskDir, c.root, &c.index) // without recycled code, the next task copies its code
 			kept, err = c.cleanDir(".", maxDepth)
 			c.root.Close()
@@ -87,6 +89,44 @@ func KeepWrittenFiles(taskDir string) error {
 	}
 	if err = errors.Join(err, os.Remove(indexPath)); err != nil {
 		return fmt.Errorf("cannot separate the task's files from its code: %w", err)
+	}
+	return nil
+}
+
+// openFinishedHome opens the working directory of a finished task, after its mount has ended.
+func openFinishedHome(taskDir string) (*os.Root, error) {
+	if err := (ondemand.Mount{TaskDir: taskDir}).Remove(); err != nil {
+		return nil, err
+	}
+	return os.OpenRoot(exec.HomeDir(taskDir))
+}
+
+// DropSaves deletes the given saves of an ended task, because a usable step now includes them. It ends
+// the retention of the working directory if no other file is left.
+func DropSaves(taskDir string, saves []string) error {
+	cleaning.Lock()
+	defer cleaning.Unlock()
+	if IsTracked(taskDir) { // KeepWrittenFiles has not run yet
+		return updateIndex(taskDir, func(x *index) { x.Stored = sortedCopy(slices.Concat(x.Stored, saves)) })
+	}
+	if !exec.RetainsOnlyWrittenFiles(taskDir) {
+		return nil
+	}
+	home, err := openFinishedHome(taskDir)
+	if err != nil {
+		return err
+	}
+	defer home.Close()
+	for _, name := range saves {
+		if err := home.RemoveAll(name); err != nil {
+			return err
+		}
+		for dir := path.Dir(name); dir != "." && home.Remove(dir) == nil; { // fails unless dir is empty
+			dir = path.Dir(dir)
+		}
+	}
+	if IsHomeEmpty(taskDir) {
+		exec.ReleaseWrittenFiles(taskDir, time.Now().Add(time.Hour))
 	}
 	return nil
 }

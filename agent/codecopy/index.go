@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"llmos/agent/exec"
+	"llmos/agent/ondemand"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/atomicfile"
 )
@@ -33,6 +33,7 @@ type index struct {
 	Stored        []string                // further paths that llmos stores by itself, sorted
 	Interactive   bool                    // the task is a shell or notebook, and its earlier files are restored
 	Scratch       bool                    // the files are large, and the node may delete them as soon as it needs the space
+	DropsSaves    bool                    // Stored includes the saves that a usable step has
 }
 
 type fileState struct{ Size, ModifiedNS int64 }
@@ -149,9 +150,40 @@ func KeepHiddenFiles(taskDir string) error {
 	return updateIndex(taskDir, func(x *index) { x.KeepHidden = true })
 }
 
+// StoredPaths lists the paths in an ended task's working directory that the cluster has in another form.
+type StoredPaths struct {
+	Restored []string // the restored files that the task has not changed
+	Saves    []string // the files that a usable step includes, or whose retention has ended
+	Outputs  []string
+}
+
+// MarkStored makes KeepWrittenFiles keep all other results of an ended task. A copy of uploaded code
+// also keeps its outputs, and the saves in checkpoint.path.
+// Scratch files get no minimum retention. MarkStored reports whether the saves will be deleted.
+func MarkStored(taskDir string, stored StoredPaths, scratch bool) (dropsSaves bool, err error) {
+	x, err := readIndex(taskDir)
+	isPrivate := errors.Is(err, fs.ErrNotExist)
+	switch {
+	case isPrivate && slices.Contains(stored.Outputs, "."):
+		return false, nil
+	case isPrivate:
+		x = index{Stored: stored.Outputs, Scratch: scratch, DropsSaves: true}
+	case err != nil:
+		return false, err
+	case !x.DropsSaves && len(stored.Restored) == 0:
+		return false, nil
+	}
+	x.Stored = slices.Concat(x.Stored, stored.Restored)
+	if x.DropsSaves {
+		x.Stored = append(x.Stored, stored.Saves...)
+	}
+	slices.Sort(x.Stored)
+	return x.DropsSaves, writeIndex(taskDir, x)
+}
+
 // NarrowCheckpointDir makes the files in the default checkpoint directory of an ended task count as
-// results, except for the stored paths.
-func NarrowCheckpointDir(taskDir string, stored []string) error {
+// results.
+func NarrowCheckpointDir(taskDir string) error {
 	x, err := readIndex(taskDir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -160,7 +192,7 @@ func NarrowCheckpointDir(taskDir string, stored []string) error {
 		return err
 	}
 	x.CheckpointDir = ""
-	x.Stored = sortedCopy(stored)
+	x.DropsSaves = true
 	return writeIndex(taskDir, x)
 }
 
@@ -185,18 +217,27 @@ func IsTracked(taskDir string) bool {
 	return err == nil
 }
 
-// TrackPrivateDir makes KeepWrittenFiles keep the files of a task without uploaded code, except for
-// the stored paths. Scratch files get no minimum retention.
-func TrackPrivateDir(taskDir string, stored []string, scratch bool) error {
-	if IsTracked(taskDir) || slices.Contains(stored, ".") {
-		return nil
+// ResultFilter returns a function that reports whether Scan, with the given excluded paths, enters a path.
+func ResultFilter(taskDir string, excluded []string) func(name string) bool {
+	x, _ := readIndex(taskDir) // a private directory has no index
+	excluded = sortedCopy(excluded)
+	return func(name string) bool {
+		for ; name != "."; name = path.Dir(name) {
+			if containsSorted(excluded, name) || x.isNoResult(name) {
+				return false
+			}
+		}
+		return !containsSorted(excluded, ".")
 	}
-	return writeIndex(taskDir, index{Stored: sortedCopy(stored), Scratch: scratch})
 }
 
-// IsHomeEmpty reports whether the working directory of a task is empty or missing.
+// IsHomeEmpty reports whether the working directory of a task is known to be empty or missing.
 func IsHomeEmpty(taskDir string) bool {
-	home, err := os.OpenFile(exec.HomeDir(taskDir), os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
+	dir, err := ondemand.HomeDir(taskDir)
+	if err != nil {
+		return false
+	}
+	home, err := os.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
 	if err != nil {
 		return true
 	}

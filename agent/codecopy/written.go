@@ -19,6 +19,7 @@ import (
 	"unicode/utf8"
 
 	"llmos/agent/exec"
+	"llmos/agent/ondemand"
 	"llmos/agent/taskfs"
 	"llmos/proto/taskconventions"
 )
@@ -113,7 +114,11 @@ func Scan(taskDir string, excluded []string) (*Written, error) {
 }
 
 func (w *Written) openHome(taskDir string) error {
-	info, err := os.Lstat(exec.HomeDir(taskDir))
+	home, err := ondemand.HomeDir(taskDir)
+	if err != nil {
+		return err
+	}
+	info, err := os.Lstat(home)
 	if err != nil {
 		return err
 	}

@@ -172,8 +172,6 @@ func (s *chunkSource) Manifest(ctx context.Context) (*chunk.Manifest, error) {
 	if local != nil {
 		return local.Manifest(), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, busyReadFactor*s.all.timeout())
-	defer cancel()
 	endTurn, err := takeTurn(ctx, s.manifestTurn)
 	if err != nil {
 		return nil, err
@@ -225,27 +223,35 @@ func (s *chunkSource) readChunk(ctx context.Context, m *chunk.Manifest, i int) (
 }
 
 // askHolders calls ask for one holder after another until a call succeeds. localErr explains why the
-// local copy is unusable, and may be nil.
+// local copy is unusable, and may be nil. The time without a leader does not count toward the timeout,
+// because only the leader issues tickets and knows the current holders.
 func (s *chunkSource) askHolders(ctx context.Context, localErr error, ask func(context.Context, PeerConn) error) error {
 	s.all.mu.Lock()
 	holding := s.holding
 	s.all.mu.Unlock()
+	timeout := s.all.timeout()
 	started := time.Now()
-	deadline := started.Add(s.all.timeout())
+	deadline := started.Add(timeout)
 	retry := backoff.New(minStageRetryDelay, maxResumeRetryDelay)
 	answers := map[string]error{} // the latest error of each node
 	var stale *pb.Route
 	for {
 		route, routeErr := s.currentRoute(ctx, holding, stale)
 		stale = route
+		if errors.Is(routeErr, ErrNoLeader) && s.hasUsers() {
+			started = time.Now()
+			deadline = started.Add(timeout)
+		}
 		for _, source := range s.listHolders(holding, route) {
-			err := s.all.pool.use(ctx, source, s.digest, route.GetTicket(), func(conn PeerConn) error { return ask(ctx, conn) })
+			askCtx, cancel := context.WithTimeout(ctx, busyReadFactor*timeout)
+			err := s.all.pool.use(askCtx, source, s.digest, route.GetTicket(), func(conn PeerConn) error { return ask(askCtx, conn) })
+			cancel()
 			if err == nil || ctx.Err() != nil {
 				return err
 			}
 			answers[source.NodeID] = err
 			if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_LIMIT {
-				deadline = started.Add(busyReadFactor * s.all.timeout())
+				deadline = started.Add(busyReadFactor * timeout)
 			}
 		}
 		errs := []error{localErr, routeErr}
@@ -258,12 +264,18 @@ func (s *chunkSource) askHolders(ctx context.Context, localErr error, ask func(c
 			return newNoIntactCopyError(holding, errors.Join(errs...))
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("no node that stores %s has responded for %s: %w", contentDisplayName(holding.GetCheckpoint()), s.all.timeout(), errors.Join(errs...))
+			return fmt.Errorf("no node that stores %s has responded for %s: %w", contentDisplayName(holding.GetCheckpoint()), timeout, errors.Join(errs...))
 		}
 		if err := ctxtime.Sleep(ctx, retry.Next()); err != nil {
 			return err
 		}
 	}
+}
+
+func (s *chunkSource) hasUsers() bool {
+	s.all.mu.Lock()
+	defer s.all.mu.Unlock()
+	return s.users > 0
 }
 
 // currentRoute returns the latest route. It requests a route from the leader if there is none, or if the

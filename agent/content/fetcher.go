@@ -147,7 +147,7 @@ func (ft *Fetcher) notifyChanged() {
 
 // waitForRoute waits up to routeTimeout for the leader to send a route.
 func (ft *Fetcher) waitForRoute(ctx context.Context, e *pendingFetch) (*pb.Route, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, routeTimeout, errNoRoute)
+	ctx, cancel := context.WithTimeoutCause(ctx, routeTimeout, ErrNoLeader)
 	defer cancel()
 	for {
 		ft.mu.Lock()
@@ -170,7 +170,8 @@ func (ft *Fetcher) waitForRoute(ctx context.Context, e *pendingFetch) (*pb.Route
 	}
 }
 
-var errNoRoute = fmt.Errorf("the leader did not report the location of the content within %s", routeTimeout)
+// ErrNoLeader means that a read or a fetch failed while the node could not reach a leader.
+var ErrNoLeader = fmt.Errorf("the leader did not report the location of the content within %s", routeTimeout)
 
 // Changed returns a channel that is signaled when TransferReport should be sent immediately.
 func (ft *Fetcher) Changed() <-chan struct{} { return ft.changed }

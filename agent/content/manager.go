@@ -89,6 +89,7 @@ type Manager struct {
 	retry         map[checkpoint.Digest]fetchBackoff // backoff state of failed replica fetches
 	wakeFetch     chan struct{}                      // signaled when there may be replicas to fetch
 	wakeFlush     chan struct{}                      // signaled when there may be checkpoints to flush to disk
+	newHoldings   chan struct{}                      // see HoldingsChanged
 }
 
 // fetchBackoff holds the next retry time and the number of consecutive failures of a fetch.
@@ -121,7 +122,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 	v := &Manager{contentReporter: reporter, dir: o.Dir, tiers: tiers, quarantine: quarantine, site: o.Site, swarm: exchange, Fetcher: fetcher, fetchContent: fetchContent, now: time.Now,
 		environments: newEnvironmentCopies(filepath.Join(filepath.Dir(o.Site.TasksDir), "environments")),
 		diskOnlyJobs: map[string]bool{}, pins: map[checkpoint.Digest]int{}, retry: map[checkpoint.Digest]fetchBackoff{},
-		wakeFetch: make(chan struct{}, 1), wakeFlush: make(chan struct{}, 1)}
+		wakeFetch: make(chan struct{}, 1), wakeFlush: make(chan struct{}, 1), newHoldings: make(chan struct{}, 1)}
 	if o.Now != nil {
 		v.now = o.Now
 	}
@@ -255,7 +256,7 @@ func (mgr *Manager) SetWantedHoldings(h *pb.Holdings) {
 	mgr.linkHeldArtifacts(h.GetHoldings())
 	mgr.releaseAdopted(h.GetHoldings())
 	mgr.collectGarbage()
-	for _, loop := range []chan struct{}{mgr.wakeFetch, mgr.wakeFlush} {
+	for _, loop := range []chan struct{}{mgr.wakeFetch, mgr.wakeFlush, mgr.newHoldings} {
 		select {
 		case loop <- struct{}{}:
 		default:

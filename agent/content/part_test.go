@@ -26,7 +26,7 @@ func TestCheckpointRestoreFailsOnlyOnPermanentFetchErrors(t *testing.T) {
 		"one source denies":     {fetchError(swarm.ErrAllSourcesRejected, checkpoint.ErrCorrupt, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "expired")), false},
 		"one source is silent":  {fetchError(swarm.ErrStalled, checkpoint.ErrCorrupt), false},
 		"leader has no sources": {notFound, false},
-		"no leader":             {errNoRoute, false},
+		"no leader":             {ErrNoLeader, false},
 		"local disk error":      {syscall.EIO, false},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -54,9 +54,7 @@ func (f *SourceFile) ReadAt(ctx context.Context, dst []byte, offset int64) error
 	}
 	start := func(i int) *cachedChunk {
 		return f.source.all.cache.start(chunk.Origin{Content: m.Digest(), Chunk: i}, m.Chunk(i).Size, func() ([]byte, error) {
-			ctx, cancel := context.WithTimeout(context.Background(), busyReadFactor*f.source.all.timeout())
-			defer cancel()
-			return f.source.readChunk(ctx, m, i)
+			return f.source.readChunk(context.Background(), m, i) // several readers can share the result
 		})
 	}
 	for len(dst) > 0 {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"llmos/agent/codecopy"
 	"llmos/agent/content/taskdir"
@@ -49,6 +50,8 @@ type WrittenFileStore interface {
 	ListWrittenFiles(*pb.StoreWrittenFilesRequest) (*codecopy.Written, error)
 	// AddWrittenFiles adds a copy of the files to the store, and pins the content for the caller.
 	AddWrittenFiles(context.Context, *codecopy.Written) (*chunk.Manifest, error)
+	// LostPaths returns the paths of a task whose data the node could not keep.
+	LostPaths(taskID string) []string
 }
 
 // StoreWrittenFiles adds all files that a task has written to the store, for a download. The content
@@ -61,8 +64,12 @@ func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFil
 	if err != nil {
 		return nil, err
 	}
+	resp := &pb.StoreWrittenFilesResponse{}
+	for _, name := range s.writtenFiles.LostPaths(req.GetTaskId()) {
+		resp.LostPaths = append(resp.LostPaths, strings.ToValidUTF8(name, "?"))
+	}
 	if written == nil {
-		return &pb.StoreWrittenFilesResponse{}, nil
+		return resp, nil
 	}
 	defer written.Close()
 	m, err := s.writtenFiles.AddWrittenFiles(ctx, written)
@@ -71,5 +78,8 @@ func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFil
 	}
 	d := m.Digest()
 	s.scheduleUnpin(d)
-	return &pb.StoreWrittenFilesResponse{ManifestSha256: d[:], Content: manifestToStat(m), OmittedFiles: int32(written.Omitted.Unreadable)}, nil
+	resp.ManifestSha256 = d[:]
+	resp.Content = manifestToStat(m)
+	resp.OmittedFiles = int32(written.Omitted.Unreadable)
+	return resp, nil
 }

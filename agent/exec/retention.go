@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,6 +19,15 @@ const retainMarkerFile = "held"
 
 // unstoredMarkerFile marks a task with written files that no other node has.
 const unstoredMarkerFile = "unstored"
+
+// PendingSavesFile lists the files of a finished task that only a partial step includes.
+const PendingSavesFile = "pending"
+
+// lostPathsFile lists the paths of a finished task's working directory whose data the node lacks.
+const lostPathsFile = "lost"
+
+// maxLostPaths limits the paths in lostPathsFile.
+const maxLostPaths = 16
 
 // ShippedFile lists the nodes that have the whole log of a finished task.
 const ShippedFile = "shipped"
@@ -50,9 +60,31 @@ func MarkUnstoredFiles(dir string) error {
 	return writeMarker(dir, unstoredMarkerFile, "")
 }
 
+// MarkLostPaths records that the working directory of the task in dir lacks files at the given paths.
+func MarkLostPaths(dir string, paths []string) error {
+	if len(paths) == 0 {
+		return nil
+	}
+	return writeMarker(dir, lostPathsFile, strings.Join(paths[:min(len(paths), maxLostPaths)], "\x00"))
+}
+
+// LostPaths returns the first few paths that were passed to MarkLostPaths.
+func LostPaths(dir string) []string {
+	list, err := os.ReadFile(filepath.Join(dir, lostPathsFile))
+	if err != nil {
+		return nil
+	}
+	return strings.Split(string(list), "\x00")
+}
+
 // HasUnstoredFiles reports whether the retained task in dir had a call of RetainWorkdir or
-// MarkUnstoredFiles.
+// MarkUnstoredFiles, or has succeeded with files that only a partial step includes.
 func HasUnstoredFiles(dir string) bool {
+	if _, err := os.Stat(filepath.Join(dir, PendingSavesFile)); err == nil {
+		if exit, _ := ReadExit(dir); exit != nil && exit.State == Succeeded {
+			return true
+		}
+	}
 	if info, err := os.Stat(filepath.Join(dir, retainMarkerFile)); err == nil && info.Size() == 0 {
 		return true
 	}
@@ -100,6 +132,13 @@ func RetainWrittenFiles(dir string, scratch bool) error {
 		mark = scratchFilesMark
 	}
 	return writeMarker(dir, retainMarkerFile, mark)
+}
+
+// RetainsOnlyWrittenFiles reports whether the task in dir had a call of RetainWrittenFiles, and none of
+// RetainWorkdir.
+func RetainsOnlyWrittenFiles(dir string) bool {
+	info, err := os.Stat(filepath.Join(dir, retainMarkerFile))
+	return err == nil && info.Size() > 0
 }
 
 // ReleaseScratchFiles undoes a RetainWrittenFiles for scratch files, and reports whether it did so.

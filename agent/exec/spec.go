@@ -65,13 +65,16 @@ func PruneTaskDir(dir string) error {
 	if err == nil {
 		err = procfs.CheckNoMountsUnder(dir)
 	}
+	if err == nil && LocalHomeDir(dir) != HomeDir(dir) {
+		err = errors.New("its files are still in the upper directory of an overlay")
+	}
 	if err != nil {
 		return fmt.Errorf("cannot clean up the task's directory: %w", err)
 	}
 	for _, e := range entries {
 		switch name := e.Name(); {
-		case name == tasklog.DirName, name == exitFile, name == claimFile, name == ShippedFile:
-		case held && (name == workDirName || name == retainMarkerFile || name == unstoredMarkerFile):
+		case name == tasklog.DirName, name == exitFile, name == claimFile, name == ShippedFile, name == lostPathsFile:
+		case held && (name == workDirName || name == retainMarkerFile || name == unstoredMarkerFile || name == PendingSavesFile):
 		default:
 			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, name)))
 		}
@@ -269,6 +272,7 @@ type Exit struct {
 
 	OutputMissing bool   `json:"output_missing,omitempty"` // the program succeeded without a declared output
 	FilesNotice   string `json:"files_notice,omitempty"`   // which written files are only on this node
+	SavesStored   bool   `json:"saves_stored,omitempty"`   // see Task.saves_stored
 
 	ShimTerminated bool `json:"shim_terminated,omitempty"` // the shim received SIGTERM shortly before the task ended
 

@@ -138,6 +138,8 @@ func (tdr *TaskDirRetention) RetireTask(id, queue string) {
 
 func (tdr *TaskDirRetention) removeMount(id string) {
 	if err := (ondemand.Mount{TaskDir: tdr.site.TaskDir(id)}).Remove(); err != nil {
+		// The node cannot tell which files are results, so it keeps them all.
+		err = errors.Join(err, exec.RetainWorkdir(tdr.site.TaskDir(id)))
 		tdr.log.Warn("failed to unmount the restored checkpoint files of a finished task", "task", id, "error", err)
 	}
 }
@@ -230,6 +232,8 @@ func (tdr *TaskDirRetention) trackTask(id string) {
 func (tdr *TaskDirRetention) TasksWithUnstoredFiles() (ids []string) {
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
+	// A partial step can become usable after its task has ended.
+	tdr.unstored = slices.DeleteFunc(tdr.unstored, func(id string) bool { return !exec.HasUnstoredFiles(tdr.site.TaskDir(id)) })
 	for _, id := range tdr.unstored {
 		ids = append(ids, strings.TrimSuffix(id, exec.ReusedDirSuffix))
 	}

@@ -17,7 +17,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec"
-	"llmos/agent/exec/procfs"
 )
 
 // This file creates and removes the mounts. They are in the agent's mount namespace, because the agent
@@ -26,9 +25,9 @@ import (
 const (
 	serverStartTimeout = 30 * time.Second
 	mountFlags         = unix.MS_NOSUID | unix.MS_NODEV
-	// redirect_dir renames a directory without copying it. xino keeps inode numbers stable. With metacopy,
-	// a file in the upper directory could lack its data after the unmount.
-	overlayOptions = "redirect_dir=on,xino=on,metacopy=off,index=off"
+	// redirect_dir renames a directory without copying it. metacopy does the same for a file that gets
+	// another name, mode or time. xino keeps inode numbers stable.
+	overlayOptions = "redirect_dir=on,xino=on,metacopy=on,index=off"
 )
 
 // taskLocks serializes the changes to the mounts of each task directory.
@@ -90,20 +89,73 @@ func (m Mount) HasDied() bool {
 	return err == nil && !m.IsServing()
 }
 
-// Repair mounts the layers again unless the server is running. The task's changes are kept. The task's
-// processes must have exited, because they would still use the old mounts.
-func (m Mount) Repair(spec *Spec) error {
-	defer m.lock()()
-	if m.IsServing() {
+// IsMounted reports whether the task's directories have their on-demand files. It is true for a task
+// without such files.
+func (m Mount) IsMounted() bool {
+	entries, err := os.ReadDir(exec.RestoreDir(m.TaskDir))
+	if err != nil {
+		return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR)
+	}
+	for _, e := range entries {
+		layer, isLayer := exec.LayerOfUpperDir(e.Name())
+		if !isLayer || strings.HasSuffix(layer, workSuffix) {
+			continue
+		}
+		var stat unix.Statfs_t
+		err := unix.Statfs(filepath.Join(m.TaskDir, layer), &stat)
+		if err != nil || stat.Type != unix.OVERLAYFS_SUPER_MAGIC || !m.IsServing() {
+			return false
+		}
+	}
+	return true
+}
+
+// ErrNotMounted means that a task's directories lack their files, and cannot be mounted.
+var ErrNotMounted = errors.New("the working directory is not mounted")
+
+// Ensure makes the task's directories complete, or fails. Every reader of those directories must call
+// Ensure first, because a directory is an empty mount point after a host crash. The layers are mounted
+// again only for a task that has ended, because its processes would still use the old mounts.
+func (m Mount) Ensure() error {
+	if m.IsMounted() {
 		return nil
+	}
+	defer m.lock()()
+	if m.IsMounted() {
+		return nil
+	}
+	if exec.IsRunning(m.TaskDir) {
+		return fmt.Errorf("%w, because the process that serves its restored files has ended", ErrNotMounted)
+	}
+	if m.HasDied() { // a reader that has the old mounts open must learn that they were replaced
+		_ = m.RecordFailure(Failure{ServerDied: true, Reason: "the process that serves the restored checkpoint files was killed"})
+	}
+	if err := m.mountAgain(); err != nil {
+		return fmt.Errorf("%w: %v", ErrNotMounted, err) // a missing file must not look like a missing directory
+	}
+	return nil
+}
+
+func (m Mount) mountAgain() error {
+	spec, err := m.Load()
+	if err != nil {
+		return err
 	}
 	if err := m.unmountAll(spec); err != nil {
 		return err
 	}
-	if err := m.mountAll(spec); err != nil { // with a running server, an empty mount point would look complete
+	if err := m.mountAll(spec); err != nil {
 		return errors.Join(err, m.unmountAll(spec))
 	}
 	return nil
+}
+
+// HomeDir returns the complete private directory of the task in taskDir; see [Mount.Ensure].
+func HomeDir(taskDir string) (string, error) {
+	if err := (Mount{TaskDir: taskDir}).Ensure(); err != nil {
+		return "", err
+	}
+	return exec.HomeDir(taskDir), nil
 }
 
 func (m Mount) mountAll(spec *Spec) error {
@@ -112,6 +164,9 @@ func (m Mount) mountAll(spec *Spec) error {
 	}
 	for _, layer := range spec.Layers {
 		upper := exec.UpperDir(m.TaskDir, layer.Name)
+		if _, err := os.Lstat(upper); errors.Is(err, fs.ErrNotExist) {
+			continue // an interrupted Remove has made the layer a plain directory
+		}
 		if err := os.MkdirAll(upper+workSuffix, 0o700); err != nil {
 			return err
 		}
@@ -207,11 +262,15 @@ func unmount(dir string, flags int) error {
 	return fmt.Errorf("unmount %s: %w", dir, err)
 }
 
-// Unmount removes the mounts and ends the server. Repair can mount the layers again.
-func (m Mount) Unmount(spec *Spec) error {
+// Unmount removes the mounts and ends the server, as a restart of the host does.
+func (m Mount) Unmount() error {
 	defer m.lock()()
-	if _, err := os.Lstat(m.path(specName)); errors.Is(err, fs.ErrNotExist) { // Remove was first
+	spec, err := m.Load()
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil
+	}
+	if err != nil {
+		return err
 	}
 	return m.unmountAll(spec)
 }
@@ -244,52 +303,4 @@ func detach(dir string, flags int) error {
 		return err
 	}
 	return os.Mkdir(dir, 0o700)
-}
-
-// Remove ends the mount permanently. The task's directories keep the files that are on the node. Remove
-// does nothing if the task has no mount.
-func (m Mount) Remove() error {
-	if _, err := os.Lstat(exec.RestoreDir(m.TaskDir)); errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	defer m.lock()()
-	spec, err := m.Load()
-	if errors.Is(err, fs.ErrNotExist) {
-		return os.RemoveAll(exec.RestoreDir(m.TaskDir))
-	}
-	if err != nil {
-		return err
-	}
-	if err := m.unmountAll(spec); err != nil {
-		return err
-	}
-	if err := procfs.CheckNoMountsUnder(exec.RestoreDir(m.TaskDir)); err != nil {
-		return err
-	}
-	for _, layer := range spec.Layers {
-		upper := exec.UpperDir(m.TaskDir, layer.Name)
-		removeWhiteouts(upper, spec, layer)
-		// os.Rename does not replace an empty directory.
-		if err := unix.Rename(upper, filepath.Join(m.TaskDir, layer.Name)); err != nil && err != unix.ENOENT {
-			return fmt.Errorf("rename %s: %w", upper, err)
-		}
-	}
-	return os.RemoveAll(exec.RestoreDir(m.TaskDir))
-}
-
-// removeWhiteouts deletes the device files with which an overlay has recorded deletions. They would be in
-// the way of a user who downloads the directory.
-func removeWhiteouts(upper string, spec *Spec, layer Layer) {
-	root, err := os.OpenRoot(upper)
-	if err != nil {
-		return
-	}
-	defer root.Close()
-	for _, f := range spec.Files {
-		for name := filepath.Join(layer.Prefix, f.Path); name != "." && !strings.HasSuffix(name, "/"); name = filepath.Dir(name) {
-			if info, err := root.Lstat(name); err == nil && info.Mode()&fs.ModeCharDevice != 0 {
-				_ = root.Remove(name)
-			}
-		}
-	}
 }

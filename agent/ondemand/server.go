@@ -1,6 +1,7 @@
 package ondemand
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,8 +30,9 @@ const (
 	deviceFD, statusFD = 3, 4
 	readyMessage       = "ready"
 
-	// readTimeout limits one read. It covers a restart of the agent, and the agent's own retries.
-	readTimeout = 15 * time.Minute
+	// agentTimeout is how long a read waits for an agent that is restarting. A running agent limits its
+	// own retries.
+	agentTimeout = 15 * time.Minute
 	// failureDelay lets the agent end the task before the task sees an error. A script could mistake the
 	// error for a missing checkpoint, and train from the beginning.
 	failureDelay      = 5 * time.Second
@@ -65,7 +67,7 @@ func newServer(m Mount) (*fuse.Server, error) {
 	}
 	timeout := cacheTimeout
 	options := &fs.Options{EntryTimeout: &timeout, AttrTimeout: &timeout, NegativeTimeout: &timeout, NullPermissions: true}
-	options.MountOptions = fuse.MountOptions{MaxWrite: MaxReadBytes, DisableXAttrs: true}
+	options.MountOptions = fuse.MountOptions{MaxWrite: MaxReadBytes}
 	root := &rootNode{mount: m, spec: spec, agent: newAgentClient(m)}
 	return fuse.NewServer(fs.NewNodeFS(root, options), "/dev/fd/"+strconv.Itoa(deviceFD), &options.MountOptions)
 }
@@ -124,7 +126,8 @@ func (n *fileNode) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut
 	out.Size = uint64(f.Size)
 	out.Nlink = 1
 	out.Owner = fuse.Owner{Uid: uint32(n.root.spec.UID), Gid: uint32(n.root.spec.GID)}
-	out.SetTimes(&modified, &modified, &modified)
+	changed := time.Unix(0, cmp.Or(f.Changed, f.Modified))
+	out.SetTimes(&modified, &modified, &changed)
 	return 0
 }
 
@@ -153,10 +156,8 @@ func (n *fileNode) Read(request context.Context, _ fs.FileHandle, dst []byte, of
 }
 
 func (n *fileNode) readWithRetry(ctx context.Context, dst []byte, offset int64) error {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
 	retry := backoff.New(10*time.Millisecond, time.Second)
-	for {
+	for waited := time.Duration(0); waited < agentTimeout; {
 		err := n.root.agent.read(ctx, n.index, offset, dst)
 		if _, isFinal := errors.AsType[agentError](err); err == nil || isFinal {
 			return err
@@ -164,10 +165,13 @@ func (n *fileNode) readWithRetry(ctx context.Context, dst []byte, offset int64) 
 		if _, err := os.Stat(n.root.mount.path(lockName)); errors.Is(err, os.ErrNotExist) {
 			os.Exit(0) // the agent has unmounted the file system, or the data directory is gone
 		}
-		if ctxtime.Sleep(ctx, retry.Next()) != nil {
-			return fmt.Errorf("the agent did not respond for %s", readTimeout)
+		delay := retry.Next()
+		if err := ctxtime.Sleep(ctx, delay); err != nil {
+			return err
 		}
+		waited += delay
 	}
+	return fmt.Errorf("the agent did not respond for %s", agentTimeout)
 }
 
 // untilCallerIsKilled returns a context that ends when the process that made a request is being killed.

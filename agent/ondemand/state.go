@@ -20,6 +20,7 @@ const (
 	lockName    = "server.lock" // locked while the server runs
 	socketName  = "agent.sock"
 	failureName = "failure.json"
+	localName   = "local" // the paths that Localize has handled
 	workSuffix  = ".work" // an overlay's work directory
 )
 
@@ -36,6 +37,7 @@ type File struct {
 	Mode     fs.FileMode
 	Size     int64
 	Modified int64 // Unix nanoseconds
+	Changed  int64 // the change time to report; 0 means Modified
 	Part     chunk.Digest
 	Stored   string // path in the manifest of Part
 }

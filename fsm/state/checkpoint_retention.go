@@ -175,9 +175,14 @@ func PrunableAmong(named []*pb.ResumePoint, newest *pb.Attempt, steps []SavedSte
 }
 
 // StepInUse returns the step that an attempt resumed from. It returns nil once the attempt has
-// ended or has saved a usable step of its own.
+// ended or has saved a usable step of its own. A step with a restored entry does not count, because
+// that step disappears if another rank takes the lead.
 func StepInUse(a *pb.Attempt, steps []SavedStep) *SavedStep {
-	if good := NewestUsableStep(steps); a.GetResume() == nil || a.State == pb.AttemptState_ATTEMPT_STATE_ENDED || good != nil && good.Epoch == a.Epoch {
+	if a.GetResume() == nil || a.State == pb.AttemptState_ATTEMPT_STATE_ENDED {
+		return nil
+	}
+	good := NewestUsableStep(steps)
+	if good != nil && good.Epoch == a.Epoch && !good.Leader.GetTree().GetRestoredEntry() {
 		return nil
 	}
 	return findStep(steps, a.Resume)

@@ -143,7 +143,7 @@ func groupUnlisted(parts []*pb.Checkpoint, points []SavedStep, revision uint32) 
 		s := &steps[len(steps)-1]
 		s.Ranks = append(s.Ranks, c)
 		s.RequiredRanks = append(s.RequiredRanks, c.Rank)
-		if revision != obsoleteRevision && c.Tree.State != pb.TreeState_TREE_STATE_WRITING && len(c.Tree.Saves) > 0 {
+		if revision != obsoleteRevision && c.Tree.State != pb.TreeState_TREE_STATE_WRITING && firstNewSave(c.Tree) != nil {
 			s.Superseded = slices.ContainsFunc(points, func(point SavedStep) bool { return point.Step == c.Step })
 		}
 	}
@@ -166,10 +166,36 @@ func groupUnlisted(parts []*pb.Checkpoint, points []SavedStep, revision uint32) 
 // wrote a share of the save, and otherwise that of the leading rank.
 func (s *SavedStep) entryPart(rank int32) *pb.Checkpoint {
 	own := s.PartOfRank(rank)
-	if own == nil || !s.isRequiredMember(rank) || own.FallbackLevel != s.Leader.FallbackLevel {
+	if own == nil || !s.isRequiredMember(rank) {
+		return s.Leader
+	}
+	// The level of a restored entry only decides which rank leads.
+	areRestored := own.Tree.GetRestoredEntry() && s.Leader.Tree.GetRestoredEntry()
+	if own.FallbackLevel != s.Leader.FallbackLevel && !areRestored {
 		return s.Leader
 	}
 	return own
+}
+
+// DescribesRestoredSave reports whether a rank has not yet continued the save from which it resumed.
+// tree may be nil.
+func DescribesRestoredSave(tree *pb.CheckpointTree) bool {
+	return tree.GetRestoredEntry() || slices.ContainsFunc(tree.GetSaves(), (*pb.TreeSave).GetRestored)
+}
+
+// firstNewSave returns the first save of a part that the part's own attempt wrote, or nil.
+func firstNewSave(tree *pb.CheckpointTree) *pb.TreeSave {
+	for _, save := range tree.Saves {
+		if !save.Restored {
+			return save
+		}
+	}
+	return nil
+}
+
+// MayBeShard reports whether a part's save may need the files of another rank.
+func MayBeShard(tree *pb.CheckpointTree) bool {
+	return tree.GetState() != pb.TreeState_TREE_STATE_FINISHED || tree.GetRestoredEntry()
 }
 
 // PartOfRank returns a rank's part of the step, or nil.
@@ -220,8 +246,8 @@ func (s *SavedStep) PartSelector(spec *pb.CheckpointSpec, world int32) PartSelec
 	if s.Leader == nil || world != s.Leader.WorldSize || !MayRestoreOwnPart(spec) {
 		return p
 	}
-	isUnfinished := func(c *pb.Checkpoint) bool { return c.Tree.State != pb.TreeState_TREE_STATE_FINISHED }
-	p.onlyOwn = spec.GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || !slices.ContainsFunc(s.Ranks, isUnfinished)
+	mayBeShard := func(c *pb.Checkpoint) bool { return MayBeShard(c.Tree) }
+	p.onlyOwn = spec.GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || !slices.ContainsFunc(s.Ranks, mayBeShard)
 	if !p.onlyOwn {
 		return p
 	}
@@ -269,8 +295,8 @@ func TreeRetention(j *pb.Job, steps []SavedStep) *pb.TreeRetention {
 	}
 	leader := steps[at].Leader
 	savedMS := leader.SavedMs
-	if len(leader.Tree.Saves) > 0 {
-		savedMS = leader.Tree.Saves[0].SavedMs
+	if save := firstNewSave(leader.Tree); save != nil {
+		savedMS = save.SavedMs
 	} else if steps[at].Usable { // otherwise the keepers must learn that the step needs their parts
 		return nil
 	}
@@ -302,7 +328,7 @@ func (s *SavedStep) StoredParts() (parts []*pb.StoredPart) {
 		p := &pb.StoredPart{Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256, SizeBytes: c.SizeBytes, Files: c.Files}
 		if c.Tree != nil {
 			p.Tree = &pb.CheckpointTree{EntryPath: c.Tree.EntryPath, State: c.Tree.State, CoveredRanks: c.Tree.CoveredRanks,
-				Model: c.Tree.Model, FinalModel: c.Tree.FinalModel}
+				Model: c.Tree.Model, FinalModel: c.Tree.FinalModel, RestoredEntry: c.Tree.RestoredEntry}
 		}
 		if c == s.Leader {
 			for _, other := range s.Ranks {

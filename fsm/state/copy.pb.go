@@ -187,6 +187,7 @@ func CopyCheckpointTree(m *pb.CheckpointTree) *pb.CheckpointTree {
 		SourceFinishedMs: m.SourceFinishedMs,
 		Model:            m.Model,
 		FinalModel:       m.FinalModel,
+		RestoredEntry:    m.RestoredEntry,
 	}
 }
 
@@ -653,6 +654,8 @@ func CopyTask(m *pb.Task) *pb.Task {
 		LogKeepers:    m.LogKeepers,
 		Ready:         m.Ready,
 		Unkept:        m.Unkept,
+		SavesStored:   m.SavesStored,
+		UnstoredFiles: m.UnstoredFiles,
 		ProgramFailed: m.ProgramFailed,
 	}
 }

@@ -154,4 +154,8 @@ const (
 const (
 	DropOldestSave = 10 // at the limit of checkpoint shards, the oldest step is deleted and the new save is stored
 	LateRejections = 10 // the rejected checkpoint of an earlier attempt is recorded as an event
+	// RestoredSaves matches the saves that ranks have restored, and lets a rank that has succeeded
+	// contribute its last part to later steps.
+	RestoredSaves = 10
+	UnstoredFiles = 10 // Task.unstored_files
 )

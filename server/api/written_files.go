@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"llmos/fsm/access"
@@ -30,6 +31,7 @@ const (
 type fileCollector struct {
 	*clusterService
 	live   *state.State
+	st     *state.State // contains the job, which may be archived
 	job    *pb.Job
 	rank   int32
 	stored []*pb.ArtifactVersion // oldest attempt first
@@ -47,7 +49,7 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 	if err != nil {
 		return nil, err
 	}
-	c := &fileCollector{clusterService: s, live: live, job: job, rank: req.GetRank(), stored: live.WrittenFiles(job, req.GetRank())}
+	c := &fileCollector{clusterService: s, live: live, st: st, job: job, rank: req.GetRank(), stored: live.WrittenFiles(job, req.GetRank())}
 	c.resp = &pb.CollectFilesResponse{JobId: job.Id, Queue: state.JobQueue(job.Spec)}
 	notices := writtenFilesNotices(live, st, job)
 	if req.GetStoredOnly() {
@@ -70,7 +72,8 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 		if err := c.addTask(ctx, task); err != nil {
 			failure = err
 			c.warnf("the files of attempt %d are missing: %s", compat.AttemptNumber(job, task.Epoch), fault.From(err).Fault.Message)
-			c.resp.Incomplete = task == tasks[len(tasks)-1]
+			hadFiles := c.hasUnstoredFiles(task) || slices.ContainsFunc(c.stored, func(v *pb.ArtifactVersion) bool { return v.Epoch == task.Epoch })
+			c.resp.Incomplete = c.resp.Incomplete || hadFiles || task == tasks[len(tasks)-1]
 		}
 	}
 	if failure != nil && c.resp.Artifact == nil {
@@ -81,6 +84,28 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 
 func (c *fileCollector) warnf(format string, args ...any) {
 	c.resp.Warnings = append(c.resp.Warnings, fmt.Sprintf(format, args...))
+}
+
+// omitf reports files that the result is known to lack.
+func (c *fileCollector) omitf(format string, args ...any) {
+	c.warnf(format, args...)
+	c.resp.Incomplete = true
+}
+
+// hasUnstoredFiles reports whether some files of a task were only on its node. Before state version 10,
+// only the job records that fact.
+func (c *fileCollector) hasUnstoredFiles(task *pb.Task) bool {
+	if task.UnstoredFiles || c.job.FilesNotice == "" {
+		return task.UnstoredFiles
+	}
+	for other := range c.st.Attempts(c.job.Id) {
+		for t := range c.st.JobTasks(c.job.Id, other.Epoch) {
+			if t.UnstoredFiles {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // findTasksOfRank returns the started tasks that req selects, oldest first.
@@ -138,7 +163,15 @@ func (c *fileCollector) addTask(ctx context.Context, task *pb.Task) error {
 	}
 	onNode, err := c.storeOnNode(ctx, task)
 	if n := onNode.GetOmittedFiles(); n > 0 {
-		c.warnf("skipped %s that the task's user cannot read, or whose name or depth is not supported", humanize.Plural(n, "path"))
+		c.omitf("skipped %s that the task's user cannot read, or whose name or depth is not supported", humanize.Plural(n, "path"))
+	}
+	attempt := compat.AttemptNumber(c.job, task.Epoch)
+	if lost := onNode.GetLostPaths(); len(lost) > 0 {
+		c.omitf("llmos could not keep all files of attempt %d in %s", attempt, strings.Join(lost, ", "))
+	}
+	isOnlyCopyGone := len(onNode.GetManifestSha256()) == 0 && len(onNode.GetLostPaths()) == 0 && c.hasUnstoredFiles(task)
+	if isOnlyCopyGone && (err == nil || version != nil) {
+		c.omitf("the files of attempt %d that were only on its node are missing", attempt)
 	}
 	switch digest := onNode.GetManifestSha256(); {
 	case len(digest) > 0 && !bytes.Equal(digest, version.GetManifestSha256()):
@@ -146,8 +179,6 @@ func (c *fileCollector) addTask(ctx context.Context, task *pb.Task) error {
 		return c.publish(ctx, task.NodeId, &pb.ArtifactVersion{ManifestSha256: digest, ContentName: stat.GetName(), SizeBytes: stat.GetSizeBytes(), Files: stat.GetFiles()})
 	case version == nil:
 		return err
-	case len(digest) == 0 && c.job.FilesNotice != "":
-		c.warnf("the files of attempt %d that were only on its node are missing", compat.AttemptNumber(c.job, task.Epoch))
 	}
 	return c.addStored(ctx, version)
 }

@@ -31,6 +31,7 @@ type nodeCopy struct {
 	tier     pb.Tier
 	held     bool
 	spare    bool
+	partial  bool // see pb.Holding.Partial
 }
 
 func (c *nodeCopy) key() stored.Key {
@@ -56,7 +57,7 @@ func (c *nodeCopy) digest() []byte {
 
 // equal reports whether an agent would see no difference between two copies with the same key.
 func (c *nodeCopy) equal(other *nodeCopy) bool {
-	if c.held != other.held || c.spare != other.spare || c.tier != other.tier {
+	if c.held != other.held || c.spare != other.spare || c.tier != other.tier || c.partial != other.partial {
 		return false
 	}
 	if !slices.Equal(c.sources, other.sources) || !haveSameOwner(c.artifact, other.artifact) {
@@ -86,6 +87,7 @@ func (p *Planner) Holdings(nodeID string) *Holdings {
 	for i := range h.parts {
 		c := &h.parts[i]
 		c.tier = p.jobs[c.part.JobId].tierOf(c.part)
+		c.partial = p.jobs[c.part.JobId].isPartial(c.part)
 	}
 	for _, id := range p.nodes.jobs[nodeID] {
 		if plan := p.jobs[id]; containsSorted(plan.retentionNodes, nodeID) {

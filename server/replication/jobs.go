@@ -21,6 +21,7 @@ const maxDeferredPrunes = 2
 type jobPlan struct {
 	fetches []fetch
 	tiers   map[stored.Key]pb.Tier // by part; nil if the job does not save in memory
+	usable  map[stored.Key]bool    // the parts of a gang that a usable step includes
 	prune   []*pb.ResumePoint
 	copying *pb.ResumePoint // see tierPlan.Copying
 
@@ -56,6 +57,27 @@ func (j *jobPlan) tierOf(part *pb.Checkpoint) pb.Tier {
 	return currentTier(part)
 }
 
+// isPartial reports whether a part of a gang is in no usable step. A part that the plan lacks counts as
+// partial, so a late plan cannot make a node delete a task's files.
+func (j *jobPlan) isPartial(part *pb.Checkpoint) bool {
+	return part.WorldSize > 1 && (j == nil || !j.usable[stored.PartKey(part)])
+}
+
+func usableGangParts(steps []state.SavedStep) (parts map[stored.Key]bool) {
+	for i := range steps {
+		if !steps[i].Usable || steps[i].Main().WorldSize <= 1 {
+			continue
+		}
+		if parts == nil {
+			parts = make(map[stored.Key]bool, len(steps)*len(steps[i].Ranks))
+		}
+		for _, part := range steps[i].Ranks {
+			parts[stored.PartKey(part)] = true
+		}
+	}
+	return parts
+}
+
 // planJob returns the plan for a job, or nil if the job has no checkpoints. It changes no plan.
 func (p *Planner) planJob(id string, now Time) *jobPlan {
 	steps := p.content.SavedSteps(id)
@@ -65,7 +87,7 @@ func (p *Planner) planJob(id string, now Time) *jobPlan {
 	job := p.st.Job(id)
 	class := contentClass{queue: state.JobQueue(job.GetSpec())}
 	class.isTree = slices.ContainsFunc(steps, func(s state.SavedStep) bool { return s.Ranks[0].Tree != nil })
-	plan := &jobPlan{}
+	plan := &jobPlan{usable: usableGangParts(steps)}
 	input := p.tierInput(job, steps, class, now)
 	input.UsedAllNodes = &plan.usesAllNodes
 	tiers := planCheckpointTiers(input)
@@ -173,7 +195,7 @@ func (p *Planner) setJobPlan(id string, plan *jobPlan, now Time) {
 	}
 	isFirst := old.parts == 0
 	mayChangeTiers := isFirst || (old.tiers == nil) != (plan.tiers == nil) || !maps.Equal(old.tiers, plan.tiers)
-	if !mayChangeTiers && len(p.nodes.departing) == 0 {
+	if !mayChangeTiers && len(p.nodes.departing) == 0 && maps.Equal(old.usable, plan.usable) {
 		return
 	}
 	if isFirst {
@@ -181,7 +203,7 @@ func (p *Planner) setJobPlan(id string, plan *jobPlan, now Time) {
 	}
 	for _, step := range p.content.SavedSteps(id) {
 		for _, part := range step.Ranks {
-			if old.tierOf(part) != plan.tierOf(part) {
+			if old.tierOf(part) != plan.tierOf(part) || old.isPartial(part) != plan.isPartial(part) {
 				p.markHolders(stored.PartKey(part), part.NodeIds)
 			}
 			for _, node := range part.NodeIds { // any change of the job can change which steps it needs

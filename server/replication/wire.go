@@ -35,7 +35,7 @@ func (p *Planner) EncodeChanges(old, next *Holdings, prover *Prover) *pb.Holding
 
 // encodeWithProof returns the holding of a copy, with a proof if the node keeps the copy.
 func (p *Planner) encodeWithProof(c *nodeCopy, prover *Prover) *pb.Holding {
-	h := &pb.Holding{Held: c.held, Spare: c.spare, Sources: c.sources, Tier: c.tier}
+	h := &pb.Holding{Held: c.held, Spare: c.spare, Sources: c.sources, Tier: c.tier, Partial: c.partial}
 	if c.part != nil {
 		h.Checkpoint = state.CopyCheckpoint(withoutMembers(c.part))
 	} else {

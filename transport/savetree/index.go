@@ -61,6 +61,16 @@ type Index struct {
 	Removed   []Removal `json:"removed,omitempty"`   // oldest first
 	Forgotten int64     `json:"forgotten,omitempty"` // removals up to this time are no longer listed
 	Rotating  []string  `json:"rotating,omitempty"`  // the series from which the script has deleted an entry
+
+	// Modes has the new permissions of restored files. Another rank's part may have those files.
+	Modes []ModeChange `json:"modes,omitempty"`
+}
+
+// ModeChange records that a rank has changed only the permissions of a restored file.
+type ModeChange struct {
+	Path    string      `json:"path"`
+	Mode    fs.FileMode `json:"mode"`
+	Changed int64       `json:"changed"`
 }
 
 // Entry is a file or directory that a script writes as one unit, such as step-100.
@@ -99,6 +109,8 @@ type File struct {
 	Changed   int64       `json:"changed"` // when the rank wrote or renamed the file
 	Inherited bool        `json:"inherited,omitempty"`
 
+	ModeChanged int64 `json:"-"` // when the rank changed the permissions of a restored file; see Index.Modes
+
 	// Merge sets these fields.
 	Part   int    `json:"-"` // position of the part that has the file
 	Stored string `json:"-"` // path in the manifest of that part
@@ -133,6 +145,7 @@ func (x *Index) Encode() ([]byte, error) {
 	}
 	escaped.Removed = slices.Clone(x.Removed)
 	escaped.Rotating = slices.Clone(x.Rotating)
+	escaped.Modes = slices.Clone(x.Modes)
 	escaped.forEachName(func(name *string) { *name = escapeName(*name) })
 	return json.Marshal(&escaped)
 }
@@ -204,6 +217,9 @@ func (x *Index) forEachName(fn func(*string)) {
 	}
 	for i := range x.Rotating {
 		fn(&x.Rotating[i])
+	}
+	for i := range x.Modes {
+		fn(&x.Modes[i].Path)
 	}
 }
 

@@ -39,6 +39,7 @@ func Merge(parts []*Index, main int, rank int32) *Index {
 	for name, versions := range collectVersions(parts) {
 		winners[name] = chooseVersion(versions, rank)
 	}
+	applyModeChanges(parts, winners)
 	merged.Entries = groupByEntry(winners)
 	merged.Removed = mergeRemovals(parts, winners)
 	finished := listFinished(parts)
@@ -199,6 +200,21 @@ func chooseVersion(versions []version, rank int32) version {
 	return sameSave[max(own, 0)]
 }
 
+// applyModeChanges gives each restored file the permissions that a rank has set last.
+func applyModeChanges(parts []*Index, winners map[string]version) {
+	changed := map[string]int64{}
+	for _, p := range parts {
+		for _, change := range p.Modes {
+			v, found := winners[change.Path]
+			if found && v.Inherited && v.Mode.IsRegular() && change.Changed >= changed[change.Path] {
+				v.Mode = change.Mode.Perm()
+				winners[change.Path] = v
+				changed[change.Path] = change.Changed
+			}
+		}
+	}
+}
+
 // groupByEntry returns the entries of the winning versions, sorted by path. It deletes the winners
 // that are below a file or a link, so that no restore writes through a link.
 func groupByEntry(winners map[string]version) (entries []Entry) {
@@ -269,7 +285,11 @@ func HaveOwnVersions(parts []*Index, main int) bool {
 			first := chooseVersion(slices.Clone(versions), parts[main].Rank)
 			step = first.entry.Step
 			differs := func(v version) bool {
-				return v.Mode.IsRegular() && !v.Inherited && path.Base(name) != DoneMarker && chooseVersion(slices.Clone(versions), v.rank).Part != first.Part
+				isWritten := !v.Inherited || v.entry.WrittenFiles > 0
+				if !isWritten || !v.Mode.IsRegular() || path.Base(name) == DoneMarker {
+					return false
+				}
+				return chooseVersion(slices.Clone(versions), v.rank).Part != first.Part
 			}
 			if slices.ContainsFunc(versions, differs) {
 				return true

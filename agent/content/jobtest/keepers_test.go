@@ -333,9 +333,7 @@ func TestScriptChangesRestoredSaves(t *testing.T) {
 				if task.restored != nil {
 					task.saver.Close()
 					mount := task.dirs().Mount()
-					spec, err := mount.Load()
-					failOnError(j.t, err)
-					failOnError(j.t, mount.Unmount(spec))
+					failOnError(j.t, mount.Unmount())
 					task.restored.Repair()
 					task.startSaver(j.t)
 				}

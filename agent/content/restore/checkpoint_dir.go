@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path"
@@ -208,10 +207,8 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 	if err := copies.Wait(); err != nil {
 		return err
 	}
-	for _, f := range tree.FilesByPath() { // frameworks sort their checkpoints by this time
-		if f.Mode.IsDir() && !r.addOnly {
-			_ = r.dir.Root.SetModified(path.Join(r.dir.Path, f.Path), f.Modified) // another user may own the directory
-		}
+	if !r.addOnly {
+		r.tree.changeTimes = r.setTimes(tree)
 	}
 	return nil
 }
@@ -304,7 +301,7 @@ func (r *treeRestore) create(ctx context.Context, from *taskfs.Dir, e *savetree.
 		err = r.copyFromPeers(ctx, f, name)
 	case r.mayLink(from, e, f) && root.LinkFrom(from, f.Path, name) == nil:
 	default:
-		err = copyFile(from, f.Path, root, name, f.Mode.Perm())
+		err = taskdir.CopyFile(from, f.Path, root, name, f.Mode.Perm())
 	}
 	if err != nil {
 		return err
@@ -335,18 +332,4 @@ func (r *treeRestore) mayLink(from *taskfs.Dir, e *savetree.Entry, f savetree.Fi
 		return false
 	}
 	return r.uid < 0 || int(info.Sys().(*syscall.Stat_t).Uid) == r.uid
-}
-
-func copyFile(from *taskfs.Dir, name string, to *taskfs.Dir, toName string, perm fs.FileMode) error {
-	in, err := from.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK in case name is a named pipe
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	out, err := to.OpenFile(toName, os.O_WRONLY|os.O_CREATE|os.O_EXCL, perm)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(out, in) // uses reflinks if the file system supports them
-	return errors.Join(err, out.Close())
 }

@@ -2,6 +2,8 @@ package restore
 
 import (
 	"fmt"
+	"io/fs"
+	"os"
 	"path"
 	"path/filepath"
 	"slices"
@@ -25,12 +27,23 @@ const (
 	overlayTempDirName = ".llmos-tmp"
 )
 
-// RestoreSupport reports how the node restores the checkpoint files of other ranks.
+// RestoreSupport reports how the node restores the checkpoint files of other ranks. The servers keep
+// a restored step only for a node that reads on demand. A node that can no longer mount therefore still
+// reports that support while one of its tasks has a mount.
 func (rs *Restorer) RestoreSupport() pb.RestoreSupport {
-	if rs.canMount.Load() {
+	if rs.canMount.Load() || rs.hasMountedTask() {
 		return pb.RestoreSupport_RESTORE_SUPPORT_ON_DEMAND
 	}
 	return pb.RestoreSupport_RESTORE_SUPPORT_COPY
+}
+
+func (rs *Restorer) hasMountedTask() bool {
+	tasksDir := rs.manager.Site().TasksDir
+	entries, _ := os.ReadDir(tasksDir) // a node without that directory has no tasks
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		_, err := os.Lstat(exec.RestoreDir(filepath.Join(tasksDir, e.Name())))
+		return err == nil
+	})
 }
 
 func (rs *Restorer) probeMount(dir string) {
@@ -61,9 +74,12 @@ func (rs *Restorer) mountOnDemandFiles(a *pb.Assignment, tree *stagedTree, d *ta
 		return err
 	}
 	spec := &ondemand.Spec{UID: max(uid, 0), GID: max(gid, 0), Layers: []ondemand.Layer{{Name: taskdir.ResumeDirName}}}
-	tree.forEachFile(func(_ *savetree.Entry, f savetree.File) {
+	tree.forEachFile(func(e *savetree.Entry, f savetree.File) {
 		if tree.onDemand[f.Path] {
-			spec.Files = append(spec.Files, ondemand.File{Path: f.Path, Mode: f.Mode, Size: f.Size, Modified: f.Modified, Part: tree.parts[f.Part].Digest(), Stored: f.Stored})
+			file := ondemand.File{Path: f.Path, Mode: f.Mode, Size: f.Size, Modified: f.Modified, Stored: f.Stored}
+			file.Part = tree.parts[f.Part].Digest()
+			file.Changed = tree.changeTimes[e.Path]
+			spec.Files = append(spec.Files, file)
 		}
 	})
 	if d != nil {

@@ -148,8 +148,15 @@ func (m *Mount) Failure() *ondemand.Failure {
 	return m.mount.Failure()
 }
 
-// NeedsRepair reports whether the task's directories lack their on-demand files.
-func (m *Mount) NeedsRepair() bool { return m != nil && !m.mount.IsServing() }
+// NeedsRepair reports whether the task's directories lack their on-demand files, or were mounted
+// again since the task started.
+func (m *Mount) NeedsRepair() bool {
+	if m == nil {
+		return false
+	}
+	failure := m.Failure()
+	return !m.mount.IsMounted() || failure != nil && failure.ServerDied
+}
 
 // Repair makes the directories of an ended task complete again, so that the agent can store the last save
 // and the outputs.
@@ -157,20 +164,15 @@ func (m *Mount) Repair() {
 	if m.mount.HasDied() {
 		m.checkServer()
 	}
-	if err := m.mount.Repair(m.spec); err != nil {
+	if err := m.mount.Ensure(); err != nil {
 		m.fail(ondemand.Failure{Reason: "cannot mount the restored checkpoint files again: " + err.Error()})
 	}
 }
 
-// Close stops serving. If the task has ended, Close also unmounts its files.
+// Close stops serving. The files stay mounted until the agent retires the task.
 func (m *Mount) Close() {
 	if m == nil {
 		return
-	}
-	if exec.HasExited(m.mount.TaskDir) {
-		if err := m.mount.Unmount(m.spec); err != nil {
-			m.manager.Log().Warn("failed to unmount the restored checkpoint files of a task", "dir", m.mount.TaskDir, "error", err)
-		}
 	}
 	for _, stop := range slices.Backward(m.stops) {
 		stop()

@@ -237,5 +237,5 @@ func copyTree(ctx context.Context, d *taskdir.CheckpointDir, from *taskfs.Dir, n
 	if path.Dir(name) != "." && from.Name() == filepath.Join(d.Root.Name(), taskdir.ResumeDirName) {
 		return d.Root.Link(path.Join(taskdir.ResumeDirName, name), to)
 	}
-	return copyFile(from, name, d.Root, to, 0o644)
+	return taskdir.CopyFile(from, name, d.Root, to, 0o644)
 }

@@ -26,7 +26,7 @@ func (sv *Saver) storeCandidate(f checkpointCandidate, ended bool) {
 		return
 	}
 	if state.wasStored() && state.stored == f.Fingerprint && state.storedStep == key.Step || sv.isDuplicateStep(f) {
-		sv.recordStoredEntry(f.path, f.WriteTime)
+		sv.recordStoredEntry(f.path, f.WriteTime, sv.newest)
 		state.markHandled(f)
 		return
 	}
@@ -113,7 +113,7 @@ func (sv *Saver) markStored(f checkpointCandidate, ref checkpoint.Ref) {
 		}
 	}
 	sv.trackInMemory(f, ref.Key)
-	sv.recordStoredEntry(f.path, f.WriteTime)
+	sv.recordStoredEntry(f.path, f.WriteTime, ref)
 	state.markHandled(f)
 	state.stored, state.storedStep, state.renameUsed = f.Fingerprint, ref.Step, f.renamedAt
 	sv.noteStored(ref)

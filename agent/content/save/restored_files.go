@@ -48,6 +48,10 @@ func (sv *Saver) fetchKeptFiles(copier checkpoint.TreeCopier, plan *checkpoint.T
 	for try := 1; try == 1 || ended && f.err != nil && try <= maxFinalFetches; try++ {
 		missing = r.FilesToFetch(copier, plan, leader)
 		sv.fetchRestoredParts(f, missing.ByPart)
+		if errors.Is(f.err, content.ErrNoLeader) && sv.ctx.Err() == nil { // the holders may be up, so no save is given up
+			r.unavailableSince = time.Time{}
+			try = 1
+		}
 	}
 	if f.err == nil {
 		r.unavailableSince = time.Time{}
@@ -119,13 +123,14 @@ func (sv *Saver) reportLostSaves(plan *checkpoint.TreePlan, cause error) {
 	}
 }
 
-// storeKeptPart stores a part of only restored files. plan may be nil.
-func (sv *Saver) storeKeptPart(plan *checkpoint.TreePlan, users taskdir.DirUsers, ended bool) {
+// storeRestoredPart stores a part of only restored files. plan may be nil.
+func (sv *Saver) storeRestoredPart(plan *checkpoint.TreePlan, users taskdir.DirUsers, ended bool) {
 	if plan == nil {
 		return
 	}
 	if err := sv.storeTree(sv.treeDir(), plan, users, ended); err != nil && sv.ctx.Err() == nil {
 		sv.tree.retryAt = sv.manager.Now().Add(diskFullRetryDelay)
+		sv.tree.omitsSave = true
 		sv.manager.ReportRejected(sv.baseKey, "directory", "later checkpoints are unusable until this rank has stored its restored files: "+rejectionReason(err))
 	}
 }
@@ -159,5 +164,5 @@ func (sv *Saver) isDirComplete() bool {
 	}
 	mount := sv.task.Mount()
 	failure := mount.Failure()
-	return mount.IsServing() && (failure == nil || failure.ServerDied)
+	return mount.IsMounted() && (failure == nil || failure.ServerDied && sv.tree.isRemounted)
 }

@@ -16,7 +16,7 @@ func retainUnstoredPath(manager *content.Manager, taskID, path string) string {
 	site := manager.Site()
 	dir := site.TaskDir(taskID)
 	if manager.Memory().ContainsPath(path) {
-		return fmt.Sprintf("the data was in memory on node %s, and will be deleted with the task", site.NodeName)
+		path = exec.HomeDir(dir) // see copyMemoryDirToDisk
 	}
 	if rel, err := filepath.Rel(dir, path); err != nil || !filepath.IsLocal(rel) {
 		return fmt.Sprintf("the data remains on node %s, in %s", site.NodeName, path)

@@ -56,6 +56,7 @@ type Saver struct {
 	hasRoots      atomic.Bool // all roots are open
 	readsWorkdir  atomic.Bool // checkpoints can be in a working directory that the job has named
 	isAbandoned   atomic.Bool
+	storedAll     atomic.Bool // see HasStoredAllSaves
 
 	// The remaining fields belong to the saver's goroutine. They use saver paths, which are
 	// relative to workDir, or start with homePathPrefix or memoryPathPrefix for the other roots.
@@ -220,6 +221,10 @@ func (sv *Saver) Finish() {
 		sv.manager.WaitForAck(ctx, sv.newest.Key)
 	}
 }
+
+// HasStoredAllSaves reports whether the last part of an ended task has every save in the task's
+// checkpoint directory. It is false for a nil Saver, and for a task that stores single entries.
+func (sv *Saver) HasStoredAllSaves() bool { return sv != nil && sv.storedAll.Load() }
 
 // NeedsWorkdir reports whether the saver can block on a working directory that the job has named.
 func (sv *Saver) NeedsWorkdir() bool {
@@ -415,6 +420,7 @@ func (sv *Saver) scanAndStore(ended bool) {
 		users = sv.shared.Users(sv.manager.Now())
 	}
 	if sv.tree != nil && sv.scanTree(ended, users) {
+		sv.storedAll.Store(ended && !sv.tree.omitsSave)
 		return
 	}
 	task, until := sv.taskState(ended)

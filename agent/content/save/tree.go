@@ -29,6 +29,9 @@ type treeRecorder struct {
 	unavailableSince time.Time       // since when the files that the rank keeps cannot be fetched
 	lastSaved        int64           // SavedMS of the latest part
 	reported         map[string]bool // the problems of the directory that the user has seen
+	// The server of the on-demand files had died before the saver opened the directory.
+	isRemounted bool
+	omitsSave   bool // the latest scan has left training state unstored
 }
 
 // loadTreeRecorder continues with the tracker that the task's staging, or an earlier agent process, left.
@@ -40,6 +43,8 @@ func (sv *Saver) loadTreeRecorder(a *pb.Assignment) {
 	}
 	tracker, loadErr := sv.task.DecodeTracker(state)
 	sv.tree = &treeRecorder{TreeTracker: tracker, assignment: a, unpin: func() {}, reported: map[string]bool{}}
+	sv.tree.omitsSave = true
+	sv.tree.isRemounted = tracker.HasOnDemandFiles && sv.task.Mount().Failure() != nil
 	if err = cmp.Or(err, loadErr); err != nil {
 		sv.manager.ReportRejected(sv.baseKey, "directory", "cannot read the record of the checkpoint directory, so llmos stores no further checkpoints of this attempt: "+err.Error())
 		sv.scanDir = ""
@@ -61,7 +66,7 @@ func (sv *Saver) leaveSharedScan(a *pb.Assignment) {
 
 // fallBackToEntries makes the task store single entries from now on.
 func (sv *Saver) fallBackToEntries(reason string) {
-	sv.storeKeptPart(sv.tree.PlanOwedPart(sv.manager.Now()), taskdir.DirUsers{}, true)
+	sv.storeRestoredPart(sv.tree.PlanOwedPart(sv.manager.Now()), taskdir.DirUsers{}, true)
 	sv.manager.ReportFallback(sv.baseKey, reason)
 	sv.recordTreeSaves()
 	_ = os.Remove(sv.task.TrackerPath()) // a restarted agent would fall back again
@@ -96,6 +101,7 @@ func (sv *Saver) pinTrackedParts() {
 // store single entries instead.
 func (sv *Saver) scanTree(ended bool, users taskdir.DirUsers) bool {
 	r, now := sv.tree, sv.manager.Now()
+	r.omitsSave = true
 	if sv.scanDir == "" || !sv.isDirComplete() {
 		return true
 	}
@@ -121,7 +127,7 @@ func (sv *Saver) scanTree(ended bool, users taskdir.DirUsers) bool {
 			continue
 		}
 		if !errors.Is(err, errKeptFilesUnavailable) && sv.ctx.Err() == nil {
-			sv.storeKeptPart(r.PlanKeptPart(sv.treeDir(), obs), users, ended)
+			sv.storeRestoredPart(r.PlanRestoredPart(sv.treeCopier(sv.treeDir()), obs), users, ended)
 		}
 		break
 	}
@@ -144,6 +150,7 @@ func (sv *Saver) storeNextTree(obs *checkpoint.Observation, users taskdir.DirUse
 		sv.storeWriting(decision.Writing)
 	}
 	if decision.Tree == nil {
+		sv.tree.omitsSave = decision.OmitsSave
 		return false, nil
 	}
 	ended := obs.Task != checkpoint.TaskRunning

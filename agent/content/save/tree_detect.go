@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -45,6 +46,11 @@ func (sv *Saver) observe(ended bool, users taskdir.DirUsers) (obs *checkpoint.Ob
 	root, dir := sv.rootAndRelPath(sv.scanDir)
 	obs = &checkpoint.Observation{Announcements: map[string]checkpoint.Announcement{}, Tolerance: checkpoint.ClockTolerance(root, dir),
 		OnlyAnnounced: len(users.Ranks) > 0 && users.Ranks[0] < sv.baseKey.Rank}
+	for _, rank := range sv.coveredRanks(users) {
+		if !slices.Contains(users.AuxiliaryRanks, rank) {
+			obs.CoveredRanks++
+		}
+	}
 	obs.Leader, obs.Leads = sv.manager.LeaderTree(sv.baseKey)
 	obs.Task, obs.Now = sv.taskState(ended)
 	if obs.Task == checkpoint.TaskSucceeded && users.Running && !obs.OnlyAnnounced { // other ranks may still be writing
@@ -68,6 +74,17 @@ func (sv *Saver) observe(ended bool, users taskdir.DirUsers) (obs *checkpoint.Ob
 		obs.Announcements[name] = a
 	}
 	return obs, ""
+}
+
+// coveredRanks returns the other ranks whose files the task's parts include, in ascending order.
+func (sv *Saver) coveredRanks(users taskdir.DirUsers) []int32 {
+	if len(users.Ranks) == 0 || users.Ranks[0] < sv.baseKey.Rank {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(users.Ranks), func(rank int32) bool {
+		// If this rank announces its own shard, the node's other ranks will announce theirs.
+		return sv.perRank && sv.announces && slices.Contains(users.LocalRanks, rank)
+	})
 }
 
 // pathInTree converts a saver path to a path relative to the checkpoint directory.

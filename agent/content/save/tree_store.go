@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"slices"
 	"strings"
 	"time"
 
@@ -48,7 +47,7 @@ func (sv *Saver) storeTree(dir checkpoint.TreeDir, plan *checkpoint.TreePlan, us
 }
 
 func (sv *Saver) fetchAndStoreTree(dir checkpoint.TreeDir, plan *checkpoint.TreePlan, users taskdir.DirUsers, ended bool) error {
-	copier, start := checkpoint.TreeCopier{Dir: dir, OwnerUID: sv.ownerUID, Open: sv.openStoredPart}, time.Now()
+	copier, start := sv.treeCopier(dir), time.Now()
 	fetch, err := sv.fetchKeptFiles(copier, plan, ended)
 	defer fetch.unpin(sv.manager.Store)
 	if err != nil {
@@ -62,7 +61,9 @@ func (sv *Saver) fetchAndStoreTree(dir checkpoint.TreeDir, plan *checkpoint.Tree
 		if err != nil {
 			return checkpoint.Ref{}, err
 		}
-		return sv.newPartRef(m, &plan.Primary, plan.Index.Primary, plan.Saved, tree)
+		ref, err := sv.newPartRef(m, &plan.Primary, plan.Index.Primary, plan.Saved, tree)
+		ref.FallbackLevel = plan.Level
+		return ref, err
 	})
 	if err != nil {
 		return err
@@ -73,6 +74,10 @@ func (sv *Saver) fetchAndStoreTree(dir checkpoint.TreeDir, plan *checkpoint.Tree
 	sv.notePart(ref)
 	sv.reportLostSaves(plan, fetch.err)
 	return nil
+}
+
+func (sv *Saver) treeCopier(dir checkpoint.TreeDir) checkpoint.TreeCopier {
+	return checkpoint.TreeCopier{Dir: dir, OwnerUID: sv.ownerUID, Open: sv.openStoredPart}
 }
 
 // addPart stores the content that add creates, under the Ref that describe returns.
@@ -125,12 +130,8 @@ func (sv *Saver) describeTree(m *chunk.Manifest, plan *checkpoint.TreePlan, user
 	if plan.Primary.Shard {
 		tree.State = pb.TreeState_TREE_STATE_QUIET
 	}
-	if len(users.Ranks) > 0 && users.Ranks[0] > sv.baseKey.Rank {
-		tree.CoveredRanks = slices.DeleteFunc(slices.Clone(users.Ranks), func(rank int32) bool {
-			// If this rank announces its own shard, the node's other ranks will announce theirs.
-			return sv.perRank && sv.announces && slices.Contains(users.LocalRanks, rank)
-		})
-	}
+	tree.CoveredRanks = sv.coveredRanks(users)
+	tree.RestoredEntry = plan.RestoredEntry
 	if sv.worldSize > 1 {
 		tree.KeptSteps = plan.KeptSteps(maxKeptSteps)
 	}
@@ -142,6 +143,10 @@ func (sv *Saver) describeTree(m *chunk.Manifest, plan *checkpoint.TreePlan, user
 
 func savesToProto(saves ...checkpoint.TreeSave) (out []*pb.TreeSave) {
 	for _, s := range saves {
+		if s.Restored {
+			out = append(out, &pb.TreeSave{Series: s.Series, Step: s.Step, Restored: true})
+			continue
+		}
 		out = append(out, &pb.TreeSave{Series: s.Series, Step: s.Step, BeganMs: s.Began.UnixMilli(), SavedMs: s.Saved.UnixMilli(), GapMs: s.Gap.Milliseconds()})
 	}
 	return out

@@ -2,6 +2,7 @@ package save
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -52,26 +53,86 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 			res.manager.Log().Warn("failed to retain the hidden files of a task", "task", a.GetTask().GetId(), "error", err)
 		}
 	}
-	saves := res.storedSavePaths(a)
-	if err := codecopy.NarrowCheckpointDir(dir, saves); err != nil {
+	if err := codecopy.NarrowCheckpointDir(dir); err != nil {
 		res.manager.Log().Warn("failed to retain the files in the checkpoint directory of a task", "task", a.GetTask().GetId(), "error", err)
 	}
-	stored := slices.Concat(saves, storedOutputPaths(a, end))
-	omitted, err := res.storeWithinLimits(ctx, a, stored, saving)
-	isScratch := err != nil || omitted.Bytes > maxBatchBytes
+	outputs := storedOutputPaths(a, end)
+	saves := res.findSavedPaths(a)
+	lost, lossNotice := res.secureFiles(ctx, a, end, &saves, outputs)
+	excluded := slices.Concat(saves.all, outputs, lost)
+	if taskdir.IsInteractive(a) && saves.memoryLink != "" { // the files would replace the next attempt's link
+		excluded = append(excluded, saves.memoryLink)
+	}
+	omitted, err := res.storeWithinLimits(ctx, a, excluded, saving)
 	// Leftover files would keep the next job with such a request off the node.
 	if omitted.Bytes > maxBatchBytes && a.GetRole().GetResources().GetDiskBytes() > 0 && end.UnsavedResults == "" && !codecopy.IsTracked(dir) {
-		return fmt.Sprintf("%s of written files were deleted with the job's requested disk space; to keep such files, declare an output", humanize.Bytes(omitted.Bytes))
+		notice = fmt.Sprintf("%s of written files were deleted with the job's requested disk space; to keep such files, declare an output", humanize.Bytes(omitted.Bytes))
+		return joinNotices(lossNotice, notice)
 	}
-	if err := codecopy.TrackPrivateDir(dir, stored, isScratch); err != nil {
-		res.manager.Log().Warn("failed to retain the written files of a task", "task", a.GetTask().GetId(), "error", err)
-	}
+	hasOnlyShards := saves.isPending() && end.State != exec.Succeeded && omitted.Files == 0
+	isScratch := err != nil || omitted.Bytes > maxBatchBytes || hasOnlyShards
+	res.markStored(a, saves, outputs, isScratch)
 	if err != nil || omitted.Files > 0 && !res.isInterruptedSave(a, end, omitted) {
 		if err := exec.MarkUnstoredFiles(dir); err != nil {
 			res.manager.Log().Warn("failed to record that a task has unstored files", "task", a.GetTask().GetId(), "error", err)
 		}
 	}
-	return res.describeOmittedFiles(a, omitted, err)
+	return joinNotices(lossNotice, res.describeOmittedFiles(a, omitted, err))
+}
+
+func joinNotices(first, second string) string {
+	if first == "" || second == "" {
+		return first + second
+	}
+	return first + "; " + second
+}
+
+// secureFiles puts the data of every file that no usable step or output has on the node's disk. That data
+// can be in memory, or on the nodes that hold the restored step. lost has the paths that stay incomplete.
+func (res *Results) secureFiles(ctx context.Context, a *pb.Assignment, end exec.Exit, saves *savedPaths, outputs []string) (lost []string, notice string) {
+	task := res.manager.Task(a)
+	dir := task.Site.TaskDir(a.GetTask().GetId())
+	if end.UnsavedResults != "" {
+		outputs = nil
+	}
+	var cause error
+	if saves.memoryLink != "" {
+		if cause = copyMemoryDirToDisk(ctx, task, saves, outputs, end.State == exec.Succeeded); cause != nil {
+			lost = []string{saves.memoryLink}
+		}
+	} else {
+		lost, cause = task.Mount().Localize(ctx, codecopy.ResultFilter(dir, slices.Concat(saves.usable, outputs)))
+	}
+	if cause == nil || ctx.Err() != nil {
+		return nil, ""
+	}
+	if len(lost) == 0 { // Remove decides which files are lost
+		res.manager.Log().Warn("failed to fetch the restored files that a task has moved", "task", a.GetTask().GetId(), "error", cause)
+		return nil, ""
+	}
+	if err := exec.MarkLostPaths(dir, lost); err != nil {
+		res.manager.Log().Warn("failed to record that files of a task are lost", "task", a.GetTask().GetId(), "error", err)
+	}
+	what := lost[0]
+	if len(lost) > 1 {
+		what += " and " + humanize.Plural(len(lost)-1, "other path")
+	}
+	return lost, fmt.Sprintf("llmos could not keep all files in %s of rank %d: %v", what, a.GetTask().GetRank(), cause)
+}
+
+// markStored tells the task's retirement which files it may delete.
+func (res *Results) markStored(a *pb.Assignment, saves savedPaths, outputs []string, isScratch bool) {
+	dir := res.manager.Site().TaskDir(a.GetTask().GetId())
+	stored := codecopy.StoredPaths{Restored: saves.restored, Saves: saves.usable, Outputs: outputs}
+	dropsSaves, err := codecopy.MarkStored(dir, stored, isScratch)
+	if err != nil { // without the list, only the whole directory can be kept
+		err = errors.Join(err, exec.RetainWorkdir(dir))
+	} else if dropsSaves && saves.isPending() {
+		err = res.addPending(dir, pendingSaves{Task: taskdir.Key(a), Needs: saves.needs, Paths: saves.all})
+	}
+	if err != nil {
+		res.manager.Log().Warn("failed to record which files of a task are stored", "task", a.GetTask().GetId(), "error", err)
+	}
 }
 
 // isInterruptedSave reports whether a task was stopped, and all omitted files are in its checkpoint
@@ -197,6 +258,15 @@ func (res *Results) ListWrittenFiles(req *pb.StoreWrittenFilesRequest) (*codecop
 		return nil, nil
 	}
 	return written, nil
+}
+
+// LostPaths returns the paths of a task's working directory whose data the node could not keep.
+func (res *Results) LostPaths(taskID string) []string {
+	dir, found := res.manager.Site().FindTaskDir(taskID)
+	if !found {
+		return nil
+	}
+	return exec.LostPaths(dir)
 }
 
 // AddWrittenFiles adds a copy of the listed files to the store, and pins the content for the

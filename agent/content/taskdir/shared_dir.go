@@ -35,8 +35,9 @@ const (
 	maxMarkers            = 1 << 16
 
 	// The marker of a rank is ATTEMPT+RANK, with these suffixes.
-	localSuffix = "+local" // a lower rank runs on the same node
-	endedSuffix = "+ended"
+	localSuffix     = "+local"     // a lower rank runs on the same node
+	auxiliarySuffix = "+auxiliary" // the rank does not train
+	endedSuffix     = "+ended"
 	// ATTEMPT+claimName links to the rank that restores the directory, and then creates ATTEMPT+restoredName.
 	claimName    = "claim"
 	restoredName = "restored"
@@ -66,6 +67,9 @@ func NewSharedDir(d *CheckpointDir, a *pb.Assignment, uid int) *SharedDir {
 	s.marker = s.attempt + "+" + strconv.Itoa(int(s.rank))
 	if task.GetLocalRank() > 0 {
 		s.marker += localSuffix
+	}
+	if a.GetRole().GetAuxiliary() {
+		s.marker += auxiliarySuffix
 	}
 	name := checkpoint.StateDirName(path.Base(d.Path), cmp.Or(max(uid, 0), os.Geteuid()))
 	s.dir = path.Join(path.Dir(d.Path), name)
@@ -128,10 +132,11 @@ func (s *SharedDir) RestoreOnce(ctx context.Context, restore func() error) error
 
 // DirUsers describes who else uses a checkpoint directory.
 type DirUsers struct {
-	Ranks      []int32 // the attempt's other ranks, in ascending order
-	LocalRanks []int32 // the subset of Ranks that run on the same node as a lower rank
-	Running    bool    // one of Ranks has not ended
-	OtherJob   string  // a different job that is running, or ""
+	Ranks          []int32 // the attempt's other ranks, in ascending order
+	LocalRanks     []int32 // the subset of Ranks that run on the same node as a lower rank
+	AuxiliaryRanks []int32 // the subset of Ranks that do not train
+	Running        bool    // one of Ranks has not ended
+	OtherJob       string  // a different job that is running, or ""
 }
 
 // Users lists the other users, and refreshes the task's marker if that is due.
@@ -153,6 +158,9 @@ func (s *SharedDir) Users(now time.Time) (u DirUsers) {
 		case fields[0] == s.attempt:
 			u.Ranks = append(u.Ranks, int32(rank))
 			u.Running = u.Running || !ended
+			if strings.Contains(name, auxiliarySuffix) {
+				u.AuxiliaryRanks = append(u.AuxiliaryRanks, int32(rank))
+			}
 			if strings.Contains(name, localSuffix) {
 				u.LocalRanks = append(u.LocalRanks, int32(rank))
 			}

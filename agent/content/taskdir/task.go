@@ -2,7 +2,11 @@ package taskdir
 
 import (
 	"errors"
+	"io"
 	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
@@ -31,9 +35,15 @@ func (t Task) id() string { return t.Assignment.GetTask().GetId() }
 func (t Task) dir() string { return t.Site.TaskDir(t.id()) }
 
 // Open opens the task's working, home, tmpfs or resume directory with the task's rights. Every read
-// and write of a path that the job names, or that the task can replace, goes through the result.
+// and write of a path that the job names, or that the task can replace, goes through the result. A
+// directory with on-demand files is mounted first, or Open fails.
 func (t Task) Open(dir string) (*taskfs.Dir, error) {
 	site, a := t.Site, t.Assignment
+	if filepath.Dir(dir) == t.dir() {
+		if err := t.Mount().Ensure(); err != nil {
+			return nil, err
+		}
+	}
 	memoryDir := t.MemoryDir()
 	access, err := site.FileAccess(a, memoryDir)
 	if err != nil {
@@ -56,4 +66,19 @@ func (t Task) Mount() ondemand.Mount { return ondemand.Mount{TaskDir: t.dir()} }
 func IsMissing(root *taskfs.Dir, name string) bool {
 	_, err := root.Lstat(name)
 	return errors.Is(err, fs.ErrNotExist)
+}
+
+// CopyFile copies a regular file to a new file.
+func CopyFile(from *taskfs.Dir, name string, to *taskfs.Dir, toName string, perm fs.FileMode) error {
+	in, err := from.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK in case name is a named pipe
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := to.OpenFile(toName, os.O_WRONLY|os.O_CREATE|os.O_EXCL, perm)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in) // uses reflinks if the file system supports them
+	return errors.Join(err, out.Close())
 }

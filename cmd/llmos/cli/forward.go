@@ -85,7 +85,7 @@ func (a *app) forwardPorts(ctx context.Context, c *connectionFlags, address stri
 	if err != nil {
 		return s.diagnoseError(err)
 	}
-	a.eprintf("%s has finished: %s\n", id, formatJobOutcome(job))
+	a.eprintf("%s has finished: %s\n", id, formatJobOutcome(job)+formatFilesNotice(job))
 	return exitStatus(jobExitCode(job))
 }
 

@@ -171,6 +171,15 @@ func formatUnsavedOutputs(job *pb.Job) string {
 	return "; " + sanitizeLine(job.Unkept)
 }
 
+// formatFilesNotice returns a suffix that describes the written files that the cluster could not store,
+// or "" if there are none.
+func formatFilesNotice(job *pb.Job) string {
+	if job.GetFilesNotice() == "" {
+		return ""
+	}
+	return "; " + sanitizeLine(job.FilesNotice)
+}
+
 // jobDuration returns the time from the job's start to its end. For a job that never started, it
 // measures from submission.
 func jobDuration(job *pb.Job) time.Duration {

@@ -249,7 +249,7 @@ func (f *jobStatusFormatter) summaryLine() string {
 	if n := compat.AttemptCount(job); n > 1 {
 		text += fmt.Sprintf(" (%d attempts)", n)
 	}
-	return text
+	return text + formatFilesNotice(job)
 }
 
 func formatStep(p *pb.Progress) string {

@@ -53,6 +53,7 @@ with "llmos data pull".`,
 				return s.diagnoseError(err)
 			}
 			if files.Artifact == nil {
+				a.printWarnings(files.Warnings)
 				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the cluster has no files that rank %d of %s wrote into its working directory", rank, files.JobId).
 					Hint("to see the job's output, run: llmos logs %s", files.JobId)
 			}

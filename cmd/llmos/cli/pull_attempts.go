@@ -32,14 +32,14 @@ func (a *app) downloadWrittenFiles(ctx context.Context, s *session, timeout time
 	a.printData("%s\n", dest)
 	a.printWarnings(files.Warnings)
 	if files.Incomplete {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s has only the files of earlier attempts of %s", dest, files.JobId).
-			Hint("if the node of the last attempt returns, repeat the command with --force")
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s lacks some files that %s wrote", dest, files.JobId).
+			Hint("if a node with the missing files returns, repeat the command with --force")
 	}
 	return nil
 }
 
-// mergeAttempts puts the latest version of each file into dest. It adds a warning to files for each
-// earlier attempt that it cannot download.
+// mergeAttempts puts the latest version of each file into dest. If it cannot download an earlier
+// attempt, it adds a warning to files and marks them as incomplete.
 func mergeAttempts(ctx context.Context, files *pb.CollectFilesResponse, dest string, download func(ref *pb.ArtifactRef, to string) error) error {
 	if len(files.Earlier) == 0 {
 		return download(files.Artifact, dest)
@@ -57,6 +57,7 @@ func mergeAttempts(ctx context.Context, files *pb.CollectFilesResponse, dest str
 		earlier := filepath.Join(tmp, strconv.Itoa(i))
 		if err := download(files.Earlier[i], earlier); err != nil {
 			files.Warnings = append(files.Warnings, "cannot download the files of an earlier attempt: "+err.Error())
+			files.Incomplete = true
 			continue
 		}
 		if err := moveEntries(earlier, merged, false); err != nil {

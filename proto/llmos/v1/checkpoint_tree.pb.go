@@ -89,7 +89,8 @@ type CheckpointTree struct {
 	// describes the entry, and this field describes the whole tree instead.
 	OtherContent *CheckpointContent `protobuf:"bytes,2,opt,name=other_content,json=otherContent,proto3" json:"other_content,omitempty"`
 	State        TreeState          `protobuf:"varint,3,opt,name=state,proto3,enum=llmos.v1.TreeState" json:"state,omitempty"`
-	// The latest save of each series that the rank has written in this attempt.
+	// The latest save of each series that the rank has written in this attempt. Until the rank has
+	// continued the save that it resumed from, the list also has the series of that save.
 	Saves []*TreeSave `protobuf:"bytes,4,rep,name=saves,proto3" json:"saves,omitempty"`
 	// Other ranks that share the rank's directory, in ascending order. Their files are in this tree.
 	CoveredRanks []int32 `protobuf:"varint,5,rep,packed,name=covered_ranks,json=coveredRanks,proto3" json:"covered_ranks,omitempty"`
@@ -110,7 +111,9 @@ type CheckpointTree struct {
 	// The model of the entry's save. Unset if the save has none, or if the agent does not report it.
 	Model *SavedModel `protobuf:"bytes,2200,opt,name=model,proto3" json:"model,omitempty"`
 	// A model without a step that the task saved as its result, after the entry.
-	FinalModel    *SavedModel `protobuf:"bytes,2201,opt,name=final_model,json=finalModel,proto3" json:"final_model,omitempty"`
+	FinalModel *SavedModel `protobuf:"bytes,2201,opt,name=final_model,json=finalModel,proto3" json:"final_model,omitempty"`
+	// True if an earlier attempt or another job saved the entry.
+	RestoredEntry bool `protobuf:"varint,2800,opt,name=restored_entry,json=restoredEntry,proto3" json:"restored_entry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,6 +237,13 @@ func (x *CheckpointTree) GetFinalModel() *SavedModel {
 		return x.FinalModel
 	}
 	return nil
+}
+
+func (x *CheckpointTree) GetRestoredEntry() bool {
+	if x != nil {
+		return x.RestoredEntry
+	}
+	return false
 }
 
 // SavedModel locates a model in a checkpoint directory.
@@ -361,12 +371,14 @@ func (x *CheckpointContent) GetFiles() int32 {
 
 // TreeSave identifies one save of a rank, so that the servers can match the saves of several ranks.
 type TreeSave struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Series        uint64                 `protobuf:"fixed64,1,opt,name=series,proto3" json:"series,omitempty"`                 // Hash of the entry's path without its numbers.
-	Step          int64                  `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`                      // -1 if the entry has no step.
-	BeganMs       int64                  `protobuf:"varint,3,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"` // When the node first saw the save, from the agent's clock.
-	SavedMs       int64                  `protobuf:"varint,4,opt,name=saved_ms,json=savedMs,proto3" json:"saved_ms,omitempty"` // Time of the last write.
-	GapMs         int64                  `protobuf:"varint,5,opt,name=gap_ms,json=gapMs,proto3" json:"gap_ms,omitempty"`       // Time between the rank's previous save of the series and began_ms. 0 if none.
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Series  uint64                 `protobuf:"fixed64,1,opt,name=series,proto3" json:"series,omitempty"`                 // Hash of the entry's path without its numbers.
+	Step    int64                  `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`                      // -1 if the entry has no step.
+	BeganMs int64                  `protobuf:"varint,3,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"` // When the node first saw the save, from the agent's clock.
+	SavedMs int64                  `protobuf:"varint,4,opt,name=saved_ms,json=savedMs,proto3" json:"saved_ms,omitempty"` // Time of the last write.
+	GapMs   int64                  `protobuf:"varint,5,opt,name=gap_ms,json=gapMs,proto3" json:"gap_ms,omitempty"`       // Time between the rank's previous save of the series and began_ms. 0 if none.
+	// The rank wrote the save in an earlier attempt. Only series is set then, and step is -1.
+	Restored      bool `protobuf:"varint,2800,opt,name=restored,proto3" json:"restored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -434,6 +446,13 @@ func (x *TreeSave) GetGapMs() int64 {
 		return x.GapMs
 	}
 	return 0
+}
+
+func (x *TreeSave) GetRestored() bool {
+	if x != nil {
+		return x.Restored
+	}
+	return false
 }
 
 // TreeMember refers to one rank's part of a recovery point.
@@ -594,7 +613,7 @@ var File_llmos_v1_checkpoint_tree_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
 	"\n" +
-	"\x1ellmos/v1/checkpoint_tree.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\"\xa3\x04\n" +
+	"\x1ellmos/v1/checkpoint_tree.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\"\xd1\x04\n" +
 	"\x0eCheckpointTree\x12\x1d\n" +
 	"\n" +
 	"entry_path\x18\x01 \x01(\tR\tentryPath\x12@\n" +
@@ -612,7 +631,9 @@ const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
 	"\x12source_finished_ms\x18\v \x01(\x03R\x10sourceFinishedMs\x121\n" +
 	"\x05model\x18\x98\x11 \x01(\v2\x14.llmos.v1.SavedModelB\x04\xc0\xf3\x18\tR\x05model\x12<\n" +
 	"\vfinal_model\x18\x99\x11 \x01(\v2\x14.llmos.v1.SavedModelB\x04\xc0\xf3\x18\tR\n" +
-	"finalModel\"R\n" +
+	"finalModel\x12,\n" +
+	"\x0erestored_entry\x18\xf0\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
+	"R\rrestoredEntry\"R\n" +
 	"\n" +
 	"SavedModel\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
@@ -622,13 +643,15 @@ const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x12\x14\n" +
-	"\x05files\x18\x03 \x01(\x05R\x05files\"\x83\x01\n" +
+	"\x05files\x18\x03 \x01(\x05R\x05files\"\xa6\x01\n" +
 	"\bTreeSave\x12\x16\n" +
 	"\x06series\x18\x01 \x01(\x06R\x06series\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12\x19\n" +
 	"\bbegan_ms\x18\x03 \x01(\x03R\abeganMs\x12\x19\n" +
 	"\bsaved_ms\x18\x04 \x01(\x03R\asavedMs\x12\x15\n" +
-	"\x06gap_ms\x18\x05 \x01(\x03R\x05gapMs\"l\n" +
+	"\x06gap_ms\x18\x05 \x01(\x03R\x05gapMs\x12!\n" +
+	"\brestored\x18\xf0\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
+	"R\brestored\"l\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +

@@ -2013,7 +2013,9 @@ type TaskReport struct {
 	// With state FAILED: the program succeeded, but a declared output does not exist.
 	OutputMissing bool `protobuf:"varint,2360,opt,name=output_missing,json=outputMissing,proto3" json:"output_missing,omitempty"`
 	// With a terminal state: see Job.files_notice.
-	FilesNotice   string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
+	FilesNotice string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
+	// With state SUCCEEDED: see Task.saves_stored.
+	SavesStored   bool `protobuf:"varint,2800,opt,name=saves_stored,json=savesStored,proto3" json:"saves_stored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2207,6 +2209,13 @@ func (x *TaskReport) GetFilesNotice() string {
 		return x.FilesNotice
 	}
 	return ""
+}
+
+func (x *TaskReport) GetSavesStored() bool {
+	if x != nil {
+		return x.SavesStored
+	}
+	return false
 }
 
 // LoseTasks marks tasks on an unreachable node as lost. The allocations of the tasks remain until
@@ -4197,7 +4206,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xf2\x06\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\x9c\a\n" +
 	"\n" +
 	"TaskReport\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
@@ -4225,7 +4234,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightsReportB\x04\xc0\xf3\x18\bR\aweights\x126\n" +
 	"\tgpu_meter\x18\x9e\x0f \x01(\v2\x12.llmos.v1.GpuMeterB\x04\xc0\xf3\x18\bR\bgpuMeter\x12,\n" +
 	"\x0eoutput_missing\x18\xb8\x12 \x01(\bB\x04\xc0\xf3\x18\tR\routputMissing\x12(\n" +
-	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\"W\n" +
+	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\x12(\n" +
+	"\fsaves_stored\x18\xf0\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
+	"R\vsavesStored\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +

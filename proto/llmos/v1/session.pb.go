@@ -1467,7 +1467,9 @@ type Holding struct {
 	Spare bool `protobuf:"varint,5,opt,name=spare,proto3" json:"spare,omitempty"`
 	Tier  Tier `protobuf:"varint,810,opt,name=tier,proto3,enum=llmos.v1.Tier" json:"tier,omitempty"`
 	// For a checkpoint to resume from: the version in a store that has the checkpoint as its only part.
-	Stored        *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
+	Stored *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
+	// True for a checkpoint of a gang that no usable step is known to include.
+	Partial       bool `protobuf:"varint,2800,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1542,6 +1544,13 @@ func (x *Holding) GetStored() *StoredVersion {
 		return x.Stored
 	}
 	return nil
+}
+
+func (x *Holding) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
 }
 
 // CheckpointSource is a node from which a checkpoint can be fetched.
@@ -1667,6 +1676,8 @@ type Assignment struct {
 	// If true, the servers record Checkpoint.revision. If false, another save of a step replaces the
 	// earlier save.
 	CheckpointRevisions bool `protobuf:"varint,900,opt,name=checkpoint_revisions,json=checkpointRevisions,proto3" json:"checkpoint_revisions,omitempty"`
+	// If true, the servers understand TreeSave.restored and CheckpointTree.restored_entry.
+	RestoredSaves bool `protobuf:"varint,2800,opt,name=restored_saves,json=restoredSaves,proto3" json:"restored_saves,omitempty"`
 	// The nearest queue with Queue.isolated, among the job's queue and its ancestors. Tasks on a host
 	// can connect to each other only if they have the same value. Empty if no such queue exists.
 	IsolatedQueue string `protobuf:"bytes,930,opt,name=isolated_queue,json=isolatedQueue,proto3" json:"isolated_queue,omitempty"`
@@ -1948,6 +1959,13 @@ func (x *Assignment) GetStanding() *Standing {
 func (x *Assignment) GetCheckpointRevisions() bool {
 	if x != nil {
 		return x.CheckpointRevisions
+	}
+	return false
+}
+
+func (x *Assignment) GetRestoredSaves() bool {
+	if x != nil {
+		return x.RestoredSaves
 	}
 	return false
 }
@@ -4612,7 +4630,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\bholdings\x18\x01 \x03(\v2\x11.llmos.v1.HoldingR\bholdings\x12?\n" +
 	"\x0etree_retention\x18\xcc\b \x03(\v2\x17.llmos.v1.TreeRetentionR\rtreeRetention\x12\x19\n" +
 	"\apartial\x18\xc4\x13 \x01(\bR\apartial\x12/\n" +
-	"\aremoved\x18\xc5\x13 \x03(\v2\x14.llmos.v1.CheckpointR\aremoved\"\xfc\x01\n" +
+	"\aremoved\x18\xc5\x13 \x03(\v2\x14.llmos.v1.CheckpointR\aremoved\"\x97\x02\n" +
 	"\aHolding\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.llmos.v1.CheckpointR\n" +
@@ -4621,10 +4639,11 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\asources\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointSourceR\asources\x12\x14\n" +
 	"\x05spare\x18\x05 \x01(\bR\x05spare\x12#\n" +
 	"\x04tier\x18\xaa\x06 \x01(\x0e2\x0e.llmos.v1.TierR\x04tier\x120\n" +
-	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
+	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06stored\x12\x19\n" +
+	"\apartial\x18\xf0\x15 \x01(\bR\apartialJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xe5\x10\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\x8d\x11\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4667,6 +4686,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\bspare_of\x18\xc0\x06 \x01(\tR\aspareOf\x12/\n" +
 	"\bstanding\x18\x8b\x04 \x01(\v2\x12.llmos.v1.StandingR\bstanding\x122\n" +
 	"\x14checkpoint_revisions\x18\x84\a \x01(\bR\x13checkpointRevisions\x12&\n" +
+	"\x0erestored_saves\x18\xf0\x15 \x01(\bR\rrestoredSaves\x12&\n" +
 	"\x0eisolated_queue\x18\xa2\a \x01(\tR\risolatedQueue\x12)\n" +
 	"\x05group\x184 \x01(\v2\x13.llmos.v1.RankGroupR\x05group\x12>\n" +
 	"\x0erole_addresses\x185 \x03(\v2\x17.llmos.v1.RoleAddressesR\rroleAddresses\x125\n" +

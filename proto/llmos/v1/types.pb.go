@@ -5510,6 +5510,10 @@ type Task struct {
 	Ready       bool                   `protobuf:"varint,60,opt,name=ready,proto3" json:"ready,omitempty"`                            // For a task of a service replica, whether the probes report the task as ready.
 	// Set if the task succeeded but some results could not be stored. Describes the affected results.
 	Unkept string `protobuf:"bytes,130,opt,name=unkept,proto3" json:"unkept,omitempty"`
+	// The task has succeeded, and its last checkpoint has every save in its checkpoint directory.
+	SavesStored bool `protobuf:"varint,2800,opt,name=saves_stored,json=savesStored,proto3" json:"saves_stored,omitempty"`
+	// Some files that the task wrote are only on its node. Job.files_notice describes them.
+	UnstoredFiles bool `protobuf:"varint,2801,opt,name=unstored_files,json=unstoredFiles,proto3" json:"unstored_files,omitempty"`
 	// The task's program ended with a nonzero status. If false, a nonzero exit_code was set by llmos,
 	// or was reported by an agent of an earlier release.
 	ProgramFailed bool `protobuf:"varint,950,opt,name=program_failed,json=programFailed,proto3" json:"program_failed,omitempty"`
@@ -5685,6 +5689,20 @@ func (x *Task) GetUnkept() string {
 		return x.Unkept
 	}
 	return ""
+}
+
+func (x *Task) GetSavesStored() bool {
+	if x != nil {
+		return x.SavesStored
+	}
+	return false
+}
+
+func (x *Task) GetUnstoredFiles() bool {
+	if x != nil {
+		return x.UnstoredFiles
+	}
+	return false
 }
 
 func (x *Task) GetProgramFailed() bool {
@@ -10246,7 +10264,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\treference\x18\x02 \x01(\tR\treference\x12\x18\n" +
 	"\alookups\x18\x03 \x01(\x05R\alookups\x12\x10\n" +
-	"\x03own\x18\x04 \x01(\bR\x03own\"\xe4\x04\n" +
+	"\x03own\x18\x04 \x01(\bR\x03own\"\xbc\x05\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x14\n" +
@@ -10272,7 +10290,11 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vlog_keepers\x18\x12 \x03(\tR\n" +
 	"logKeepers\x12\x14\n" +
 	"\x05ready\x18< \x01(\bR\x05ready\x12\x1d\n" +
-	"\x06unkept\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x06unkept\x12,\n" +
+	"\x06unkept\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x06unkept\x12(\n" +
+	"\fsaves_stored\x18\xf0\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
+	"R\vsavesStored\x12,\n" +
+	"\x0eunstored_files\x18\xf1\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
+	"R\runstoredFiles\x12,\n" +
 	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\"\x83\x04\n" +
 	"\x06Device\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +

@@ -406,9 +406,11 @@ type CollectFilesResponse struct {
 	Queue    string       `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"` // The artifact's queue.
 	JobId    string       `protobuf:"bytes,3,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
 	// The files of earlier attempts, oldest first. A later file replaces an earlier file of its name.
-	Earlier       []*ArtifactRef `protobuf:"bytes,2360,rep,name=earlier,proto3" json:"earlier,omitempty"`
-	Warnings      []string       `protobuf:"bytes,2361,rep,name=warnings,proto3" json:"warnings,omitempty"`      // Describe the files that are missing.
-	Incomplete    bool           `protobuf:"varint,2362,opt,name=incomplete,proto3" json:"incomplete,omitempty"` // The files of the last selected attempt are missing.
+	Earlier  []*ArtifactRef `protobuf:"bytes,2360,rep,name=earlier,proto3" json:"earlier,omitempty"`
+	Warnings []string       `protobuf:"bytes,2361,rep,name=warnings,proto3" json:"warnings,omitempty"` // Describe the files that are missing.
+	// The result lacks files that a task is known to have written, or all files of the last selected
+	// attempt.
+	Incomplete    bool `protobuf:"varint,2362,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -542,8 +544,10 @@ type StoreWrittenFilesResponse struct {
 	ManifestSha256 []byte                 `protobuf:"bytes,1,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"` // Empty if the task wrote no files.
 	Content        *ContentStat           `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"`
 	OmittedFiles   int32                  `protobuf:"varint,2360,opt,name=omitted_files,json=omittedFiles,proto3" json:"omitted_files,omitempty"` // Files that the agent may not read for the task.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Restored files or directories that the task has moved, and whose data the node does not have.
+	LostPaths     []string `protobuf:"bytes,2800,rep,name=lost_paths,json=lostPaths,proto3" json:"lost_paths,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StoreWrittenFilesResponse) Reset() {
@@ -597,6 +601,13 @@ func (x *StoreWrittenFilesResponse) GetOmittedFiles() int32 {
 	return 0
 }
 
+func (x *StoreWrittenFilesResponse) GetLostPaths() []string {
+	if x != nil {
+		return x.LostPaths
+	}
+	return nil
+}
+
 var File_llmos_v1_workdir_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_workdir_proto_rawDesc = "" +
@@ -637,11 +648,13 @@ const file_llmos_v1_workdir_proto_rawDesc = "" +
 	"incomplete\"H\n" +
 	"\x18StoreWrittenFilesRequest\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x13\n" +
-	"\x04live\x18\xb8\x12 \x01(\bR\x04live\"\x9b\x01\n" +
+	"\x04live\x18\xb8\x12 \x01(\bR\x04live\"\xbb\x01\n" +
 	"\x19StoreWrittenFilesResponse\x12'\n" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12/\n" +
 	"\acontent\x18\x02 \x01(\v2\x15.llmos.v1.ContentStatR\acontent\x12$\n" +
-	"\romitted_files\x18\xb8\x12 \x01(\x05R\fomittedFiles*u\n" +
+	"\romitted_files\x18\xb8\x12 \x01(\x05R\fomittedFiles\x12\x1e\n" +
+	"\n" +
+	"lost_paths\x18\xf0\x15 \x03(\tR\tlostPaths*u\n" +
 	"\x10DirectorySharing\x12!\n" +
 	"\x1dDIRECTORY_SHARING_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18DIRECTORY_SHARING_SHARED\x10\x01\x12 \n" +

@@ -1,0 +1,133 @@
+package fsm
+
+import (
+	"fmt"
+	"slices"
+
+	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
+)
+
+// This file updates a gang's recovery points when its tasks succeed. Such a task writes no further
+// shard, so no step waits for it.
+
+// matchSucceededTask adds the last part of a task that has just ended to the recovery points.
+func (a *applier) matchSucceededTask(task *pb.Task) *pb.Fault {
+	if !task.SavesStored || !a.txn.Attempt(task.JobId, task.Epoch).GetCheckpointTrees() {
+		return nil
+	}
+	if len(a.txn.LeadingParts(task.JobId, task.Epoch)) == 0 {
+		return nil
+	}
+	m := newTreeMatcher(a.txn, a.txn.Job(task.JobId), task.Epoch)
+	if m.world < 2 {
+		return nil
+	}
+	newest, _ := m.updateRecoveryPoints([]int32{task.Rank}, false)
+	if newest != nil && m.succeeded == m.world {
+		m.useLastParts(newest)
+	}
+	return a.refreshSavedStep(task.JobId)
+}
+
+// isDone reports whether a rank has succeeded with all its saves stored, and need not save each step.
+func (m *treeMatcher) isDone(rank int32) bool {
+	if m.succeeded == 0 || rank < m.trainingTasks {
+		return false
+	}
+	return m.txn.Task(state.TaskID(m.job.Id, m.epoch, rank)).GetSavesStored()
+}
+
+// hasLeftEarlier reports whether a rank is done, and has no save that is later than that of leader.
+func (m *treeMatcher) hasLeftEarlier(leader *pb.Checkpoint, rank int32, parts []*pb.Checkpoint) bool {
+	if !m.isDone(rank) {
+		return false
+	}
+	return len(parts) == 0 || parts[0].SavedMs <= leader.SavedMs && !isWritingPart(parts[0])
+}
+
+func isWritingPart(c *pb.Checkpoint) bool { return c.Tree.State == pb.TreeState_TREE_STATE_WRITING }
+
+// useLastParts makes the newest recovery point of a successful attempt hold the final directory of
+// every rank that is done.
+func (m *treeMatcher) useLastParts(newest *pb.Checkpoint) {
+	for rank := range m.world {
+		if rank == newest.Rank || !m.isDone(rank) {
+			continue
+		}
+		parts := m.partsOf(rank)
+		old := state.FindTreeMember(newest.Tree.Members, rank)
+		if len(parts) == 0 || isWritingPart(parts[0]) || old.GetRevision() == parts[0].Revision {
+			continue
+		}
+		hasSave := hasPrimarySave(parts[0], newest)
+		if !hasSave && !isFinishedPart(parts[0]) && !parts[0].Tree.RestoredEntry {
+			continue // no rank has finished the save of this shard
+		}
+		last := &pb.TreeMember{Rank: rank, Step: parts[0].Step, Revision: parts[0].Revision}
+		last.Required = old.GetRequired() && hasSave
+		newest = m.txn.SetTreeMember(newest, rank, last)
+	}
+}
+
+// notePartialSave records that the last files of a successful gang are only on their nodes, if no
+// usable step includes those files. The caller stores job.
+func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
+	if job.Spec.GetCheckpoint() == nil || !a.txn.Supports(stateversion.UnstoredFiles) {
+		return nil
+	}
+	parts := findPartialParts(a.txn.SavedSteps(job.Id), job.Epoch)
+	var first *pb.Checkpoint
+	for _, part := range parts {
+		task := a.txn.Task(state.TaskID(job.Id, job.Epoch, part.Rank))
+		if task == nil || task.UnstoredFiles || hasWorkdir(job, task) {
+			continue
+		}
+		task = state.CopyTask(task)
+		task.UnstoredFiles = true
+		if f := a.txn.PutTask(task); f != nil {
+			return f
+		}
+		if first == nil {
+			first = part
+		}
+	}
+	if first == nil {
+		return nil
+	}
+	notice := fmt.Sprintf("the save %s is in no checkpoint, because not all ranks stored it; its files are only on their nodes, for up to %s; "+
+		"to download them, run: llmos pull --rank %d %s",
+		first.Name, humanize.Plural(int(taskconventions.WrittenFilesRetention.Hours()/24), "day"), first.Rank, job.Id)
+	if job.FilesNotice != "" {
+		notice += "; " + job.FilesNotice
+	}
+	job.FilesNotice = truncateText(notice)
+	return nil
+}
+
+// findPartialParts returns the parts of an attempt that are newer than the newest usable step, and that
+// this step does not include. steps must be sorted newest first.
+func findPartialParts(steps []state.SavedStep, epoch uint64) (parts []*pb.Checkpoint) {
+	usable := state.NewestUsableStep(steps)
+	for i := range steps {
+		if &steps[i] == usable || steps[i].Epoch != epoch {
+			break
+		}
+		for _, part := range steps[i].Ranks {
+			hasNoNewFiles := part.Tree != nil && part.Tree.RestoredEntry && !isFinishedPart(part)
+			if !hasNoNewFiles && (usable == nil || usable.PartOfRank(part.Rank) != part) {
+				parts = append(parts, part)
+			}
+		}
+	}
+	return parts
+}
+
+func hasWorkdir(job *pb.Job, task *pb.Task) bool {
+	return slices.ContainsFunc(job.Spec.Roles, func(role *pb.RoleSpec) bool {
+		return role.Name == task.Role && role.Workdir != ""
+	})
+}
