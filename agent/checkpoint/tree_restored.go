@@ -75,12 +75,15 @@ func (t *TreeTracker) isOwnShard(e *savetree.Entry) bool {
 	switch {
 	case t.Rank == 0:
 		return false
-	case !t.ReportsRestored || !t.KnowsWriters:
+	case !t.ReportsRestored || t.RestoredFiles == 0:
 		return !e.Inherited
 	case len(t.RestoredSeries) > 0:
 		return !e.Inherited || e.WrittenFiles > 0
+	case t.PerRank && t.KnowsWriters:
+		return !e.Inherited
 	}
-	return t.PerRank && !e.Inherited
+	isState := e.Level <= LevelLatest || t.PerRank && !isBestName(e.Path)
+	return !e.Inherited && isState && !t.KnowsWriters
 }
 
 // onlyEditsRestoredTree reports whether a plan has restored saves, and no save of the task itself.

@@ -1,7 +1,6 @@
 package ondemand
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -126,8 +125,7 @@ func (n *fileNode) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut
 	out.Size = uint64(f.Size)
 	out.Nlink = 1
 	out.Owner = fuse.Owner{Uid: uint32(n.root.spec.UID), Gid: uint32(n.root.spec.GID)}
-	changed := time.Unix(0, cmp.Or(f.Changed, f.Modified))
-	out.SetTimes(&modified, &modified, &changed)
+	out.SetTimes(&modified, &modified, &modified)
 	return 0
 }
 

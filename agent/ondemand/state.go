@@ -37,7 +37,6 @@ type File struct {
 	Mode     fs.FileMode
 	Size     int64
 	Modified int64 // Unix nanoseconds
-	Changed  int64 // the change time to report; 0 means Modified
 	Part     chunk.Digest
 	Stored   string // path in the manifest of Part
 }

@@ -63,9 +63,10 @@ func (j *jobPlan) isPartial(part *pb.Checkpoint) bool {
 	return part.WorldSize > 1 && (j == nil || !j.usable[stored.PartKey(part)])
 }
 
-func usableGangParts(steps []state.SavedStep) (parts map[stored.Key]bool) {
+// usableGangParts returns jobPlan.usable. attempt is the job's latest, and may be nil.
+func usableGangParts(job *pb.Job, attempt *pb.Attempt, steps []state.SavedStep) (parts map[stored.Key]bool) {
 	for i := range steps {
-		if !steps[i].Usable || steps[i].Main().WorldSize <= 1 {
+		if !steps[i].Usable || steps[i].Main().WorldSize <= 1 || mayLackShards(job, attempt, &steps[i]) {
 			continue
 		}
 		if parts == nil {
@@ -78,6 +79,18 @@ func usableGangParts(steps []state.SavedStep) (parts map[stored.Key]bool) {
 	return parts
 }
 
+// mayLackShards reports whether the end of an attempt can still make its first step unusable, because
+// the job has not shown which ranks save.
+func mayLackShards(job *pb.Job, attempt *pb.Attempt, step *state.SavedStep) bool {
+	if job.GetSpec().GetCheckpoint().GetRanks() != pb.CheckpointRanks_CHECKPOINT_RANKS_UNSPECIFIED {
+		return false
+	}
+	if step.Epoch != attempt.GetEpoch() || attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDED {
+		return false
+	}
+	return step.Leader.GetTree().GetFirst() || slices.ContainsFunc(step.Ranks, (*pb.Checkpoint).GetFirstOfJob)
+}
+
 // planJob returns the plan for a job, or nil if the job has no checkpoints. It changes no plan.
 func (p *Planner) planJob(id string, now Time) *jobPlan {
 	steps := p.content.SavedSteps(id)
@@ -87,7 +100,7 @@ func (p *Planner) planJob(id string, now Time) *jobPlan {
 	job := p.st.Job(id)
 	class := contentClass{queue: state.JobQueue(job.GetSpec())}
 	class.isTree = slices.ContainsFunc(steps, func(s state.SavedStep) bool { return s.Ranks[0].Tree != nil })
-	plan := &jobPlan{usable: usableGangParts(steps)}
+	plan := &jobPlan{usable: usableGangParts(job, p.st.Attempt(id, job.GetEpoch()), steps)}
 	input := p.tierInput(job, steps, class, now)
 	input.UsedAllNodes = &plan.usesAllNodes
 	tiers := planCheckpointTiers(input)

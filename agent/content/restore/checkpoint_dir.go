@@ -68,6 +68,9 @@ func (rs *Restorer) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 		if err := r.addOnDemandFiles(spec); err != nil {
 			return err
 		}
+		if !r.isLasting { // an overlay changes each directory when it first looks the directory up
+			r.setTimes(tree.merged)
+		}
 	}
 	rs.manager.Site().MarkPrepared(a.GetTask().GetId())
 	err = tracker.SetBaseline(task.TreeDir(d.Root, d.Path), restored)
@@ -207,8 +210,8 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 	if err := copies.Wait(); err != nil {
 		return err
 	}
-	if !r.addOnly {
-		r.tree.changeTimes = r.setTimes(tree)
+	if r.isLasting && !r.addOnly { // only one of the tasks that share the directory gets here
+		r.setTimes(tree)
 	}
 	return nil
 }

@@ -42,8 +42,6 @@ type stagedTree struct {
 	wholeParts bool             // the node fetches each part completely
 	onDemand   map[string]bool  // the paths of the files that the mount serves
 	omitted    []savetree.Entry // the saves for which the node has no space
-	// The change time that the restore has given to each entry, by path; see setTimes.
-	changeTimes map[string]int64
 }
 
 // release lets the node drop the parts.

@@ -74,11 +74,10 @@ func (rs *Restorer) mountOnDemandFiles(a *pb.Assignment, tree *stagedTree, d *ta
 		return err
 	}
 	spec := &ondemand.Spec{UID: max(uid, 0), GID: max(gid, 0), Layers: []ondemand.Layer{{Name: taskdir.ResumeDirName}}}
-	tree.forEachFile(func(e *savetree.Entry, f savetree.File) {
+	tree.forEachFile(func(_ *savetree.Entry, f savetree.File) {
 		if tree.onDemand[f.Path] {
 			file := ondemand.File{Path: f.Path, Mode: f.Mode, Size: f.Size, Modified: f.Modified, Stored: f.Stored}
 			file.Part = tree.parts[f.Part].Digest()
-			file.Changed = tree.changeTimes[e.Path]
 			spec.Files = append(spec.Files, file)
 		}
 	})

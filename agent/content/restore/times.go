@@ -21,10 +21,8 @@ const (
 	clockPollDelay  = time.Millisecond
 )
 
-// setTimes sets the modification times of a restored tree, oldest save first. It returns the resulting
-// change time of each entry, by path.
-func (r *treeRestore) setTimes(tree *savetree.Index) map[string]int64 {
-	changeTimes := make(map[string]int64, len(tree.Entries))
+// setTimes sets the modification times of a restored tree, oldest save first.
+func (r *treeRestore) setTimes(tree *savetree.Index) {
 	deadline := time.Now().Add(maxOrderingTime)
 	var previous int64
 	for _, save := range groupBySave(tree) {
@@ -35,11 +33,7 @@ func (r *treeRestore) setTimes(tree *savetree.Index) map[string]int64 {
 			r.touchEntry(e)
 		}
 		previous = r.readClock()
-		for _, e := range save {
-			changeTimes[e.Path] = previous
-		}
 	}
-	return changeTimes
 }
 
 // groupBySave returns the entries in the order of their last changes. Neighbors with the same step form
@@ -70,13 +64,13 @@ func groupBySave(tree *savetree.Index) (saves [][]*savetree.Entry) {
 	return saves
 }
 
-// touchEntry sets the times of the files that the directory has. An error leaves a file as it is, because
-// another user may own the file.
+// touchEntry sets the times of an entry's files. An on-demand file inside a save already has its original
+// time as its change time. An error leaves a file as it is, because another user may own the file.
 func (r *treeRestore) touchEntry(e *savetree.Entry) {
 	for _, f := range e.Files {
-		isOnDemand := r.tree.onDemand[f.Path] && !r.isLasting
-		hasOwnTime := e.Kind == savetree.Log && !f.Mode.IsDir() // an existing log is kept, and may be longer
-		if !isOnDemand && !hasOwnTime {
+		keepsTime := !r.isLasting && r.tree.onDemand[f.Path] && f.Path != e.Path
+		isOwnLog := r.isLasting && e.Kind == savetree.Log && !f.Mode.IsDir() // the directory may have a longer log
+		if !keepsTime && !isOwnLog {
 			_ = r.dir.Root.SetModified(path.Join(r.dir.Path, f.Path), f.Modified)
 		}
 	}
