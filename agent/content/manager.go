@@ -472,6 +472,16 @@ func (mgr *Manager) fetchHolding(ctx context.Context, holding *pb.Holding, d che
 	return nil
 }
 
+// FetchHolding fetches and reports a replica that the servers have assigned to the node, unless the node
+// has that replica. Run does so in the background for every holding.
+func (mgr *Manager) FetchHolding(ctx context.Context, holding *pb.Holding) error {
+	d, err := checkpoint.ParseDigest(holding.GetCheckpoint().GetManifestSha256())
+	if err != nil || mgr.reconcileHolding(holding, d) {
+		return err
+	}
+	return mgr.fetchHolding(ctx, holding, d, true)
+}
+
 // contentDisplayName returns a human-readable name for a checkpoint or artifact.
 func contentDisplayName(c *pb.Checkpoint) string {
 	if c.GetArtifact() != "" {

@@ -147,7 +147,7 @@ func (j *largeJob) place(staged ...int32) {
 	j.mustApply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{gang}}}})
 	st := j.machine.State()
 	for _, rank := range staged {
-		task := j.stageTask(st, st.Task(state.TaskID(j.job, gang.Epoch, rank)))
+		task := j.stageTask(j.buildAssignment(st, st.Task(state.TaskID(j.job, gang.Epoch, rank))))
 		task.startSaver(j.t)
 		j.tasks = append(j.tasks, task)
 	}

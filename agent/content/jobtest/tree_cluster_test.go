@@ -97,6 +97,7 @@ type treeCluster struct {
 	machine      *fsm.FSM
 	nodes        map[string]*treeNode
 	job          string
+	command      []string
 	workdir      string             // the directory that all ranks and attempts share; empty if each task has its own
 	onDemand     bool               // the nodes serve all files that they can from a mount
 	configure    func(*nodeOptions) // changes each new node; may be nil
@@ -111,6 +112,7 @@ type treeCluster struct {
 type treeNode struct {
 	manager     *content.Manager
 	restorer    *restore.Restorer
+	results     *save.Results
 	readTimeout time.Duration
 	isCutOff    bool // the node cannot read chunks from other nodes
 }
@@ -130,10 +132,11 @@ type treeTask struct {
 	restored   *restore.Mount
 	files      *clockedDir
 	env        []string
+	hasEnded   bool
 }
 
 func newTreeCluster(t testingT, dir string) *treeCluster {
-	c := &treeCluster{t: t, dir: dir, machine: fsm.New(), nodes: map[string]*treeNode{},
+	c := &treeCluster{t: t, dir: dir, command: []string{"train"}, machine: fsm.New(), nodes: map[string]*treeNode{},
 		clock: &fakeClock{now: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC), renamed: map[uint64]time.Time{}}}
 	c.mustApply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: fsm.StateVersion}}}})
 	return c
@@ -148,13 +151,21 @@ func (c *treeCluster) mustApply(command *pb.Command) *pb.Result {
 }
 
 func (c *treeCluster) submitJob(ranks int, spec *pb.CheckpointSpec, resume *pb.ResumeSpec) {
-	role := &pb.RoleSpec{Name: "worker", Count: int32(ranks), Command: []string{"train"}, Workdir: c.workdir, Resources: &pb.Resources{CpuMilli: 1}}
+	role := &pb.RoleSpec{Name: "worker", Count: int32(ranks), Command: c.command, Workdir: c.workdir, Resources: &pb.Resources{CpuMilli: 1}}
 	job := &pb.JobSpec{GenerateName: "train", Kind: pb.JobKind_JOB_KIND_BATCH, Roles: []*pb.RoleSpec{role}, Retries: 9, Checkpoint: spec, Resume: resume}
 	c.job = c.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: job, User: "ada"}}}).GetJobId()
 }
 
 func (c *treeCluster) addNode() (nodeID string) {
 	id := fmt.Sprint("n-", len(c.nodes))
+	node := c.startNode(id)
+	c.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, Addr: id + ":7300", BootId: "boot-" + id,
+		CpuMilli: 8000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, CheckpointTrees: true, RestoreSupport: node.restorer.RestoreSupport()}}}})
+	return id
+}
+
+// startNode opens the data directory of a node, as a new agent process does.
+func (c *treeCluster) startNode(id string) *treeNode {
 	dir := filepath.Join(c.dir, id)
 	failOnError(c.t, os.MkdirAll(filepath.Join(dir, "tasks"), 0o755))
 	node := &treeNode{readTimeout: time.Minute}
@@ -187,10 +198,9 @@ func (c *treeCluster) addNode() (nodeID string) {
 	failOnError(c.t, err)
 	node.manager.Store.Reserve = 0
 	node.restorer = restore.New(node.manager, o.restorer)
+	node.results = save.NewResults(node.manager)
 	c.nodes[id] = node
-	c.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, Addr: id + ":7300", BootId: "boot",
-		CpuMilli: 8000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, CheckpointTrees: true, RestoreSupport: node.restorer.RestoreSupport()}}}})
-	return id
+	return node
 }
 
 // recordReport records a node's report, prunes, and passes the leading rank's steps on, as the
@@ -269,12 +279,21 @@ func (c *treeCluster) dialPeer(reader *treeNode, source swarm.Source, ticket *pb
 
 // startAttempt places the job on new nodes, and stages and starts its tasks.
 func (c *treeCluster) startAttempt() {
+	var nodes []string
+	for range c.machine.State().Job(c.job).Spec.Roles[0].Count {
+		nodes = append(nodes, c.addNode())
+	}
+	c.startAttemptOn(nodes, c.buildAssignment)
+}
+
+// startAttemptOn is like startAttempt, with the node of each rank.
+func (c *treeCluster) startAttemptOn(nodes []string, assign func(*state.State, *pb.Task) *pb.Assignment) {
 	c.clock.now = c.clock.now.Add(time.Minute)
 	c.clock.started = c.clock.now
 	job := c.machine.State().Job(c.job)
 	gang := &pb.GangPlacement{JobId: c.job, Epoch: job.Epoch + 1}
-	for range job.Spec.Roles[0].Count {
-		gang.Tasks = append(gang.Tasks, &pb.TaskPlacement{NodeId: c.addNode()})
+	for _, id := range nodes {
+		gang.Tasks = append(gang.Tasks, &pb.TaskPlacement{NodeId: id})
 	}
 	if len(gang.Tasks) > 1 {
 		gang.Tasks[0].Ports = []int32{20000}
@@ -283,7 +302,7 @@ func (c *treeCluster) startAttempt() {
 	st := c.machine.State()
 	c.tasks = nil
 	for task := range st.JobTasks(c.job, gang.Epoch) {
-		c.tasks = append(c.tasks, c.stageTask(st, task))
+		c.tasks = append(c.tasks, c.stageTask(assign(st, task)))
 	}
 	for _, task := range c.tasks {
 		report := &pb.TaskReport{TaskId: task.assignment.Task.Id, Epoch: gang.Epoch, State: pb.TaskState_TASK_STATE_RUNNING}
@@ -308,8 +327,8 @@ func (c *treeCluster) buildAssignment(st *state.State, task *pb.Task) *pb.Assign
 	return a
 }
 
-func (c *treeCluster) stageTask(st *state.State, task *pb.Task) *treeTask {
-	a := c.buildAssignment(st, task)
+func (c *treeCluster) stageTask(a *pb.Assignment) *treeTask {
+	task := a.Task
 	node := c.nodes[task.NodeId]
 	manager := node.manager
 	failOnError(c.t, manager.Site().MakeTaskDir(task.Id))

@@ -214,11 +214,17 @@ type clockedDir struct {
 	dir     string
 	open    map[string]*os.File
 	notices []exec.CheckpointNotice
+	// The script writes no links, so a link stands for the directory in memory to which it leads.
+	followsLinks bool
 }
 
 // setModTime sets the time of a file that has changed.
 func (d *clockedDir) setModTime(name string) {
-	failOnError(d.t, setModificationTime(filepath.Join(d.dir, name), d.clock.now))
+	full := filepath.Join(d.dir, name)
+	if d.followsLinks {
+		full, _ = filepath.EvalSymlinks(full)
+	}
+	failOnError(d.t, setModificationTime(full, d.clock.now))
 	d.clock.forgetRenameTime(filepath.Join(d.dir, name))
 }
 
