@@ -7,6 +7,9 @@
 // The tests in small_disks_test.go and on_demand_test.go restore the shards of other ranks on
 // demand. Those tests need root and /dev/fuse.
 //
+// The test in history_test.go runs the histories of package jobhistory, and also needs root and
+// /dev/fuse. `make e2e-histories` runs random histories.
+//
 // `make e2e-checkpoints` installs the frameworks and runs all tests. `make test-all` runs only the
-// quick tests in on_demand_test.go, which use shell scripts.
+// histories of fixed seeds, and the quick tests in on_demand_test.go, which use shell scripts.
 package checkpoints
