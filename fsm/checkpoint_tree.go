@@ -271,13 +271,7 @@ func hasSameStep(a, b *pb.TreeMember) bool { return a.GetStep() == b.GetStep() }
 func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb.TreeMember {
 	parts := m.partsOf(rank)
 	shared := append(make([]*pb.TreeSave, 0, maxTreeSaves), leader.Tree.Saves...)
-	countsRestored := state.DescribesRestoredSave(leader.Tree)
-	shared = slices.DeleteFunc(shared, func(save *pb.TreeSave) bool {
-		return !slices.ContainsFunc(parts, func(c *pb.Checkpoint) bool {
-			own := saveOfSeries(c, save.Series)
-			return own != nil && (countsRestored || !own.Restored)
-		})
-	})
+	shared = slices.DeleteFunc(shared, func(save *pb.TreeSave) bool { return !writesSeries(parts, save.Series) })
 	everySave := m.writesEverySave(leader, previous, rank, parts, len(shared) > 0)
 	required := (len(shared) > 0 || everySave) && m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST
 	matches := func(c *pb.Checkpoint) bool {
@@ -366,6 +360,19 @@ func (m *treeMatcher) resumedPart(rank int32) *pb.Checkpoint {
 		return nil
 	}
 	return m.txn.MemberPart(m.resumed, member)
+}
+
+// writesSeries reports whether a rank has a save in a series. parts must be sorted newest first. A restored
+// save counts only while the rank's latest tree lists it.
+func writesSeries(parts []*pb.Checkpoint, series uint64) bool {
+	countsRestored := true
+	for _, c := range parts {
+		if save := saveOfSeries(c, series); save != nil && (countsRestored || !save.Restored) {
+			return true
+		}
+		countsRestored = countsRestored && isWritingPart(c)
+	}
+	return false
 }
 
 func listsRestoredSave(c *pb.Checkpoint) bool {

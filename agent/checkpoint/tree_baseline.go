@@ -99,7 +99,7 @@ func (t *TreeTracker) inheritTree(dir TreeDir, r Restored, nodes map[string]*tre
 	}
 	written := slices.DeleteFunc(slices.Clone(r.Own.Entries), func(e savetree.Entry) bool { return e.WrittenFiles == 0 || e.Kind == savetree.Log })
 	slices.SortFunc(written, compareWritten)
-	t.RestoredSeries = seriesOfLatestSave(written, r.Older)
+	t.RestoredSeries = listRestoredSeries(written)
 	for _, e := range written {
 		if stored := t.storedEntry(e.Path); stored != nil {
 			stored.WrittenFiles = e.WrittenFiles
@@ -117,6 +117,7 @@ func (t *TreeTracker) inheritEntry(dir TreeDir, e savetree.Entry, r Restored, no
 	e.Inherited = true
 	e.OtherJob = e.OtherJob || r.OtherJob
 	e.Shard, e.Announced = false, false
+	e.Renamed = false
 	e.WrittenFiles, e.WrittenBytes = 0, 0
 	for _, f := range files {
 		n := nodes[f.Path]

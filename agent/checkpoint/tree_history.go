@@ -133,7 +133,7 @@ func (t *TreeTracker) dueCompanions(e *savetree.Entry) (due []string) {
 		return nil
 	}
 	for series, events := range t.History {
-		if series == e.Series || isBestName(series) || len(events) < len(own) {
+		if series == e.Series || isBestName(series) || isFinalName(series) || len(events) < len(own) {
 			continue
 		}
 		events = events[len(events)-len(own):]

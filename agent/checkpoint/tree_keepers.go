@@ -168,7 +168,7 @@ func (p *treePlanner) dropSavesThatLeaderLacks(plan *TreePlan) {
 		return
 	}
 	x.Entries = slices.DeleteFunc(slices.Clone(x.Entries), func(e savetree.Entry) bool {
-		isNumbered := e.Kind == savetree.Save && e.Series != e.Path && e.Step != savetree.NoStep
+		isNumbered := e.Kind == savetree.Save && e.Series != e.Path && e.Step != savetree.NoStep && !e.Renamed
 		if !isNumbered || p.leaderHas(e.Step) || slices.Contains(x.Rotating, e.Series) && p.isInDir(&e) || !p.keepsShareOf(&e) {
 			return false
 		}

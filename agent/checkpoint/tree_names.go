@@ -95,6 +95,10 @@ func isLogName(name string) bool {
 
 func isBestName(name string) bool { return strings.Contains(strings.ToLower(name), "best") }
 
+func isFinalName(name string) bool {
+	return strings.Contains(strings.ToLower(path.Base(name)), "final")
+}
+
 // levelOf returns the fallback level of an entry of a tree.
 func levelOf(e *savetree.Entry, isDir bool) uint32 {
 	base := strings.ToLower(path.Base(e.Path))

@@ -234,7 +234,7 @@ func (p *treePlanner) deferLaterSaves() {
 			saves = append(saves, it)
 		}
 	}
-	if len(saves) < 2 || p.InMemory && p.obs.Task != TaskRunning && !p.PerRank {
+	if len(saves) < 2 || p.InMemory && p.obs.Task != TaskRunning && !p.InGang {
 		return
 	}
 	oldest := saves[len(saves)-1]

@@ -13,30 +13,45 @@ import (
 // levelOfFollower is the level of a part whose rank leads only while no other rank has saved.
 const levelOfFollower = LevelOther + 1
 
-// seriesOfLatestSave returns TreeTracker.RestoredSeries. written has the entries that the rank wrote, oldest
-// first, and older the paths of the restored saves before the latest.
-func seriesOfLatestSave(written []savetree.Entry, older []string) (series []string) {
+// listRestoredSeries returns TreeTracker.RestoredSeries. written has the entries that the rank wrote, oldest
+// first.
+func listRestoredSeries(written []savetree.Entry) (series []restoredSeries) {
 	entries := slices.DeleteFunc(slices.Clone(written), func(e savetree.Entry) bool {
 		e.Inherited = false
-		return !bindsRanks(&e) || slices.Contains(older, e.Path)
+		return !bindsRanks(&e)
 	})
 	slices.Reverse(entries)
 	slices.SortStableFunc(entries, func(a, b savetree.Entry) int { return cmp.Compare(a.Level, b.Level) })
 	for _, e := range entries {
+		s := restoredSeries{Hash: SeriesHash(e.Path), IsNumbered: e.Step != savetree.NoStep}
 		// A file that was written once, such as the arguments of the run, is no part of the saves.
-		isRegular := e.Step != savetree.NoStep || e.Rewritten || eventOf(&e).isWith(eventOf(&entries[0]))
-		if isRegular && len(series) < maxReportedSaves && !slices.Contains(series, e.Series) {
-			series = append(series, e.Series)
+		isRegular := s.IsNumbered || e.Rewritten || eventOf(&e).isWith(eventOf(&entries[0]))
+		if isRegular && len(series) < maxReportedSaves && !slices.Contains(series, s) {
+			series = append(series, s)
 		}
 	}
 	return series
 }
 
-// continuesRestoredSave reports whether a tree has a new save in the series from which the rank resumed.
-func (t *TreeTracker) continuesRestoredSave(x *savetree.Index) bool {
-	return len(t.RestoredSeries) > 0 && slices.ContainsFunc(x.Entries, func(e savetree.Entry) bool {
-		return !e.Inherited && e.Series == t.RestoredSeries[0]
-	})
+// restoredSeries is a series in which the rank saved before the restart.
+type restoredSeries struct {
+	Hash       uint64
+	IsNumbered bool
+}
+
+// listRestoredSaves returns the restored saves whose series have none of the given new saves. After the next
+// numbered save, the entries without a step no longer count, because a script may write those only once.
+func (t *TreeTracker) listRestoredSaves(saves []TreeSave) (restored []TreeSave) {
+	isContinued := func(s restoredSeries) bool {
+		return slices.ContainsFunc(saves, func(save TreeSave) bool { return save.Series == s.Hash })
+	}
+	hasNextStep := slices.ContainsFunc(t.RestoredSeries, func(s restoredSeries) bool { return s.IsNumbered && isContinued(s) })
+	for _, s := range t.RestoredSeries {
+		if !isContinued(s) && (s.IsNumbered || !hasNextStep) && len(saves)+len(restored) < maxReportedSaves {
+			restored = append(restored, TreeSave{Series: s.Hash, Step: savetree.NoStep, Restored: true})
+		}
+	}
+	return restored
 }
 
 // describeRestoredSave sets the level of a plan, and adds the restored saves that have no successor.
@@ -50,18 +65,7 @@ func (t *TreeTracker) describeRestoredSave(plan *TreePlan) {
 	if plan.RestoredEntry && !wasLeading {
 		plan.Level = levelOfFollower
 	}
-	if t.continuesRestoredSave(plan.Index) {
-		return
-	}
-	var restored []TreeSave
-	for _, series := range t.RestoredSeries {
-		hash := SeriesHash(series)
-		isListed := func(s TreeSave) bool { return s.Series == hash }
-		if !slices.ContainsFunc(plan.Saves, isListed) && !slices.ContainsFunc(restored, isListed) {
-			restored = append(restored, TreeSave{Series: hash, Step: savetree.NoStep, Restored: true})
-		}
-	}
-	restored = restored[:min(len(restored), maxReportedSaves-len(plan.Saves))]
+	restored := t.listRestoredSaves(plan.Saves)
 	if plan.RestoredEntry {
 		plan.Saves = append(restored, plan.Saves...)
 	} else {

@@ -130,6 +130,7 @@ func (t *TreeTracker) Scan(dir TreeDir, obs *Observation) (*TreeScan, error) {
 		it := t.describe(dir, n, obs)
 		if origin := t.restoredOrigin(s, it); origin != nil { // a new name does not make an old save the newest
 			it.Inherited = true
+			it.Renamed = true
 			it.OtherJob = origin.OtherJob
 		}
 		if textBytes += len(it.text); textBytes > maxScanTextBytes {
@@ -275,7 +276,7 @@ func (t *TreeTracker) isUnchanged(n *treeNode, obs *Observation) bool {
 	return !slices.ContainsFunc(nodes, func(n *treeNode) bool {
 		if stored == nil {
 			id, foreign := t.Foreign[n.path]
-			return !foreign || !n.isDir() && id != n.id
+			return !foreign || !n.isDir() && !id.hasSameData(n.id)
 		}
 		f, tracked := t.Files[n.path]
 		return !tracked || !n.isDir() && (!f.matches(n.id) || f.ID.Mode != n.id.Mode)
@@ -319,6 +320,8 @@ func (t *TreeTracker) classify(dir TreeDir, it *treeItem) {
 	switch {
 	case t.Announced[n.path]:
 		it.Kind = savetree.Save
+	case it.stored != nil && it.stored.Kind == savetree.Save && n.id.Mode.IsRegular() && t.Files[n.path].matches(n.id):
+		it.Kind = savetree.Save // only the permissions have changed, and the data may be on another node
 	case n.isDir() && len(n.children) == 0 && !isStepName(name) && n.problem == "":
 		it.Kind = savetree.Side
 	case n.isDir(), n.problem != "" && IsCheckpointName(name):
@@ -389,7 +392,7 @@ func (t *TreeTracker) compareFiles(it *treeItem) {
 		switch unchanged := wasTracked && tracked.matches(n.id); {
 		case unchanged && wasStored:
 			f = it.withCurrentMode(old, n)
-		case unchanged, n.isDir(), isLog, wasForeign && foreign == n.id:
+		case unchanged, n.isDir(), isLog, wasForeign && foreign.hasSameData(n.id):
 		case n.name() != doneMarker || !it.isDir():
 			it.changed = Shape{Files: it.changed.Files + 1, Bytes: it.changed.Bytes + n.id.Size}
 			it.rewrites = it.rewrites || wasStored || wasForeign
@@ -459,6 +462,7 @@ func (it *treeItem) setTimesAndShape(state *pendingState) {
 	if it.changed.Files == 0 || it.Step != savetree.NoStep { // an addition does not make an old save the newest
 		it.Written = it.stored.Written
 		it.Inherited = it.stored.Inherited
+		it.Renamed = it.stored.Renamed
 		it.OtherJob = it.stored.OtherJob
 	}
 }

@@ -20,8 +20,11 @@ func (p *treePlanner) holdSavesThatLackRanks() {
 	if !p.PerRank || p.obs.CoveredRanks == 0 || p.obs.Task == TaskSucceeded {
 		return
 	}
+	primary := p.storedEntry(p.Index.Primary)
 	for _, it := range p.items {
-		isState := it.isNewSave() && !it.extends() && bindsRanks(&it.Entry)
+		// One rank may write a final model, which does not replace a numbered save.
+		isOutranked := primary != nil && !primary.OtherJob && primary.Level < it.Level
+		isState := it.isNewSave() && !it.extends() && bindsRanks(&it.Entry) && !isOutranked
 		if !p.ready[it] || !isState || it.probe.Complete && it.isDir() || p.isFollowed(it) {
 			continue
 		}

@@ -61,9 +61,8 @@ type trackerState struct {
 	WroteLatestSave  bool     // the rank wrote a shard of the restored save, in an attempt with the same ranks
 	RestoredRotating []string // the series from which any rank of the restored tree deletes
 	OlderSaves       []string // the restored saves, except the latest, that the directory still has
-	// The series in which the rank wrote the latest restored save, with the preferred series first. The
-	// list becomes empty when the rank saves in that series again.
-	RestoredSeries []string
+	// The series in which the rank saved before the restart, with that of its primary entry first.
+	RestoredSeries []restoredSeries
 }
 
 // trackedFile is a file as it was when the tracker stored or restored it.
@@ -95,11 +94,10 @@ type FileOrigin struct {
 
 // matches reports whether a file with the given ID is unchanged, apart from its permissions.
 func (f trackedFile) matches(id FileID) bool {
-	id.Mode = id.Mode.Type() | f.ID.Mode.Perm()
 	if f.IsLinked && id.Modified < f.ID.Modified {
 		id.Modified = f.ID.Modified
 	}
-	return f.ID == id
+	return f.ID.hasSameData(id)
 }
 
 // DroppedEntry is an entry that the directory has and the tree omits.
@@ -240,9 +238,6 @@ func (t *TreeTracker) Commit(p *TreePlan, content Digest) {
 	}
 	for _, save := range p.Saves {
 		t.Reported[save.Series] = t.Reported[save.Series] || !save.Restored
-	}
-	if t.continuesRestoredSave(p.Index) {
-		t.RestoredSeries = nil
 	}
 	t.Explicit = p.Explicit
 	t.Files = files

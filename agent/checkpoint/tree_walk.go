@@ -30,6 +30,12 @@ type FileID struct {
 	UID      uint32
 }
 
+// hasSameData reports whether two IDs differ at most in their permissions.
+func (id FileID) hasSameData(other FileID) bool {
+	other.Mode = other.Mode.Type() | id.Mode.Perm()
+	return id == other
+}
+
 // treeNode is a file, directory or link in a checkpoint directory.
 type treeNode struct {
 	path     string // relative to the checkpoint directory

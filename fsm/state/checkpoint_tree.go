@@ -177,8 +177,8 @@ func (s *SavedStep) entryPart(rank int32) *pb.Checkpoint {
 	return own
 }
 
-// DescribesRestoredSave reports whether a rank has not yet continued the save from which it resumed.
-// tree may be nil.
+// DescribesRestoredSave reports whether a part has a restored entry or lists a restored save. tree may be
+// nil.
 func DescribesRestoredSave(tree *pb.CheckpointTree) bool {
 	return tree.GetRestoredEntry() || slices.ContainsFunc(tree.GetSaves(), (*pb.TreeSave).GetRestored)
 }

@@ -79,14 +79,18 @@ func usableGangParts(job *pb.Job, attempt *pb.Attempt, steps []state.SavedStep) 
 	return parts
 }
 
-// mayLackShards reports whether the end of an attempt can still make its first step unusable, because
-// the job has not shown which ranks save.
+// mayLackShards reports whether a live attempt can still make a step unusable, because the job has not
+// shown which ranks save. That applies to a first step, and to the steps of a rank from which a lower rank
+// can take the lead.
 func mayLackShards(job *pb.Job, attempt *pb.Attempt, step *state.SavedStep) bool {
 	if job.GetSpec().GetCheckpoint().GetRanks() != pb.CheckpointRanks_CHECKPOINT_RANKS_UNSPECIFIED {
 		return false
 	}
 	if step.Epoch != attempt.GetEpoch() || attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDED {
 		return false
+	}
+	if step.Leader.GetRank() > 0 {
+		return true
 	}
 	return step.Leader.GetTree().GetFirst() || slices.ContainsFunc(step.Ranks, (*pb.Checkpoint).GetFirstOfJob)
 }

@@ -49,6 +49,8 @@ type openContentState struct {
 	dirtyFiles map[int]bool  // files with chunks that may not be synced yet
 	dirtyBytes int64         // total size of the unsynced chunks
 	resumed    bool          // some chunks were written before the content was opened and may be unverified
+	// The bitmap on disk may lack chunks that need no sync.
+	bitmapIsStale bool
 
 	verifyMu     sync.Mutex // held while a whole file is verified
 	reuseMu      sync.Mutex

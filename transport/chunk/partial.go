@@ -50,6 +50,10 @@ func (s *Store) openForWrite(ctx context.Context, m *Manifest, wanted FileSet, s
 		c.joinUpdate()
 	}
 	if err = c.reuseLocalChunks(ctx, wanted, shared); err == nil {
+		c.mu.Lock()
+		// If links have provided all wanted files, no later write saves the bitmap.
+		c.bitmapIsStale = c.bitmapIsStale || wanted != nil && len(c.arrived) > 0
+		c.mu.Unlock()
 		err = c.syncProgress(true)
 	}
 	if err != nil {
@@ -237,12 +241,13 @@ func (c *Content) syncProgress(wait bool) error {
 		return c.recordUnsyncedFiles()
 	}
 	c.mu.Lock()
-	if c.complete || c.missing > 0 && len(c.dirtyFiles) == 0 {
+	if c.complete || c.missing > 0 && len(c.dirtyFiles) == 0 && !c.bitmapIsStale {
 		c.mu.Unlock()
 		return nil
 	}
 	have, all, dirty, pending := slices.Clone(c.present), c.missing == 0, c.dirtyFiles, c.dirtyBytes
 	c.dirtyFiles, c.dirtyBytes = map[int]bool{}, 0
+	c.bitmapIsStale = false
 	c.mu.Unlock()
 	if err := syncFiles(c.root, dirty); err != nil {
 		c.syncFailed.Store(true)

@@ -87,6 +87,7 @@ type Entry struct {
 	OtherJob  bool `json:"other_job,omitempty"` // another job wrote the entry
 	Announced bool `json:"announced,omitempty"`
 	Rewritten bool `json:"rewritten,omitempty"` // more than one save wrote to this path
+	Renamed   bool `json:"renamed,omitempty"`   // the attempt gave a restored save this name, so no other rank has the entry
 
 	Began   int64 `json:"began"`
 	Written int64 `json:"written"`

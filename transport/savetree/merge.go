@@ -55,10 +55,11 @@ func Merge(parts []*Index, main int, rank int32) *Index {
 // collectVersions returns the versions of each path that no rank has removed, sorted by rank.
 func collectVersions(parts []*Index) map[string][]version {
 	finished := listFinished(parts)
+	leader := parts[leadingPart(parts)]
 	removedBefore := map[string]int64{}
 	for _, p := range parts {
 		for _, r := range p.Removed {
-			if !r.Inherited && (!r.Dropped || p.Leads) {
+			if !r.Inherited && (!r.Dropped || p.Leads || p == leader) {
 				removedBefore[r.Path] = max(removedBefore[r.Path], r.Before)
 			}
 		}
@@ -113,31 +114,36 @@ type saveID struct {
 // isDropped reports whether the entry e of a part belongs to a save of which another rank has dropped its
 // share. A save is kept whole or not at all.
 func (s finishedSaves) isDropped(e *Entry, part *Index) bool {
-	if e.Kind != Save || e.Series == e.Path {
+	if e.Kind != Save || e.Series == e.Path || e.Renamed {
 		return false
 	}
 	return s.lacking[saveID{e.Step, e.Inherited}] || s.dropped[e.Step] && e.Rank != s.leader && !slices.Contains(part.Rotating, e.Series)
 }
 
+// leadingPart returns the position of the part whose retention rule applies. The lowest rank takes the lead
+// with its first save, so that part may have been stored while another rank was leading.
+func leadingPart(parts []*Index) int {
+	return max(slices.IndexFunc(parts, func(p *Index) bool { return p.Leads }), 0)
+}
+
 func listFinished(parts []*Index) finishedSaves {
 	s := finishedSaves{byPath: map[string]*Entry{}, byStep: map[int64][]*Entry{}, series: map[string]bool{}, dropped: map[int64]bool{}, lacking: map[saveID]bool{}}
-	if at := slices.IndexFunc(parts, func(p *Index) bool { return p.Leads }); at >= 0 {
-		s.leader = parts[at].Rank
-		for _, r := range parts[at].Removed {
-			s.dropped[r.Step] = s.dropped[r.Step] || r.Dropped && !r.Inherited
-		}
-		for _, p := range parts {
-			for _, r := range p.Removed {
-				if p != parts[at] && r.Dropped && r.IsShare && !r.Inherited {
-					s.lacking[saveID{r.Step, r.IsRestored}] = true
-				}
+	at := leadingPart(parts)
+	s.leader = parts[at].Rank
+	for _, r := range parts[at].Removed {
+		s.dropped[r.Step] = s.dropped[r.Step] || r.Dropped && !r.Inherited
+	}
+	for _, p := range parts {
+		for _, r := range p.Removed {
+			if p != parts[at] && r.Dropped && r.IsShare && !r.Inherited {
+				s.lacking[saveID{r.Step, r.IsRestored}] = true
 			}
 		}
-		for _, e := range parts[at].Entries {
-			s.dropped[e.Step] = s.dropped[e.Step] && (e.Kind != Save || e.Rank != s.leader)
-			if e.Path == parts[at].Primary {
-				delete(s.lacking, saveID{e.Step, e.Inherited})
-			}
+	}
+	for _, e := range parts[at].Entries {
+		s.dropped[e.Step] = s.dropped[e.Step] && (e.Kind != Save || e.Rank != s.leader)
+		if e.Path == parts[at].Primary {
+			delete(s.lacking, saveID{e.Step, e.Inherited})
 		}
 	}
 	for _, p := range parts {

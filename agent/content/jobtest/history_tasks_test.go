@@ -6,6 +6,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -166,7 +167,11 @@ func (c *historyCluster) endTask(rank int, exit exec.Exit) {
 
 // stopRanks ends the running ranks in a random order, after their operations at the signal.
 func (c *historyCluster) stopRanks(exit exec.Exit, atSignal map[int][]jobhistory.Op) {
-	for _, rank := range c.rand.Perm(len(c.tasks)) {
+	order := c.rand.Perm(len(c.tasks))
+	if c.workdir != "" { // the agent of rank 0 waits for the other ranks of its directory
+		order = append(slices.DeleteFunc(order, func(rank int) bool { return rank == 0 }), 0)
+	}
+	for _, rank := range order {
 		if c.tasks[rank].hasEnded {
 			continue
 		}

@@ -52,6 +52,9 @@ func checkHistories(t *testing.T, histories []jobhistory.Named) {
 			if err == nil {
 				return
 			}
+			if os.Getenv("LLMOS_HISTORY") != "" {
+				t.Fatal(err)
+			}
 			short := jobhistory.Shrink(h.History, func(h jobhistory.History) bool {
 				shortErr := runHistory(t, base, h)
 				if shortErr != nil {

@@ -269,6 +269,7 @@ func (sv *Saver) run() {
 			return
 		case <-sv.ending:
 			sv.drainAnnouncements()
+			sv.waitForCoveredRanks()
 			sv.scanAndStore(true)
 			sv.LeaveSharedDir(sv.manager.Now())
 			return

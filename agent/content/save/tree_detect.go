@@ -2,6 +2,7 @@ package save
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io/fs"
 	"path"
@@ -11,6 +12,8 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/content/taskdir"
+	"llmos/agent/exec"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport/savetree"
 )
 
@@ -103,4 +106,29 @@ func (sv *Saver) treeDir() checkpoint.TreeDir {
 		return name, inside && err == nil
 	}
 	return dir
+}
+
+const (
+	coveredRanksPollInterval = 200 * time.Millisecond
+	coveredRanksMargin       = 5 * time.Second // for the stop request to reach the other nodes
+)
+
+// waitForCoveredRanks waits until the ranks whose saves a stopped task records have ended too. Those ranks
+// can still be saving at their own stop signal.
+func (sv *Saver) waitForCoveredRanks() {
+	if sv.shared == nil || sv.tree == nil {
+		return
+	}
+	if state, _ := sv.taskState(true); state != checkpoint.TaskStopped && state != checkpoint.TaskTerminated {
+		return
+	}
+	grace := cmp.Or(time.Duration(sv.tree.assignment.GetRole().GetGraceMs())*time.Millisecond, exec.DefaultGrace)
+	ctx, cancel := context.WithTimeout(sv.ctx, grace+coveredRanksMargin)
+	defer cancel()
+	for {
+		users := sv.shared.Users(sv.manager.Now())
+		if !users.Running || len(sv.coveredRanks(users)) == 0 || ctxtime.Sleep(ctx, coveredRanksPollInterval) != nil {
+			return
+		}
+	}
 }

@@ -104,6 +104,9 @@ func (r *runner) save(s Step) {
 	if r.attempt.exited[0] || lacksRanks && (r.Workdir == Shared || !r.jobHasSaved) {
 		return
 	}
+	if lacksRanks && r.Each {
+		r.train(s)
+	}
 	isLate := s.Option == "late" && slices.Contains(ranks, s.Rank)
 	if isLate {
 		ranks = append(slices.DeleteFunc(ranks, func(rank int) bool { return rank == s.Rank }), s.Rank)
@@ -121,12 +124,19 @@ func (r *runner) save(s Step) {
 	}
 	if lacksRanks && r.Each {
 		r.oracle.forbid(changed)
+		r.attempt.isPartial = true
 		return
 	}
 	r.noteFinishedSave()
 }
 
+// noteFinishedSave records that all ranks have saved. In a shared directory without "ranks: each", llmos may
+// take a job's first save for a partial one; see differenceUnfinished.
 func (r *runner) noteFinishedSave() {
+	r.jobSaves++
+	if r.Workdir == Shared && !r.Each && r.Ranks > 1 && r.jobSaves == 1 {
+		return
+	}
 	r.oracle.requireAll()
 	r.attempt.hasSaved = true
 	r.jobHasSaved = true
@@ -142,7 +152,7 @@ func (r *runner) aloneOps(s Step, kind string) []Op {
 	case "best":
 		return writeAndRename(fmt.Sprintf("%s/best-%s.dat", CheckpointDir, r.nextWord()))
 	case "eval":
-		return writeAndRename(fmt.Sprintf("%s/eval-%d.dat", CheckpointDir, r.nextNumber()))
+		return writeAndRename(fmt.Sprintf("%s/eval-%c-%d.dat", CheckpointDir, 'a'+s.Rank, r.nextNumber()))
 	}
 	word := r.nextWord()
 	tmp := fmt.Sprintf("%s/.final-%s", CheckpointDir, word)
@@ -158,10 +168,12 @@ func (r *runner) saveAlone(s Step) {
 // ranks must still be running to add their restored files; see differenceLateSave. The first save of a job
 // shows no ranks yet, so it may be partial; see differenceUnfinished.
 func (r *runner) noteSaveAlone(changed []string) {
+	r.attempt.hasSavedAlone = true
 	switch {
+	case r.attempt.isPartial:
 	case r.attempt.hasSaved:
 		r.oracle.require(changed)
-	case r.jobHasSaved || !r.Each:
+	case r.jobHasSaved:
 		r.makeDue(changed)
 	}
 }
@@ -179,7 +191,7 @@ func (r *runner) write(s Step) {
 	word := r.nextWord()
 	name := fmt.Sprintf("result-%s.txt", word)
 	if s.Option == "side" {
-		name = fmt.Sprintf("%s/state-%c.json", CheckpointDir, 'a'+s.Rank)
+		name = fmt.Sprintf("%s/state-%s.json", CheckpointDir, word)
 	}
 	r.do(s.Rank, writeOp(name, word))
 }
@@ -226,6 +238,9 @@ func (r *runner) remove(s Step) {
 	}
 	names := filesOfStep(r.oracle.files, steps[0])
 	if r.Layout == Dirs {
+		if r.attempt.restored[names[0]].Label == "" { // the agent must have seen the save; see differenceOtherRanks
+			r.train(s)
+		}
 		r.noteEdit(r.do(s.Rank, Op{Kind: Remove, Path: path.Dir(names[0])}))
 		return
 	}
@@ -323,9 +338,13 @@ func (r *runner) crashServers(s Step) {
 // needs an earlier save to know the ranks.
 func (r *runner) saveHalf(s Step) {
 	isKnown := r.Each || r.jobHasSaved
-	if s.Option == "half" && r.Ranks > 1 && isKnown && len(r.attempt.exited) == 0 {
-		r.oracle.forbid(r.saveShard(r.nextNumber(), s.Rank))
+	if s.Option != "half" || r.Ranks == 1 || !isKnown || len(r.attempt.exited) > 0 {
+		return
 	}
+	if r.attempt.hasSavedAlone { // llmos stores saves without a pause between them as one
+		r.train(s)
+	}
+	r.oracle.forbid(r.saveShard(r.nextNumber(), s.Rank))
 }
 
 // prepareSignal returns what the ranks do at SIGTERM, and performs those operations on the oracle.
@@ -393,6 +412,7 @@ func (r *runner) continueJob(s Step) {
 	r.checkDownloads()
 	r.cluster.Continue()
 	r.jobHasSaved = false
+	r.jobSaves = 0
 	r.beginAttempt(-1)
 }
 

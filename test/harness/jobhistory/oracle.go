@@ -20,11 +20,13 @@ const (
 	differenceOtherRanks   = "The new files of other ranks"
 	differenceLateSave     = "A save by one rank after another rank has stopped"
 	differenceLostHost     = "Files in memory on a lost host"
+	differenceForeign      = "Files that the directory had before the attempt"
 )
 
 // Differences lists the rows of the reference's table for which the comparison makes an exception.
 var Differences = []string{
 	differenceLaterChanges, differenceUnfinished, differenceRetention, differenceOtherRanks, differenceLateSave, differenceLostHost,
+	differenceForeign,
 }
 
 // oracle performs a job's operations on one shared directory, and says what a cluster may return.
@@ -41,6 +43,7 @@ type oracle struct {
 	renames map[string]string // the old name of each path that was renamed since the last finished save
 	// The paths of a partial first save, which stays in a shared directory.
 	leftovers map[string]bool
+	foreign   map[string]bool  // the paths that an attempt found outside its step; see differenceForeign
 	steps     map[string][]int // all steps of each series
 	writers   map[string]int   // the rank that wrote each path in this attempt
 
@@ -58,6 +61,7 @@ func newOracle(job Job, dir string) *oracle {
 	o.forgetChanges()
 	o.writers = map[string]int{}
 	o.partial = map[string]bool{}
+	o.foreign = map[string]bool{}
 	return o
 }
 
@@ -163,7 +167,8 @@ func (o *oracle) forgetChanges() {
 func (o *oracle) checkTree(got Files) error {
 	for _, name := range unionOfPaths(got, o.allowed) {
 		staysInPlace := o.job.Workdir == Shared && (isTemporary(name) || o.partial[name] && (len(o.allowed) == 0 || o.leftovers[name]))
-		if !isInCheckpointDir(name) || staysInPlace || o.isPastRetention(name, got) {
+		isForeign := o.foreign[name] && got[name].Label == ""
+		if !isInCheckpointDir(name) || staysInPlace || isForeign || o.isPastRetention(name, got) {
 			continue
 		}
 		if want := o.versions(name); !slices.Contains(want, got[name]) {
@@ -239,7 +244,7 @@ func checkOrderOfSaves(view View) error {
 	}
 	series, step := saveOf(path.Join(CheckpointDir, view.Resume))
 	isLatest := series != "" && step >= latest || strings.HasPrefix(view.Resume, "final")
-	if view.Resume != "" && !isLatest {
+	if view.Resume != "" && latest > 0 && !isLatest {
 		return fmt.Errorf("LLMOS_RESUME names %s, want the save of step %d", view.Resume, latest)
 	}
 	return nil
@@ -293,9 +298,17 @@ func (o *oracle) startAttempt(found Files) error {
 	}
 	o.files = maps.Clone(found)
 	o.writers = map[string]int{}
+	earlier := o.allowed
 	o.forgetChanges()
 	maps.DeleteFunc(o.partial, func(name string, _ bool) bool { return found[name].Label == "" })
 	o.leftovers = maps.Clone(o.partial)
 	o.requireAll()
+	if o.job.Workdir != Shared && !o.job.Shell {
+		return nil
+	}
+	for name, versions := range earlier { // the directory keeps later changes that the restored step lacks
+		o.allowed[name] = append(versions, found[name])
+		o.foreign[name] = o.foreign[name] || found[name].Label != "" && slices.Contains(versions, File{})
+	}
 	return nil
 }

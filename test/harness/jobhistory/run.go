@@ -16,14 +16,17 @@ type runner struct {
 	hasEnded   bool // the job has stopped or succeeded
 
 	jobHasSaved bool // all ranks of the current job have finished a save
+	jobSaves    int
 	attempt     attemptState
 }
 
 type attemptState struct {
-	restored Files // the restored files that still have their names
-	exited   map[int]bool
-	editor   int  // the only rank that changes older saves, or -1; see differenceOtherRanks
-	hasSaved bool // all ranks have finished a save
+	restored      Files // the restored files that still have their names
+	exited        map[int]bool
+	editor        int  // the only rank that changes older saves, or -1; see differenceOtherRanks
+	hasSaved      bool // all ranks have finished a save
+	hasSavedAlone bool
+	isPartial     bool // a save lacks ranks, and so do all later ones
 }
 
 // failure is the panic that ends a run.
