@@ -275,6 +275,9 @@ func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 	everySave := m.writesEverySave(leader, previous, rank, parts, len(shared) > 0)
 	required := (len(shared) > 0 || everySave) && m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST
 	matches := func(c *pb.Checkpoint) bool {
+		if slices.ContainsFunc(c.Tree.Saves, func(save *pb.TreeSave) bool { return save.Restored && save.SavedMs > leader.SavedMs }) {
+			return false // the part has dropped restored saves that this recovery point keeps
+		}
 		if slices.ContainsFunc(shared, func(save *pb.TreeSave) bool { return !isSameSave(save, saveOfSeries(c, save.Series)) }) {
 			return false
 		}

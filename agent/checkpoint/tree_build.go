@@ -58,8 +58,9 @@ func (p *treePlanner) buildTree() *TreePlan {
 	trimRemovals(&x)
 	p.describeSaves(plan)
 	p.describeRestoredSave(plan)
+	p.dateRestoredSaves(plan, p.obs)
 	if p.onlyEditsRestoredTree(plan) {
-		plan.Primary.Shard = true // the part must not lead
+		p.markAsRestoredPart(plan, p.obs)
 	}
 	return plan
 }
@@ -220,6 +221,10 @@ func (p *treePlanner) describeSaves(plan *TreePlan) {
 		}
 	}
 	plan.First = !p.KnowsWriters && len(p.earlierEvents(&plan.Primary)) == 0
+	// The servers accept a new series from ranks with their own directories once each rank has saved.
+	if p.obs.CoveredRanks > 0 && p.hasEarlierSave(&plan.Primary) {
+		plan.First = false
+	}
 	for _, it := range plan.accepted {
 		if it.Path == plan.Primary.Path {
 			plan.Explicit = it.isExplicit()
@@ -227,6 +232,13 @@ func (p *treePlanner) describeSaves(plan *TreePlan) {
 		}
 	}
 	plan.Explicit = p.Explicit
+}
+
+// hasEarlierSave reports whether the task has stored a save with another step than that of e.
+func (t *TreeTracker) hasEarlierSave(e *savetree.Entry) bool {
+	return slices.ContainsFunc(t.Index.Entries, func(other savetree.Entry) bool {
+		return bindsRanks(&other) && other.Step != savetree.NoStep && !eventOf(&other).isWith(eventOf(e))
+	})
 }
 
 func (p *treePlanner) describeSave(e *savetree.Entry) TreeSave {

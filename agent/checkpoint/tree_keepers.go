@@ -97,6 +97,8 @@ func (t *TreeTracker) PlanRestoredPart(c TreeCopier, obs *Observation) *TreePlan
 	if !t.owesPart(obs) && len(plan.dropped) == 0 {
 		return nil
 	}
+	t.markAsRestoredPart(plan, obs)
+	t.dateRestoredSaves(plan, obs)
 	return plan
 }
 

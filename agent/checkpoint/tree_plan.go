@@ -37,8 +37,9 @@ type TreePlan struct {
 	// The servers are told that the primary entry is restored; see CheckpointTree.restored_entry.
 	RestoredEntry bool
 
-	accepted []*treeItem
-	dropped  map[string]DroppedEntry
+	accepted   []*treeItem
+	dropped    map[string]DroppedEntry
+	droppedFor time.Time // see TreeTracker.DroppedFor
 }
 
 // Decision is the result of planning.

@@ -61,8 +61,7 @@ func (t *TreeTracker) describeRestoredSave(plan *TreePlan) {
 		return
 	}
 	plan.RestoredEntry = plan.Primary.Inherited
-	wasLeading := t.Rank == 0 && (!t.KnowsWriters || len(t.RestoredSeries) > 0)
-	if plan.RestoredEntry && !wasLeading {
+	if plan.RestoredEntry && !t.wasLeading() {
 		plan.Level = levelOfFollower
 	}
 	restored := t.listRestoredSaves(plan.Saves)
@@ -100,44 +99,40 @@ func (p *treePlanner) onlyEditsRestoredTree(plan *TreePlan) bool {
 	})
 }
 
-// fileStamp identifies the data of a file across a rename, or a copy that keeps the time.
-type fileStamp struct{ size, modified int64 }
-
-// restoredOrigin returns the restored entry of which a new entry is a renamed or copied version, or nil.
-func (t *TreeTracker) restoredOrigin(s *TreeScan, it *treeItem) (origin *savetree.Entry) {
-	if it.stored != nil || it.Kind != savetree.Save || it.announcement != nil || t.RestoredFiles == 0 {
-		return nil
+// dateRestoredSaves keeps a part that has dropped restored saves out of the earlier recovery points, which
+// still need those saves.
+func (t *TreeTracker) dateRestoredSaves(plan *TreePlan, obs *Observation) {
+	plan.droppedFor = t.DroppedFor
+	if leader := obs.Leader; leader != nil && !leader.RestoredEntry && len(plan.dropped) > 0 {
+		plan.droppedFor = leader.Saved
 	}
-	if s.restored == nil {
-		s.restored = t.indexRestoredFiles()
+	if plan.droppedFor.IsZero() {
+		return
 	}
-	for _, f := range it.Files {
-		if !f.Mode.IsRegular() {
-			continue
-		}
-		if origin = s.restored[fileStamp{f.Size, f.Modified}]; origin == nil {
-			return nil
+	plan.RestoredEntry = plan.RestoredEntry && len(t.RestoredSeries) > 0
+	for i := range plan.Saves {
+		if plan.Saves[i].Restored {
+			plan.Saves[i].Saved = plan.droppedFor
 		}
 	}
-	return origin
 }
 
-func (t *TreeTracker) indexRestoredFiles() map[fileStamp]*savetree.Entry {
-	files := map[fileStamp]*savetree.Entry{}
-	add := func(e *savetree.Entry) {
-		for _, f := range e.Files {
-			if e.Inherited && e.Kind == savetree.Save && f.Mode.IsRegular() {
-				files[fileStamp{f.Size, f.Modified}] = e
-			}
-		}
+// takesLeadBack reports whether the rank's part must lead although it has no new save. Another rank leads
+// with the restored save, and that rank's steps would disappear at this rank's next save.
+func (t *TreeTracker) takesLeadBack(obs *Observation) bool {
+	return t.ReportsRestored && t.wasLeading() && obs.Leader != nil && obs.Leader.RestoredEntry
+}
+
+// wasLeading reports whether the rank is expected to lead once all ranks have saved.
+func (t *TreeTracker) wasLeading() bool {
+	return t.Rank == 0 && (!t.KnowsWriters || len(t.RestoredSeries) > 0)
+}
+
+// markAsRestoredPart sets the role of a plan without a new save. Such a part normally must not lead.
+func (t *TreeTracker) markAsRestoredPart(plan *TreePlan, obs *Observation) {
+	plan.Primary.Shard = !t.takesLeadBack(obs)
+	if !plan.Primary.Shard {
+		plan.Index.Leads = true
+		plan.Saved = obs.Now // the servers match the ranks without a shard by time
 	}
-	for i := range t.Index.Entries {
-		add(&t.Index.Entries[i])
-	}
-	for _, dropped := range t.Dropped {
-		if dropped.Restored != nil {
-			add(dropped.Restored)
-		}
-	}
-	return files
 }

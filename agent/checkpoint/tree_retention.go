@@ -68,7 +68,7 @@ func (p *treePlanner) drop(plan *TreePlan, e savetree.Entry) {
 }
 
 func (p *treePlanner) describeDropped(e savetree.Entry) DroppedEntry {
-	dropped := DroppedEntry{ID: currentID(p.dir, e.Path), Series: e.Series, Step: e.Step}
+	dropped := DroppedEntry{ID: currentID(p.dir, e.Path), Series: e.Series, Step: e.Step, Age: ageOf(&e)}
 	if stored := p.storedEntry(e.Path); stored != nil && stored.Inherited && p.HasKeepers {
 		dropped.Restored = new(*stored)
 		dropped.Files = map[string]trackedFile{}
@@ -85,6 +85,7 @@ func (t *TreeTracker) undrop(name string) {
 	dropped := t.Dropped[name]
 	delete(t.Dropped, name)
 	if dropped.Restored == nil {
+		t.Returned[name] = dropped.Age
 		return
 	}
 	maps.Copy(t.Files, dropped.Files)

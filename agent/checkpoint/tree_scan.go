@@ -56,6 +56,8 @@ type LeaderTree struct {
 	KeptSteps []int64
 	Saved     time.Time
 	Explicit  bool // the leading rank marks its saves as finished
+	// The leading rank has not saved a successor of the restored save.
+	RestoredEntry bool
 }
 
 // TreeScan holds the differences between a directory and the stored tree.
@@ -69,7 +71,7 @@ type TreeScan struct {
 	// The subdirectories into which the task may rename a save.
 	Containers []string
 
-	restored map[fileStamp]*savetree.Entry // see restoredOrigin; nil until it is needed
+	restored map[fileStamp]saveAge // see keepAgeOfOldSave; nil until it is needed
 }
 
 // treeItem is an entry that differs from its stored version.
@@ -128,11 +130,7 @@ func (t *TreeTracker) Scan(dir TreeDir, obs *Observation) (*TreeScan, error) {
 			continue
 		}
 		it := t.describe(dir, n, obs)
-		if origin := t.restoredOrigin(s, it); origin != nil { // a new name does not make an old save the newest
-			it.Inherited = true
-			it.Renamed = true
-			it.OtherJob = origin.OtherJob
-		}
+		t.keepAgeOfOldSave(s, it)
 		if textBytes += len(it.text); textBytes > maxScanTextBytes {
 			it.text = nil
 		}
@@ -489,6 +487,7 @@ func (t *TreeTracker) forgetMissing(s *TreeScan) {
 	isGone := func(name string) bool { return !s.present[name] && t.storedEntry(name) == nil }
 	maps.DeleteFunc(t.pending, func(name string, _ *pendingState) bool { return isGone(name) })
 	maps.DeleteFunc(t.Announced, func(name string, _ bool) bool { return isGone(name) || t.Dropped[name].Series != "" })
+	maps.DeleteFunc(t.Returned, func(name string, _ saveAge) bool { return !s.present[name] || t.storedEntry(name) != nil })
 	maps.DeleteFunc(t.Logs, func(name string, _ bool) bool { return isGone(name) })
 }
 

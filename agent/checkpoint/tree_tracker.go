@@ -42,6 +42,7 @@ type trackerState struct {
 
 	Foreign   map[string]FileID       // the files that the directory had before the task started
 	Dropped   map[string]DroppedEntry // the entries that the retention rule omits
+	Returned  map[string]saveAge      // the dropped entries that a scan must store again
 	History   map[string][]saveEvent  // the latest saves of each series, oldest first
 	Announced map[string]bool         // the paths that the task has announced
 	Reported  map[uint64]bool         // the series that the servers know this rank to write
@@ -63,6 +64,8 @@ type trackerState struct {
 	OlderSaves       []string // the restored saves, except the latest, that the directory still has
 	// The series in which the rank saved before the restart, with that of its primary entry first.
 	RestoredSeries []restoredSeries
+	// The time of the leading rank's save after which the rank last dropped a save; zero if it has not.
+	DroppedFor time.Time
 }
 
 // trackedFile is a file as it was when the tracker stored or restored it.
@@ -105,6 +108,7 @@ type DroppedEntry struct {
 	ID          FileID
 	Series      string
 	Step        int64
+	Age         saveAge
 	First, Last uint32 // the revisions of the first and the last part with the entry
 
 	// A restored entry returns to the tree as it was. Otherwise each rank would store the files of all ranks.
@@ -146,6 +150,7 @@ func (t *TreeTracker) makeMaps() {
 	t.Files = map[string]trackedFile{}
 	t.Foreign = map[string]FileID{}
 	t.Dropped = map[string]DroppedEntry{}
+	t.Returned = map[string]saveAge{}
 	t.History = map[string][]saveEvent{}
 	t.Announced = map[string]bool{}
 	t.Reported = map[uint64]bool{}
@@ -239,6 +244,7 @@ func (t *TreeTracker) Commit(p *TreePlan, content Digest) {
 	for _, save := range p.Saves {
 		t.Reported[save.Series] = t.Reported[save.Series] || !save.Restored
 	}
+	t.DroppedFor = p.droppedFor
 	t.Explicit = p.Explicit
 	t.Files = files
 	t.Index = *p.Index

@@ -501,7 +501,7 @@ func (mgr *Manager) LeaderTree(task checkpoint.Key) (other *checkpoint.LeaderTre
 		case r.LeadingRank == task.Rank:
 			return nil, true
 		default:
-			return &checkpoint.LeaderTree{KeptSteps: r.KeptSteps, Saved: time.UnixMilli(r.SavedMs), Explicit: r.Explicit}, false
+			return &checkpoint.LeaderTree{KeptSteps: r.KeptSteps, Saved: time.UnixMilli(r.SavedMs), Explicit: r.Explicit, RestoredEntry: r.RestoredEntry}, false
 		}
 	}
 	return nil, false

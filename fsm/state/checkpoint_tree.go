@@ -193,11 +193,6 @@ func firstNewSave(tree *pb.CheckpointTree) *pb.TreeSave {
 	return nil
 }
 
-// MayBeShard reports whether a part's save may need the files of another rank.
-func MayBeShard(tree *pb.CheckpointTree) bool {
-	return tree.GetState() != pb.TreeState_TREE_STATE_FINISHED || tree.GetRestoredEntry()
-}
-
 // PartOfRank returns a rank's part of the step, or nil.
 func (s *SavedStep) PartOfRank(rank int32) *pb.Checkpoint {
 	at, found := slices.BinarySearchFunc(s.Ranks, rank, func(c *pb.Checkpoint, rank int32) int { return cmp.Compare(c.Rank, rank) })
@@ -246,7 +241,9 @@ func (s *SavedStep) PartSelector(spec *pb.CheckpointSpec, world int32) PartSelec
 	if s.Leader == nil || world != s.Leader.WorldSize || !MayRestoreOwnPart(spec) {
 		return p
 	}
-	mayBeShard := func(c *pb.Checkpoint) bool { return MayBeShard(c.Tree) }
+	mayBeShard := func(c *pb.Checkpoint) bool {
+		return c.Tree.State != pb.TreeState_TREE_STATE_FINISHED || c.Tree.RestoredEntry
+	}
 	p.onlyOwn = spec.GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || !slices.ContainsFunc(s.Ranks, mayBeShard)
 	if !p.onlyOwn {
 		return p
@@ -301,7 +298,7 @@ func TreeRetention(j *pb.Job, steps []SavedStep) *pb.TreeRetention {
 		return nil
 	}
 	return &pb.TreeRetention{JobId: j.Id, Epoch: j.Epoch, LeadingRank: leader.Rank, KeptSteps: leader.Tree.KeptSteps,
-		SavedMs: savedMS, Explicit: leader.Tree.Explicit}
+		SavedMs: savedMS, Explicit: leader.Tree.Explicit, RestoredEntry: leader.Tree.RestoredEntry}
 }
 
 // StoredStep returns a version in a store as a step of a job.

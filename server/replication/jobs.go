@@ -80,16 +80,19 @@ func usableGangParts(job *pb.Job, attempt *pb.Attempt, steps []state.SavedStep) 
 }
 
 // mayLackShards reports whether a live attempt can still make a step unusable, because the job has not
-// shown which ranks save. That applies to a first step, and to the steps of a rank from which a lower rank
-// can take the lead.
+// shown which ranks save. A lower rank can take the lead, a late rank can turn out to have a shard, and the
+// end of the attempt can reject a first step.
 func mayLackShards(job *pb.Job, attempt *pb.Attempt, step *state.SavedStep) bool {
-	if job.GetSpec().GetCheckpoint().GetRanks() != pb.CheckpointRanks_CHECKPOINT_RANKS_UNSPECIFIED {
-		return false
-	}
 	if step.Epoch != attempt.GetEpoch() || attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDED {
 		return false
 	}
 	if step.Leader.GetRank() > 0 {
+		return true
+	}
+	if job.GetSpec().GetCheckpoint().GetRanks() != pb.CheckpointRanks_CHECKPOINT_RANKS_UNSPECIFIED {
+		return false
+	}
+	if attempt.GetResume().GetEpoch() == 0 && len(step.RequiredRanks) < int(step.Main().WorldSize) {
 		return true
 	}
 	return step.Leader.GetTree().GetFirst() || slices.ContainsFunc(step.Ranks, (*pb.Checkpoint).GetFirstOfJob)

@@ -5,7 +5,7 @@ import "testing"
 // A node has a file in one tree, and fetches only that file of another tree.
 func TestSelectionThatLinksProvideSurvivesClose(t *testing.T) {
 	openStore := func() *Store {
-		s, err := OpenStore(t.TempDir())
+		s, err := OpenStore(t.TempDir(), Limits{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -144,7 +144,7 @@ func (sv *Saver) describeTree(m *chunk.Manifest, plan *checkpoint.TreePlan, user
 func savesToProto(saves ...checkpoint.TreeSave) (out []*pb.TreeSave) {
 	for _, s := range saves {
 		if s.Restored {
-			out = append(out, &pb.TreeSave{Series: s.Series, Step: s.Step, Restored: true})
+			out = append(out, &pb.TreeSave{Series: s.Series, Step: s.Step, SavedMs: max(s.Saved.UnixMilli(), 0), Restored: true})
 			continue
 		}
 		out = append(out, &pb.TreeSave{Series: s.Series, Step: s.Step, BeganMs: s.Began.UnixMilli(), SavedMs: s.Saved.UnixMilli(), GapMs: s.Gap.Milliseconds()})

@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -160,7 +159,9 @@ func (a *app) pullTree(ctx context.Context, parts []*pb.StoredPart, flags *dataP
 		isWriter := func(m *pb.TreeMember) bool { return m.Rank == p.Rank && m.Required }
 		return !slices.ContainsFunc(parts[leader].Tree.GetMembers(), isWriter)
 	})
-	hasShard := slices.ContainsFunc(writers, func(p *pb.StoredPart) bool { return state.MayBeShard(p.Tree) })
+	hasShard := slices.ContainsFunc(writers, func(p *pb.StoredPart) bool {
+		return p.Tree.GetState() != pb.TreeState_TREE_STATE_FINISHED || p.Tree.GetRestoredEntry()
+	})
 	if len(writers) < 2 || hasShard && !savetree.HaveOwnVersions(tree.Indexes, leader) {
 		return pull(tree, merged, merged.Primary, dest)
 	}

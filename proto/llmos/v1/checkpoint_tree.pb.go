@@ -89,8 +89,8 @@ type CheckpointTree struct {
 	// describes the entry, and this field describes the whole tree instead.
 	OtherContent *CheckpointContent `protobuf:"bytes,2,opt,name=other_content,json=otherContent,proto3" json:"other_content,omitempty"`
 	State        TreeState          `protobuf:"varint,3,opt,name=state,proto3,enum=llmos.v1.TreeState" json:"state,omitempty"`
-	// The latest save of each series that the rank has written in this attempt. Until the rank has
-	// continued the save that it resumed from, the list also has the series of that save.
+	// The latest save of each series that the rank has written in this attempt. The list also has
+	// the series in which the rank saved only before the restart.
 	Saves []*TreeSave `protobuf:"bytes,4,rep,name=saves,proto3" json:"saves,omitempty"`
 	// Other ranks that share the rank's directory, in ascending order. Their files are in this tree.
 	CoveredRanks []int32 `protobuf:"varint,5,rep,packed,name=covered_ranks,json=coveredRanks,proto3" json:"covered_ranks,omitempty"`
@@ -377,7 +377,8 @@ type TreeSave struct {
 	BeganMs int64                  `protobuf:"varint,3,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"` // When the node first saw the save, from the agent's clock.
 	SavedMs int64                  `protobuf:"varint,4,opt,name=saved_ms,json=savedMs,proto3" json:"saved_ms,omitempty"` // Time of the last write.
 	GapMs   int64                  `protobuf:"varint,5,opt,name=gap_ms,json=gapMs,proto3" json:"gap_ms,omitempty"`       // Time between the rank's previous save of the series and began_ms. 0 if none.
-	// The rank wrote the save in an earlier attempt. Only series is set then, and step is -1.
+	// The rank wrote the save in an earlier attempt. Then step is -1, and saved_ms is the time of the
+	// earliest recovery point for which the part still has the rank's restored files.
 	Restored      bool `protobuf:"varint,2800,opt,name=restored,proto3" json:"restored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -531,8 +532,9 @@ type TreeRetention struct {
 	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	LeadingRank   int32                  `protobuf:"varint,3,opt,name=leading_rank,json=leadingRank,proto3" json:"leading_rank,omitempty"`
 	KeptSteps     []int64                `protobuf:"varint,4,rep,packed,name=kept_steps,json=keptSteps,proto3" json:"kept_steps,omitempty"`
-	SavedMs       int64                  `protobuf:"varint,5,opt,name=saved_ms,json=savedMs,proto3" json:"saved_ms,omitempty"` // Time of the leading rank's latest save. Later saves are not listed yet.
-	Explicit      bool                   `protobuf:"varint,6,opt,name=explicit,proto3" json:"explicit,omitempty"`              // See CheckpointTree.explicit.
+	SavedMs       int64                  `protobuf:"varint,5,opt,name=saved_ms,json=savedMs,proto3" json:"saved_ms,omitempty"`                      // Time of the leading rank's latest save. Later saves are not listed yet.
+	Explicit      bool                   `protobuf:"varint,6,opt,name=explicit,proto3" json:"explicit,omitempty"`                                   // See CheckpointTree.explicit.
+	RestoredEntry bool                   `protobuf:"varint,2800,opt,name=restored_entry,json=restoredEntry,proto3" json:"restored_entry,omitempty"` // See CheckpointTree.restored_entry.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -609,6 +611,13 @@ func (x *TreeRetention) GetExplicit() bool {
 	return false
 }
 
+func (x *TreeRetention) GetRestoredEntry() bool {
+	if x != nil {
+		return x.RestoredEntry
+	}
+	return false
+}
+
 var File_llmos_v1_checkpoint_tree_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
@@ -657,7 +666,7 @@ const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\rR\brevision\x12\x1a\n" +
-	"\brequired\x18\x04 \x01(\bR\brequired\"\xb5\x01\n" +
+	"\brequired\x18\x04 \x01(\bR\brequired\"\xdd\x01\n" +
 	"\rTreeRetention\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12!\n" +
@@ -665,7 +674,8 @@ const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
 	"\n" +
 	"kept_steps\x18\x04 \x03(\x03R\tkeptSteps\x12\x19\n" +
 	"\bsaved_ms\x18\x05 \x01(\x03R\asavedMs\x12\x1a\n" +
-	"\bexplicit\x18\x06 \x01(\bR\bexplicit*n\n" +
+	"\bexplicit\x18\x06 \x01(\bR\bexplicit\x12&\n" +
+	"\x0erestored_entry\x18\xf0\x15 \x01(\bR\rrestoredEntry*n\n" +
 	"\tTreeState\x12\x1a\n" +
 	"\x16TREE_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12TREE_STATE_WRITING\x10\x01\x12\x14\n" +

@@ -280,7 +280,7 @@ func (r *runner) editRestoredSave(s Step) {
 		for _, name := range entries {
 			to := strings.Replace(name, fmt.Sprint(regularSeries, "-", step), "best-"+word, 1)
 			if s.Option == "numbered" {
-				to = strings.Replace(name, regularSeries, "old-"+regularSeries, 1)
+				to = strings.Replace(name, regularSeries, word+"-"+regularSeries, 1)
 			}
 			ops = append(ops, renameOp(name, to))
 		}

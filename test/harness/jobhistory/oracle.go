@@ -38,9 +38,9 @@ type oracle struct {
 	// The versions that each path of the checkpoint directory has had since the last finished save. The
 	// next attempt finds one of them; see differenceLaterChanges.
 	allowed map[string][]File
-	due     map[string]bool   // the changed paths that the cluster stores without a further save
-	partial map[string]bool   // the paths that no step may include; see differenceUnfinished
-	renames map[string]string // the old name of each path that was renamed since the last finished save
+	due     map[string]bool     // the changed paths that the cluster stores without a further save
+	partial map[string]bool     // the paths that no step may include; see differenceUnfinished
+	renames map[string][]string // the old names of each path that was renamed since the last finished save
 	// The paths of a partial first save, which stays in a shared directory.
 	leftovers map[string]bool
 	foreign   map[string]bool  // the paths that an attempt found outside its step; see differenceForeign
@@ -119,7 +119,7 @@ func (o *oracle) noteWriter(rank int, op Op, name string) {
 	}
 	from := op.Path + strings.TrimPrefix(name, op.To)
 	if isInCheckpointDir(name) && !isTemporary(from) {
-		o.renames[name] = from
+		o.renames[name] = append(slices.Clip(o.renames[from]), from)
 	}
 }
 
@@ -160,7 +160,7 @@ func (o *oracle) forbid(names []string) {
 func (o *oracle) forgetChanges() {
 	o.allowed = map[string][]File{}
 	o.due = map[string]bool{}
-	o.renames = map[string]string{}
+	o.renames = map[string][]string{}
 }
 
 // checkTree compares a restored or downloaded checkpoint directory with the shared directory.
@@ -174,9 +174,10 @@ func (o *oracle) checkTree(got Files) error {
 		if want := o.versions(name); !slices.Contains(want, got[name]) {
 			return fmt.Errorf("%s is %v, want one of %v", name, got[name], want)
 		}
-		from, isRenamed := o.renames[name]
-		if isRenamed && o.files[name].Label != "" && got[name].Label == "" && got[from].Label == "" && !o.isPastRetention(from, got) {
-			return fmt.Errorf("%s and its old name %s are both missing", name, from)
+		exists := func(name string) bool { return got[name].Label != "" || o.isPastRetention(name, got) }
+		from := o.renames[name]
+		if len(from) > 0 && o.files[name].Label != "" && !exists(name) && !slices.ContainsFunc(from, exists) {
+			return fmt.Errorf("%s and its old names %q are all missing", name, from)
 		}
 	}
 	return nil
@@ -224,11 +225,11 @@ func (o *oracle) checkView(view View) error {
 			return fmt.Errorf("%s is %v, want %v", name, view.Files[name], want)
 		}
 	}
-	return checkOrderOfSaves(view)
+	return o.checkOrderOfSaves(view)
 }
 
 // checkOrderOfSaves checks that a script finds its latest save, by change time and by LLMOS_RESUME.
-func checkOrderOfSaves(view View) error {
+func (o *oracle) checkOrderOfSaves(view View) error {
 	latest := 0
 	for a, changed := range view.ChangeTimes {
 		series, step := saveOf(a)
@@ -237,7 +238,9 @@ func checkOrderOfSaves(view View) error {
 		}
 		latest = max(latest, step)
 		for b, other := range view.ChangeTimes {
-			if otherSeries, otherStep := saveOf(b); otherSeries == series && step < otherStep && changed >= other {
+			otherSeries, otherStep := saveOf(b)
+			isRestored := o.job.Workdir != Shared || !o.isPastRetention(b, nil)
+			if otherSeries == series && isRestored && step < otherStep && changed >= other {
 				return fmt.Errorf("the change time of %s is not before that of %s", a, b)
 			}
 		}
@@ -308,7 +311,8 @@ func (o *oracle) startAttempt(found Files) error {
 	}
 	for name, versions := range earlier { // the directory keeps later changes that the restored step lacks
 		o.allowed[name] = append(versions, found[name])
-		o.foreign[name] = o.foreign[name] || found[name].Label != "" && slices.Contains(versions, File{})
+		mayBeOutsideStep := slices.Contains(versions, File{}) || o.isPastRetention(name, nil)
+		o.foreign[name] = o.foreign[name] || found[name].Label != "" && mayBeOutsideStep
 	}
 	return nil
 }
