@@ -121,7 +121,7 @@ func (a *applier) dispatch(c *pb.Command, r *pb.Result) *pb.Fault {
 	case *pb.Command_LoseCheckpoint:
 		return a.loseCheckpoint(op.LoseCheckpoint)
 	case *pb.Command_KeepLogs:
-		return a.refillLogKeepers(op.KeepLogs)
+		return a.refillLogReplicas(op.KeepLogs)
 	case *pb.Command_PruneCheckpoints:
 		return a.pruneCheckpoints(op.PruneCheckpoints)
 	case *pb.Command_PublishArtifact:

@@ -147,7 +147,7 @@ func (a *applier) placeTasks(job *pb.Job, g *pb.GangPlacement, counts []int32, w
 				if f := a.checkNodeSchedulable(nodeID, queue); f != nil {
 					return f
 				}
-				keepers[nodeID] = a.chooseLogKeepers(nodeID, queue, nil)
+				keepers[nodeID] = a.chooseLogReplicas(nodeID, queue, nil)
 			}
 			task := &pb.Task{Id: state.TaskID(job.Id, g.Epoch, rank), JobId: job.Id, Epoch: g.Epoch, Role: role.Name, Index: i,
 				Rank: rank, NodeId: nodeID, Desired: pb.TaskDesired_TASK_DESIRED_RUN,

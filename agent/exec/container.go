@@ -80,7 +80,7 @@ func (s *shim) executeContainer() Exit {
 	left := make(chan struct{})
 	close(left) // the shim forks no process, so exec need not wait for the fork thread to leave the cgroup
 	defer s.startExecServer(left)()
-	s.startLeaseKeeper(stop.Freezer{List: k.listProcesses, Signal: k.signalProcess})
+	s.startLeaseHolder(stop.Freezer{List: k.listProcesses, Signal: k.signalProcess})
 	s.status.update(true, func(st *Status) { st.Identity = &id })
 	if s.spec.DiskBytes > 0 {
 		dirs := []string{LocalHomeDir(s.dir), TempDir(s.dir)}

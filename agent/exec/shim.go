@@ -123,7 +123,7 @@ type shim struct {
 	steps             stepThread
 	hasStepContainers atomic.Bool // the shim has a thread and possibly a pull that belong to the task
 
-	lease     atomic.Pointer[leaseKeeper]                   // nil if the task has no lease yet
+	lease     atomic.Pointer[leaseHolder]                   // nil if the task has no lease yet
 	container atomic.Pointer[containerTask]                 // nil unless the task's container has started
 	metrics   atomic.Pointer[taskconventions.MetricSummary] // written only by the goroutine that copies stdout
 	now       func() time.Time
@@ -248,7 +248,7 @@ func (s *shim) executeTask() Exit {
 	}
 	left := make(chan struct{})
 	defer s.startExecServer(left)()
-	s.startLeaseKeeper(stop.Freezer{List: s.tree.listProcesses, Signal: signalProcess})
+	s.startLeaseHolder(stop.Freezer{List: s.tree.listProcesses, Signal: signalProcess})
 	s.status.update(true, func(st *Status) { st.Identity = &id })
 	if s.spec.DiskBytes > 0 {
 		done := make(chan struct{})

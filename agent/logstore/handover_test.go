@@ -75,19 +75,19 @@ func storeReplica(t *testing.T, r *Replicator, text string, end bool) {
 
 func TestReplicaPassesFromHeirToHeir(t *testing.T) {
 	text := strings.Repeat("a line of output\n", 100_000)
-	behind, keeper, first, second := newNodeLogs(t, "n-2"), newNodeLogs(t, "n-3"), newNodeLogs(t, "n-4"), newNodeLogs(t, "n-5")
+	behind, holder, first, second := newNodeLogs(t, "n-2"), newNodeLogs(t, "n-3"), newNodeLogs(t, "n-4"), newNodeLogs(t, "n-5")
 	storeReplica(t, behind, text[:1001], false)
-	storeReplica(t, keeper, text, true)
+	storeReplica(t, holder, text, true)
 	first.SetHandoverSenders([]*pb.LogPeer{{NodeId: "n-2"}, {NodeId: "n-3"}})
 	second.SetHandoverSenders([]*pb.LogPeer{{NodeId: "n-4", Queues: []string{"a"}}})
 
-	if remaining := handOverTo(t, keeper, first, "n-1"); remaining != 0 {
+	if remaining := handOverTo(t, holder, first, "n-1"); remaining != 0 {
 		t.Errorf("%d logs remain, want 0", remaining)
 	}
 	if got, _ := readInherited(first); got != "" {
 		t.Errorf("the heir has %d bytes of a log whose node is in service, want none", len(got))
 	}
-	for _, step := range [][2]*Replicator{{behind, first}, {keeper, first}, {behind, first}, {first, second}} {
+	for _, step := range [][2]*Replicator{{behind, first}, {holder, first}, {behind, first}, {first, second}} {
 		if remaining := handOverTo(t, step[0], step[1]); remaining != 0 {
 			t.Errorf("%d logs remain on %s, want 0", remaining, step[0].Site.NodeID)
 		}
@@ -102,11 +102,11 @@ func TestReplicaPassesFromHeirToHeir(t *testing.T) {
 }
 
 func TestHeirAcceptsOnlyAssignedSendersAndTheirQueues(t *testing.T) {
-	keeper, heir := newNodeLogs(t, "n-2"), newNodeLogs(t, "n-3")
-	storeReplica(t, keeper, "output\n", true)
+	holder, heir := newNodeLogs(t, "n-2"), newNodeLogs(t, "n-3")
+	storeReplica(t, holder, "output\n", true)
 	for _, senders := range [][]*pb.LogPeer{nil, {{NodeId: "n-2", Queues: []string{"other"}}}} {
 		heir.SetHandoverSenders(senders)
-		remaining := handOverTo(t, keeper, heir)
+		remaining := handOverTo(t, holder, heir)
 		if got, _ := readInherited(heir); remaining != 1 || got != "" {
 			t.Errorf("with the senders %v, %d logs remain and the heir has %q, want a rejected log", senders, remaining, got)
 		}

@@ -243,7 +243,7 @@ func (s *replicaSender) backOffAfterError(ctx context.Context, due []*logCursor,
 	wait := backoff.Delay(minShipRetryDelay, maxShipRetryDelay, s.failures)
 	s.failures++
 	if s.failures == 3 {
-		s.shipper.log.Warn("log replication is delayed, because sending to the replica store keeps failing", "keeper", s.name, "error", err)
+		s.shipper.log.Warn("log replication is delayed, because sending to the replica store keeps failing", "replica", s.name, "error", err)
 	}
 	sleepOrWake(ctx, wait, nil)
 }

@@ -30,7 +30,7 @@ func (t *taskLogReader) heirNodes() (nodes []*pb.Node) {
 }
 
 // replicaNodes returns the ready nodes that may be able to serve a replica of the task's log. These
-// are the task's assigned log keepers or, if none were assigned, a few nodes with access to the
+// are the task's assigned log replicas or, if none were assigned, a few nodes with access to the
 // external log store that allow the job's queue.
 func (t *taskLogReader) replicaNodes() (nodes []*pb.Node) {
 	st := t.r.b.LocalState()

@@ -60,7 +60,7 @@ const (
 // agentTask tracks what a session has sent and received about one task.
 type agentTask struct {
 	sentDesired  pb.TaskDesired // last desired state sent; UNSPECIFIED if no assignment was sent
-	logKeepers   []string       // log keeper node IDs last sent
+	logReplicas  []string       // log replica node IDs last sent
 	running      bool           // the hello message reported the task as running
 	ended        bool           // the agent's terminal report is committed
 	listedOrphan bool           // an inventory that lists the task as an orphan is committed
@@ -300,7 +300,7 @@ func (c *Controller) syncDirtySessions() {
 func (c *Controller) sendChangedAssignments(s *session) int {
 	d := &pb.Desired{Index: c.st.Index()}
 	for t := range c.st.NodeTasks(s.node) {
-		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logKeepers, t.LogKeepers) ||
+		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logReplicas, t.LogKeepers) ||
 			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) ||
 			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) || k.sentWarningMS != c.dueWarningMS(t) {
 			d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
@@ -332,7 +332,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		k = &agentTask{}
 		s.tasks[t.Id] = k
 	}
-	k.sentDesired, k.logKeepers = c.desiredTaskState(t), t.LogKeepers
+	k.sentDesired, k.logReplicas = c.desiredTaskState(t), t.LogKeepers
 	if k.sentDesired != t.Desired {
 		t = proto.CloneOf(t)
 		t.Desired = k.sentDesired
@@ -389,7 +389,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		k.needs, k.gangNeeds = stored.Needs(a), gang.needs
 		c.assignGangList(s, a, gang)
 	}
-	a.LogKeepers, a.NeighbourDevices = c.logKeeperAddrs(t), siblingDeviceIDs(c.st, a)
+	a.LogKeepers, a.NeighbourDevices = c.logReplicaAddrs(t), siblingDeviceIDs(c.st, a)
 	if c.cfg.AttemptKey != nil {
 		a.AttemptKey, a.Lease = c.cfg.AttemptKey(t.JobId, t.Epoch), liveness.TaskLeaseMode(c.st, t)
 	}

@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// logReplicationLoop ensures that running tasks have enough log keepers, the nodes that replicate
+// logReplicationLoop ensures that running tasks have enough log replicas, the nodes that replicate
 // their logs. It also distributes the log retention rules to agents. The state machine chooses the
-// keepers; this loop only detects that a keeper has failed or that more nodes became available.
+// replicas; this loop only detects that a replica has failed or that more nodes became available.
 type logReplicationLoop struct {
 	proposalSlot
 	nextCheckAt time.Duration // time of the next check; 0 if no job is running
@@ -20,15 +20,15 @@ type logReplicationLoop struct {
 }
 
 const (
-	logKeeperCheckInterval = 10 * time.Second
-	// A keeper that is unreachable for less time may be restarting.
-	logKeeperTimeout    = 30 * time.Second
+	logReplicaCheckInterval = 10 * time.Second
+	// A replica that is unreachable for less time may be restarting.
+	logReplicaTimeout   = 30 * time.Second
 	logReplicaCount     = 2           // must match logReplicaCount in package fsm
 	maxKeepLogsCommands = 64          // attempts per proposal
 	firstLogCheckDelay  = time.Second // delay from the first running job to the first check
 )
 
-// run proposes a KeepLogs command for each attempt that has too few log keepers.
+// run proposes a KeepLogs command for each attempt that has too few log replicas.
 func (l *logReplicationLoop) run(c *Controller) {
 	if len(c.view.running) == 0 {
 		l.nextCheckAt = 0
@@ -40,8 +40,8 @@ func (l *logReplicationLoop) run(c *Controller) {
 	if c.now < l.nextCheckAt || !l.canPropose(c, true) {
 		return
 	}
-	l.nextCheckAt = c.now + logKeeperCheckInterval
-	eligible := map[string]bool{} // IDs of the nodes that count as working log keepers
+	l.nextCheckAt = c.now + logReplicaCheckInterval
+	eligible := map[string]bool{} // IDs of the nodes that count as working log replicas
 	ready := 0
 	var limited []*pb.Node // the ready nodes that are limited to queues
 	for _, e := range c.view.sortedNodes {
@@ -51,7 +51,7 @@ func (l *logReplicationLoop) run(c *Controller) {
 			if len(e.node.Queues) > 0 {
 				limited = append(limited, e.node)
 			}
-		case since < logKeeperTimeout:
+		case since < logReplicaTimeout:
 			eligible[e.id] = true
 		}
 	}
@@ -62,7 +62,7 @@ func (l *logReplicationLoop) run(c *Controller) {
 			break
 		}
 		candidates := ready - 1 - state.CountNodesExcluding(limited, state.JobQueue(e.job.Spec))
-		if c.needsLogKeepers(e.job, eligible, min(logReplicaCount, candidates)) {
+		if c.needsLogReplicas(e.job, eligible, min(logReplicaCount, candidates)) {
 			commands = append(commands, &pb.Command{Op: &pb.Command_KeepLogs{KeepLogs: &pb.KeepLogs{JobId: e.job.Id, Epoch: e.job.Epoch}}})
 		}
 	}
@@ -78,9 +78,9 @@ func (l *logReplicationLoop) nextWakeup(c *Controller) time.Duration {
 // proposalDone does nothing, because the next periodic check repeats a failed change.
 func (l *logReplicationLoop) proposalDone(*Controller, ProposalDone, bool) {}
 
-// needsLogKeepers reports whether any live task of a job has fewer than wanted eligible log
-// keepers.
-func (c *Controller) needsLogKeepers(j *pb.Job, eligible map[string]bool, wanted int) bool {
+// needsLogReplicas reports whether any live task of a job has fewer than wanted eligible log
+// replicas.
+func (c *Controller) needsLogReplicas(j *pb.Job, eligible map[string]bool, wanted int) bool {
 	for t := range c.st.JobTasks(j.Id, j.Epoch) {
 		host := c.view.nodeByID[t.NodeId]
 		if state.IsTaskTerminal(t.State) || host == nil || host.node.State != pb.NodeState_NODE_STATE_READY || host.node.LogStore {
@@ -123,8 +123,8 @@ func (c *Controller) broadcastLogRules() {
 	}
 }
 
-// logKeeperAddrs returns the IDs and addresses of the nodes that replicate a task's log.
-func (c *Controller) logKeeperAddrs(t *pb.Task) (out []*pb.CheckpointSource) {
+// logReplicaAddrs returns the IDs and addresses of the nodes that replicate a task's log.
+func (c *Controller) logReplicaAddrs(t *pb.Task) (out []*pb.CheckpointSource) {
 	for _, id := range t.LogKeepers {
 		if n := c.st.Node(id); n != nil {
 			out = append(out, &pb.CheckpointSource{NodeId: id, Addr: n.Addr})

@@ -52,16 +52,16 @@ type LeaseReport struct {
 	Port  int    `json:"port"`
 }
 
-// leasedTask holds the operations that a leaseKeeper performs on a task.
+// leasedTask holds the operations that a leaseHolder performs on a task.
 type leasedTask struct {
 	stop.Freezer
 	Kill      func(reason string) // used if the task cannot be suspended
 	LogNotice func(text string)   // writes to the task log
 }
 
-// leaseKeeper maintains the lease of one task. Expired and Close may be called on a nil
-// leaseKeeper.
-type leaseKeeper struct {
+// leaseHolder maintains the lease of one task. Expired and Close may be called on a nil
+// leaseHolder.
+type leaseHolder struct {
 	task     leasedTask
 	listener *net.UnixListener
 	now      func() time.Duration
@@ -79,11 +79,11 @@ type leaseKeeper struct {
 	reports chan LeaseReport // holds the latest report for the agent
 }
 
-// newLeaseKeeper returns a leaseKeeper that accepts agent connections on l until Close is called.
-func newLeaseKeeper(l *net.UnixListener, task leasedTask) *leaseKeeper {
-	k := &leaseKeeper{task: task, listener: l, now: timeSinceBoot}
-	k.wg.Go(k.acceptAgents)
-	return k
+// newLeaseHolder returns a leaseHolder that accepts agent connections on l until Close is called.
+func newLeaseHolder(l *net.UnixListener, task leasedTask) *leaseHolder {
+	h := &leaseHolder{task: task, listener: l, now: timeSinceBoot}
+	h.wg.Go(h.acceptAgents)
+	return h
 }
 
 // timeSinceBoot reads CLOCK_BOOTTIME. Unlike Go's monotonic clock, that clock advances while the
@@ -95,17 +95,17 @@ func timeSinceBoot() time.Duration {
 }
 
 // Expired reports whether the lease is enforced and has expired, so that the task must not run.
-func (k *leaseKeeper) Expired() bool {
-	if k == nil {
+func (h *leaseHolder) Expired() bool {
+	if h == nil {
 		return false
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.expiredAt(k.now())
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.expiredAt(h.now())
 }
 
-func (k *leaseKeeper) expiredAt(now time.Duration) bool {
-	return k.member != nil && k.terms.Enforced && now >= k.member.Deadline()
+func (h *leaseHolder) expiredAt(now time.Duration) bool {
+	return h.member != nil && h.terms.Enforced && now >= h.member.Deadline()
 }
 
 // finishMessageRepeats is how many times Close sends the finish messages, which are not
@@ -114,67 +114,67 @@ const finishMessageRepeats = 3
 
 // Close stops maintaining the lease after the task has ended. The finished argument means that the
 // task exited successfully without being stopped, in which case Close notifies the other ranks.
-func (k *leaseKeeper) Close(finished bool) {
-	if k == nil {
+func (h *leaseHolder) Close(finished bool) {
+	if h == nil {
 		return
 	}
-	k.listener.Close()
-	k.mu.Lock()
-	k.closed = true
-	for i := 0; finished && k.member != nil && i < finishMessageRepeats; i++ {
-		k.sendMessages(k.member.Finish()...)
+	h.listener.Close()
+	h.mu.Lock()
+	h.closed = true
+	for i := 0; finished && h.member != nil && i < finishMessageRepeats; i++ {
+		h.sendMessages(h.member.Finish()...)
 	}
-	if k.udp != nil {
-		k.timer.Stop()
-		k.udp.Close()
+	if h.udp != nil {
+		h.timer.Stop()
+		h.udp.Close()
 	}
-	k.setAgentConn(nil)
-	k.mu.Unlock()
-	k.wg.Wait()
+	h.setAgentConn(nil)
+	h.mu.Unlock()
+	h.wg.Wait()
 }
 
 // acceptAgents accepts agent connections. Each connection replaces the previous connection.
-func (k *leaseKeeper) acceptAgents() {
+func (h *leaseHolder) acceptAgents() {
 	for {
-		c, err := k.listener.Accept()
+		c, err := h.listener.Accept()
 		if err != nil {
 			return
 		}
-		k.mu.Lock()
-		if k.closed {
+		h.mu.Lock()
+		if h.closed {
 			c.Close()
 		} else {
-			k.setAgentConn(c)
+			h.setAgentConn(c)
 		}
-		k.mu.Unlock()
+		h.mu.Unlock()
 	}
 }
 
 // setAgentConn closes the current agent connection and starts serving c, unless c is nil. The
-// caller must hold k.mu.
-func (k *leaseKeeper) setAgentConn(c net.Conn) {
-	if k.agent != nil {
-		k.agent.Close()
-		close(k.reports)
+// caller must hold h.mu.
+func (h *leaseHolder) setAgentConn(c net.Conn) {
+	if h.agent != nil {
+		h.agent.Close()
+		close(h.reports)
 	}
-	if k.agent, k.reports = c, nil; c == nil {
+	if h.agent, h.reports = c, nil; c == nil {
 		return
 	}
 	reports := make(chan LeaseReport, 1)
-	k.reports = reports
-	k.wg.Go(func() {
+	h.reports = reports
+	h.wg.Go(func() {
 		out := json.NewEncoder(c)
 		for r := range reports {
 			_ = out.Encode(r) // a stalled agent blocks only this goroutine
 		}
 	})
-	k.wg.Go(func() {
+	h.wg.Go(func() {
 		lines := bufio.NewScanner(c)
 		lines.Buffer(nil, MaxLeaseRequestBytes)
 		for lines.Scan() {
 			var l LeaseRequest
 			if json.Unmarshal(lines.Bytes(), &l) == nil {
-				k.applyAndTick(func(now time.Duration) { k.handleRequest(c, l, now) })
+				h.applyAndTick(func(now time.Duration) { h.handleRequest(c, l, now) })
 			}
 		}
 	})
@@ -182,29 +182,29 @@ func (k *leaseKeeper) setAgentConn(c net.Conn) {
 
 // handleRequest applies a request from the agent. Requests from a replaced connection are ignored,
 // because such requests would be out of order.
-func (k *leaseKeeper) handleRequest(from net.Conn, l LeaseRequest, now time.Duration) {
-	if from != k.agent {
+func (h *leaseHolder) handleRequest(from net.Conn, l LeaseRequest, now time.Duration) {
+	if from != h.agent {
 		return
 	}
-	if l.Terms != nil && l.Terms.Epoch > k.terms.Epoch && k.ensureUDPListener(l.Terms.Host) {
-		k.terms, k.member, k.addrs = *l.Terms, ganglease.NewMember(l.Terms.Rank, now), map[int32]netip.AddrPort{}
+	if l.Terms != nil && l.Terms.Epoch > h.terms.Epoch && h.ensureUDPListener(l.Terms.Host) {
+		h.terms, h.member, h.addrs = *l.Terms, ganglease.NewMember(l.Terms.Rank, now), map[int32]netip.AddrPort{}
 	}
-	if l.EndedEpoch > 0 && l.EndedEpoch == k.terms.Epoch { // the leader relies on an ended task no longer responding
-		k.member = nil
-		k.setFrozen(false)
+	if l.EndedEpoch > 0 && l.EndedEpoch == h.terms.Epoch { // the leader relies on an ended task no longer responding
+		h.member = nil
+		h.setFrozen(false)
 	}
-	if l.Order != nil && k.member != nil && len(l.Addrs) == len(l.Order.Witnesses) {
+	if l.Order != nil && h.member != nil && len(l.Addrs) == len(l.Order.Witnesses) {
 		for i, rank := range l.Order.Witnesses {
-			k.addrs[rank] = l.Addrs[i]
+			h.addrs[rank] = l.Addrs[i]
 		}
-		k.member.ApplyOrder(*l.Order, now)
+		h.member.ApplyOrder(*l.Order, now)
 	}
 }
 
 // ensureUDPListener opens the UDP port for messages from other ranks, and reports whether the port
 // is open. If the port cannot be opened, the task runs without a lease.
-func (k *leaseKeeper) ensureUDPListener(host string) bool {
-	if k.udp != nil {
+func (h *leaseHolder) ensureUDPListener(host string) bool {
+	if h.udp != nil {
 		return true
 	}
 	udp, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.ParseIP(host)})
@@ -212,83 +212,83 @@ func (k *leaseKeeper) ensureUDPListener(host string) bool {
 		udp, err = net.ListenUDP("udp", nil)
 	}
 	if err != nil {
-		k.logNoticeAsync("cannot open the socket that renews this rank's lease: " + err.Error())
+		h.logNoticeAsync("cannot open the socket that renews this rank's lease: " + err.Error())
 		return false
 	}
-	k.udp, k.timer = udp, time.AfterFunc(ganglease.RequestInterval, func() { k.applyAndTick(func(time.Duration) {}) })
-	k.wg.Go(func() {
+	h.udp, h.timer = udp, time.AfterFunc(ganglease.RequestInterval, func() { h.applyAndTick(func(time.Duration) {}) })
+	h.wg.Go(func() {
 		b := make([]byte, ganglease.MessageBytes+1)
 		for {
 			n, from, err := udp.ReadFromUDPAddrPort(b)
 			if err != nil {
 				return
 			}
-			k.applyAndTick(func(now time.Duration) { k.handlePacket(b[:n], from, now) })
+			h.applyAndTick(func(now time.Duration) { h.handlePacket(b[:n], from, now) })
 		}
 	})
 	return true
 }
 
-func (k *leaseKeeper) handlePacket(b []byte, from netip.AddrPort, now time.Duration) {
-	if message, ok := ganglease.DecodeMessage(k.terms.Key, b); ok && k.member != nil {
-		if answer, answers := k.member.HandleMessage(message, now); answers {
-			k.addrs[message.From] = from
-			k.sendMessages(answer)
+func (h *leaseHolder) handlePacket(b []byte, from netip.AddrPort, now time.Duration) {
+	if message, ok := ganglease.DecodeMessage(h.terms.Key, b); ok && h.member != nil {
+		if answer, answers := h.member.HandleMessage(message, now); answers {
+			h.addrs[message.From] = from
+			h.sendMessages(answer)
 		}
 	}
 }
 
-func (k *leaseKeeper) sendMessages(messages ...ganglease.Message) {
+func (h *leaseHolder) sendMessages(messages ...ganglease.Message) {
 	for _, w := range messages {
-		_, _ = k.udp.WriteToUDPAddrPort(w.Encode(k.terms.Key), k.addrs[w.To]) // a send error is treated as packet loss
+		_, _ = h.udp.WriteToUDPAddrPort(w.Encode(h.terms.Key), h.addrs[w.To]) // a send error is treated as packet loss
 	}
 }
 
-// applyAndTick calls do with k.mu held. It then suspends or resumes the task, sends any messages
+// applyAndTick calls do with h.mu held. It then suspends or resumes the task, sends any messages
 // and report that are due, and resets the timer.
-func (k *leaseKeeper) applyAndTick(do func(now time.Duration)) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.closed {
+func (h *leaseHolder) applyAndTick(do func(now time.Duration)) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.closed {
 		return
 	}
-	now := k.now()
-	if do(now); k.member == nil {
+	now := h.now()
+	if do(now); h.member == nil {
 		return
 	}
-	k.setFrozen(k.expiredAt(now))
-	messages, report, next := k.member.Tick(now)
-	k.sendMessages(messages...)
-	if report != nil && k.reports != nil {
+	h.setFrozen(h.expiredAt(now))
+	messages, report, next := h.member.Tick(now)
+	h.sendMessages(messages...)
+	if report != nil && h.reports != nil {
 		select {
-		case <-k.reports:
+		case <-h.reports:
 		default:
 		}
-		k.reports <- LeaseReport{Report: *report, Epoch: k.terms.Epoch, Port: k.udp.LocalAddr().(*net.UDPAddr).Port}
+		h.reports <- LeaseReport{Report: *report, Epoch: h.terms.Epoch, Port: h.udp.LocalAddr().(*net.UDPAddr).Port}
 	}
-	k.timer.Reset(next - now)
+	h.timer.Reset(next - now)
 }
 
 // setFrozen suspends the task if the lease has expired, and resumes the task otherwise.
-func (k *leaseKeeper) setFrozen(expired bool) {
+func (h *leaseHolder) setFrozen(expired bool) {
 	const reason = "neither the job's other nodes nor the servers are reachable"
 	switch {
-	case expired && !k.task.Freeze():
-		k.task.Kill(reason + ", and the task's container cannot be suspended")
-	case expired && !k.frozen:
-		k.logNoticeAsync("this rank is suspended, because " + reason)
-	case !expired && k.frozen:
-		k.task.Thaw()
-		k.logNoticeAsync("this rank has resumed, because its lease was renewed")
+	case expired && !h.task.Freeze():
+		h.task.Kill(reason + ", and the task's container cannot be suspended")
+	case expired && !h.frozen:
+		h.logNoticeAsync("this rank is suspended, because " + reason)
+	case !expired && h.frozen:
+		h.task.Thaw()
+		h.logNoticeAsync("this rank has resumed, because its lease was renewed")
 	}
-	k.frozen = expired
+	h.frozen = expired
 }
 
 // logNoticeAsync writes to the task log in the background, because the write may block on the disk.
-func (k *leaseKeeper) logNoticeAsync(text string) { k.wg.Go(func() { k.task.LogNotice(text) }) }
+func (h *leaseHolder) logNoticeAsync(text string) { h.wg.Go(func() { h.task.LogNotice(text) }) }
 
-// startLeaseKeeper starts maintaining the task's lease, if the spec requires a lease.
-func (s *shim) startLeaseKeeper(processes stop.Freezer) {
+// startLeaseHolder starts maintaining the task's lease, if the spec requires a lease.
+func (s *shim) startLeaseHolder(processes stop.Freezer) {
 	if !s.spec.Leased {
 		return
 	}
@@ -297,7 +297,7 @@ func (s *shim) startLeaseKeeper(processes stop.Freezer) {
 		s.logWarning("cannot listen on the lease socket", err)
 		return
 	}
-	s.lease.Store(newLeaseKeeper(l, leasedTask{Freezer: processes, LogNotice: s.logNotice, Kill: func(reason string) { s.handleRequest(controlRequest{Op: opFail, Reason: reason}) }}))
+	s.lease.Store(newLeaseHolder(l, leasedTask{Freezer: processes, LogNotice: s.logNotice, Kill: func(reason string) { s.handleRequest(controlRequest{Op: opFail, Reason: reason}) }}))
 }
 
 // DialLease connects to the lease socket of the task in dir.

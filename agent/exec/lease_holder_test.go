@@ -16,11 +16,11 @@ import (
 	"llmos/proto/ganglease"
 )
 
-// leaseHarness is a test harness for one leaseKeeper, the part of a shim that renews a rank's
+// leaseHarness is a test harness for one leaseHolder, the part of a shim that renews a rank's
 // permission to run (its lease). The harness has a fake clock, a real process to suspend, and the
 // agent's end of the lease socket.
 type leaseHarness struct {
-	*leaseKeeper
+	*leaseHolder
 	t     *testing.T
 	clock atomic.Int64
 	pid   int
@@ -41,7 +41,7 @@ func newLeaseHarness(t *testing.T, number int32, acts bool) *leaseHarness {
 	}
 	r := &leaseHarness{t: t, pid: cmd.Process.Pid}
 	r.clock.Store(int64(time.Hour))
-	r.leaseKeeper = &leaseKeeper{listener: l, now: func() time.Duration { return time.Duration(r.clock.Add(int64(time.Microsecond))) }, task: leasedTask{LogNotice: func(string) {}, Freezer: stop.Freezer{
+	r.leaseHolder = &leaseHolder{listener: l, now: func() time.Duration { return time.Duration(r.clock.Add(int64(time.Microsecond))) }, task: leasedTask{LogNotice: func(string) {}, Freezer: stop.Freezer{
 		List:   func(sig unix.Signal) []*stop.Process { return stop.ListProcessTrees(r.pid, true, nil, sig) },
 		Signal: func(p *stop.Process, sig unix.Signal) { _ = procfs.SignalIfSameProcess(p.PID, p.StartTicks, sig) }}}}
 	r.wg.Go(r.acceptAgents)
