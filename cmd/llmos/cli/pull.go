@@ -28,8 +28,9 @@ parameters and metrics of the jobs. If the jobs ran in a shared directory, their
 that directory, and the command writes only runs.csv.
 
 llmos keeps the files for 7 days. Files above a size limit stay only on their node, and "llmos why"
-reports them. To keep a result permanently, declare it as an output of the job, and download it
-with "llmos data pull".`,
+reports them. The command fails if the download lacks files that the job is known to have written.
+To keep a result permanently, declare it as an output of the job, and download it with
+"llmos data pull".`,
 		Example: "  llmos pull train\n  llmos pull sweep\n  llmos pull --rank 1 train-1 results\n  llmos pull --force train .",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()

@@ -34,7 +34,7 @@ func TestUnprivilegedTaskUsesRestoredShardsAsRegularFiles(t *testing.T) {
 	j.runScript(0, "echo notes >$TMPDIR/notes")
 	j.checkRenameKeepsInode(0, "$TMPDIR/notes", "out/notes")
 	j.checkOutput(0, "cat out/notes", "notes")
-	j.checkSaveSurvivesRestart()
+	j.checkChangesSurviveRestart()
 	j.finish()
 	c.waitUntilNoMountIsLeft()
 }
@@ -47,7 +47,7 @@ func TestContainerUsesRestoredShardsAsRegularFiles(t *testing.T) {
 			j := c.startRestoredJob("image: " + rig.EngineImage + "\nmounts: [$CONTROL_DIR]")
 			j.runScript(0, "test ! -e /usr/bin") // only the host has this directory
 			j.checkFileOperations()
-			j.checkSaveSurvivesRestart()
+			j.checkChangesSurviveRestart()
 			j.finish()
 			c.waitUntilNoMountIsLeft()
 		})
@@ -82,18 +82,19 @@ func (j *shellJob) checkFileOperations() {
 	j.runScript(0, "mv out/step-1/shard-1 out/step-1/renamed")
 	j.checkFileIsShard(0, "out/step-1/renamed", shardPath(1, 1))
 	j.runScript(0, "rm out/step-2/shard-1")
-	j.checkOutput(0, "echo out/step-*/*", "out/step-1/renamed out/step-1/shard-0 out/step-2/shard-0")
+	j.checkOutput(0, listSaves, "out/step-1/renamed out/step-1/shard-0 out/step-2/shard-0")
 }
 
-// checkSaveSurvivesRestart checks that the next attempt finds a new save, and the older shards of both
-// ranks. The changes of checkFileOperations may not have settled before the crash.
-func (j *shellJob) checkSaveSurvivesRestart() {
+const listSaves = "echo out/step-*/*"
+
+// checkChangesSurviveRestart checks that the next attempt finds the changes of checkFileOperations.
+func (j *shellJob) checkChangesSurviveRestart() {
 	j.T.Helper()
 	j.saveStep(3)
 	j.crashAndResume()
 	for rank := range j.ranks {
-		j.checkFileIsShard(rank, shardPath(2, 0), shardPath(2, 0))
-		j.checkFileIsShard(rank, "$(ls out/step-1/* | grep -v shard-0)", shardPath(1, 1))
+		j.checkOutput(rank, listSaves, "out/step-1/renamed out/step-1/shard-0 out/step-2/shard-0 out/step-3/shard-0 out/step-3/shard-1")
+		j.checkFileIsShard(rank, "out/step-1/renamed", shardPath(1, 1))
 	}
 	j.checkSavesAreComplete(3)
 }

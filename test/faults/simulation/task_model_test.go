@@ -243,5 +243,5 @@ func (t *task) publishAndExit() {
 			return
 		}
 	}
-	t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED})
+	t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED, SavesStored: a.Attempt.CheckpointTrees})
 }
