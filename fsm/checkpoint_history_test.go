@@ -156,7 +156,7 @@ func (h *gangHistory) restart() {
 }
 
 func (h *gangHistory) applyAndCompare(commands ...*pb.Command) {
-	h.timeMS += int64(h.pick(0, 1, 1, 2*shardWaitMS))
+	h.timeMS += int64(h.pick(0, 1, 1, 2*state.ShardWaitMS))
 	before := h.fsm.State()
 	entry := &pb.Entry{TimeMs: h.timeMS, Commands: commands}
 	want := applyByScan(h.fsm, before.Index()+1, proto.CloneOf(entry))

@@ -177,7 +177,7 @@ func (m *scanMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 		return &pb.TreeMember{Rank: rank, Required: true}
 	}
 	for _, c := range parts {
-		if c.Tree.State != pb.TreeState_TREE_STATE_WRITING && c.SavedMs <= leader.SavedMs+shardWaitMS {
+		if c.Tree.State != pb.TreeState_TREE_STATE_WRITING && c.SavedMs <= leader.SavedMs+state.ShardWaitMS {
 			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision}
 		}
 	}

@@ -298,7 +298,7 @@ func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 		return &pb.TreeMember{Rank: rank, Required: true}
 	}
 	for _, c := range parts {
-		if c.Tree.State != pb.TreeState_TREE_STATE_WRITING && c.SavedMs <= leader.SavedMs+shardWaitMS {
+		if c.Tree.State != pb.TreeState_TREE_STATE_WRITING && c.SavedMs <= leader.SavedMs+state.ShardWaitMS {
 			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision}
 		}
 	}
@@ -456,7 +456,7 @@ func (a *applier) rejectTreesWithUnknownShards(job *pb.Job, attempt *pb.Attempt)
 	points := slices.DeleteFunc(slices.Clone(steps), func(s state.SavedStep) bool {
 		return !s.Usable || s.Leader == nil || s.Epoch != newest.Epoch || s.Step != newest.Step
 	})
-	if a.txn.TimeMS() >= points[len(points)-1].Leader.RegisteredMs+shardWaitMS {
+	if a.txn.TimeMS() >= points[len(points)-1].Leader.RegisteredMs+state.ShardWaitMS {
 		return nil
 	}
 	accounted := map[int32]bool{newest.Leader.Rank: true}

@@ -92,10 +92,6 @@ func (a *applier) setStepFault(step *state.SavedStep, fault string) {
 	}
 }
 
-// shardWaitMS is how long a rank must outlive a job's first checkpoint without saving, to show that
-// the rank saves no shard.
-const shardWaitMS = 10_000
-
 // rejectStepWithUnknownShards marks a job's first step as unusable if the step may lack a shard. A
 // job that does not set checkpoint.ranks reveals its saving ranks only by saving. A rank that was
 // killed right after another rank's first save may have been about to save its own shard.
@@ -110,7 +106,7 @@ func (a *applier) rejectStepWithUnknownShards(attempt *pb.Attempt) *pb.Fault {
 		return a.rejectTreesWithUnknownShards(job, attempt)
 	}
 	if step == nil || step.Epoch != attempt.Epoch || !slices.ContainsFunc(step.Ranks, (*pb.Checkpoint).GetFirstOfJob) ||
-		a.txn.TimeMS() >= step.RegisteredMS()+shardWaitMS {
+		a.txn.TimeMS() >= step.RegisteredMS()+state.ShardWaitMS {
 		return nil
 	}
 	task := a.findInterruptedTask(job, attempt, func(rank int32) bool { return isSavingRank(job, rank) })

@@ -124,10 +124,11 @@ func (p *treePlanner) mayRemove(e *savetree.Entry) bool {
 	if e.Kind == savetree.Log {
 		return true
 	}
-	if !p.mayRecordDeletion(e, p.pendingFor(e.Path).missing) && !p.hasSuccessor(e) {
+	missing := p.pendingFor(e.Path).missing
+	if !p.mayRecordDeletion(e, missing) && !p.hasSuccessor(e) {
 		return false
 	}
-	return p.blocker == nil || p.pendingFor(e.Path).missing < p.blocker.Began-int64(burstGap)
+	return p.blocker == nil || missing < p.blocker.Began-int64(burstGap) || missing <= p.newestSaveTime()
 }
 
 // trimRemovals forgets the oldest removals. The removals of inherited files stay, because the other

@@ -19,6 +19,10 @@ const DefaultRetainedCheckpoints = 3
 // newest usable step.
 const RetainedPartialSteps = 4
 
+// ShardWaitMS is how long a rank must outlive a job's first checkpoint without saving, to show that
+// the rank saves no shard.
+const ShardWaitMS = 10_000
+
 // DefaultReplicaCount is the default number of nodes that store a checkpoint or artifact version.
 const DefaultReplicaCount = 2
 
@@ -70,11 +74,17 @@ type RetentionNeeds struct {
 	Resume *pb.ResumePoint // see NeededResumePoint; may be nil
 	// SharedPartialLimit is true before stateversion.LateParts. See PartialStepCounter.
 	SharedPartialLimit bool
+	// WaitsForRanks is true from stateversion.RestoredSaves on. See findFallbackStep.
+	WaitsForRanks bool
 }
 
 // ReadRetentionNeeds returns the RetentionNeeds of a job.
 func ReadRetentionNeeds(r ResumeReader, job *pb.Job, steps []SavedStep) RetentionNeeds {
-	return RetentionNeeds{Resume: NeededResumePoint(r, job, steps), SharedPartialLimit: !r.Supports(stateversion.LateParts)}
+	return RetentionNeeds{
+		Resume:             NeededResumePoint(r, job, steps),
+		SharedPartialLimit: !r.Supports(stateversion.LateParts),
+		WaitsForRanks:      r.Supports(stateversion.RestoredSaves),
+	}
 }
 
 // PartialStepCounter applies RetainedPartialSteps separately to recovery points, and to parts that no
@@ -102,7 +112,11 @@ func PrunableSteps(job *pb.Job, needs RetentionNeeds, steps []SavedStep) (out []
 	keep := CheckpointsToKeep(job)
 	good := 0
 	partial := PartialStepCounter{isShared: needs.SharedPartialLimit}
-	for _, s := range steps {
+	var fallback *SavedStep
+	if needs.WaitsForRanks {
+		fallback = findFallbackStep(job, steps)
+	}
+	for i, s := range steps {
 		var keeps bool
 		if s.Usable && s.Superseded {
 			keeps = false
@@ -113,11 +127,35 @@ func PrunableSteps(job *pb.Job, needs RetentionNeeds, steps []SavedStep) (out []
 		} else {
 			keeps = good == 0 && partial.Admit(&s)
 		}
-		if !keeps && !s.Is(needs.Resume) {
+		if !keeps && !s.Is(needs.Resume) && &steps[i] != fallback {
 			out = append(out, s)
 		}
 	}
 	return out
+}
+
+// findFallbackStep returns the recovery point before the newest usable one, if the newest one may still turn
+// out to be partial. That happens when a rank stores its first part after the leading rank has stored
+// several. The result may be nil.
+func findFallbackStep(job *pb.Job, steps []SavedStep) *SavedStep {
+	newest := NewestUsableStep(steps)
+	if newest == nil || newest.Leader == nil || len(newest.Ranks) >= int(newest.Leader.WorldSize) {
+		return nil
+	}
+	if job.Spec.GetCheckpoint().GetRanks() != pb.CheckpointRanks_CHECKPOINT_RANKS_UNSPECIFIED {
+		return nil
+	}
+	for i := range steps {
+		s := &steps[i]
+		if s.Leader == nil || s.Epoch != newest.Epoch || s.Revision >= newest.Revision || s.Step == newest.Step {
+			continue
+		}
+		if newest.Leader.RegisteredMs-s.Leader.RegisteredMs >= ShardWaitMS {
+			return nil
+		}
+		return s
+	}
+	return nil
 }
 
 // ResumeReader is the part of a State or Txn that NeededResumePoint reads.

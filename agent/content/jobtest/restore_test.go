@@ -296,3 +296,44 @@ func TestReadFailsIfNoHolderAnswers(t *testing.T) {
 		t.Errorf("ReadAt() returned %v and Failure() = %+v, want an error that names the checkpoint and proves no damage", err, failure)
 	}
 }
+
+// TestLateRotationIsRestored has the script of seed 7171935099242785418 of the property test. In the second
+// attempt, each rank deletes its files of the restored save long after the next save has finished.
+func TestLateRotationIsRestored(t *testing.T) {
+	c := newTreeCluster(t, fastTempDir(t))
+	defer c.close()
+	style := saverStyle{Layout: layoutFlat, Ranks: 3, ByRename: true, Pointer: "file", Rotation: 1}
+	pause := func(d time.Duration) {
+		c.clock.now = c.clock.now.Add(d)
+		for _, task := range slices.Concat(c.tasks, c.tasks) {
+			task.scanCheckpointDir(false)
+		}
+	}
+	perform := func(phase barrierPhase, pauseBeforeRank time.Duration) {
+		for rank, ops := range phase {
+			pause(pauseBeforeRank)
+			for _, op := range ops {
+				c.clock.now = c.clock.now.Add(fileOpDuration)
+				op(c.tasks[rank].files)
+			}
+		}
+	}
+	c.submitJob(style.Ranks, &pb.CheckpointSpec{Path: "out", Keep: 1}, nil)
+	c.startAttempt()
+	for n := 1; n <= 2; n++ {
+		for _, phase := range append(style.dataPhases(n, n), style.phaseAfterTrainingState(n)) {
+			perform(phase, 0)
+		}
+		perform(style.deletePhase(n), 15*time.Second)
+		pause(4 * time.Second)
+		pause(time.Minute)
+		c.endAttempt(exec.Exit{State: exec.Failed, Code: 137, Signal: 9})
+		c.startAttempt()
+	}
+	want := []string{"latest", "model_000100.pt", "optim_000100_rank0.pt", "optim_000100_rank1.pt", "optim_000100_rank2.pt"}
+	for rank, task := range c.tasks {
+		if got := slices.Sorted(maps.Keys(readTree(t, task.files.dir))); !slices.Equal(got, want) {
+			t.Errorf("rank %d has the files %q, want %q", rank, got, want)
+		}
+	}
+}

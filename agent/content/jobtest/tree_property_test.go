@@ -15,21 +15,19 @@ import (
 	"golang.org/x/sys/unix"
 	"pgregory.net/rapid"
 
-	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/savetree"
 )
 
-// maxPausesInSave keeps a save within the time for which the agent waits for its other files.
+// maxPausesInSave keeps a save within the time for which the agent waits for its other files. The reference
+// states that time in the row "Changes after the last finished save".
 const maxPausesInSave = 30 * time.Second
 
 // oracleSave is what the shared directory held during one save.
 type oracleSave struct {
 	whole map[string]string // after the last file of the training state
 	ended map[string]string // after the pointer, the side file and the rotation; nil until then
-	// The rotation came so late that it may be the start of the next save, which deletes first.
-	rotatedLate bool
 }
 
 // oracleRun runs a generated script on a cluster and on the oracle.
@@ -102,8 +100,9 @@ func (r *oracleRun) interleaveRankOperations(p barrierPhase, afterLast func()) {
 
 // writeSave writes save n.
 func (r *oracleRun) writeSave(n int) {
-	// Until a job has saved once, the agents cannot know which files and ranks belong to a save. The
-	// manual states that limit, so the first save is quick, and a save of several entries is not killed.
+	// Until a job has saved once, the agents cannot know which files and ranks belong to a save. The first
+	// save is therefore quick, and a save of several entries is not killed. See the reference's row "An
+	// unfinished or partial save".
 	r.pausable = maxPausesInSave
 	killIn := r.killIn
 	isFirst := r.settled == 0
@@ -134,13 +133,11 @@ func (r *oracleRun) writeSave(n int) {
 			}
 		})
 	}
-	written := r.clock.now
 	r.interleaveRankOperations(r.style.phaseAfterTrainingState(n), nil)
 	if !r.style.DeleteFirst {
 		r.interleaveRankOperations(r.style.deletePhase(n), nil)
 	}
 	save.ended = readTree(r.t, r.oracle.dir)
-	save.rotatedLate = r.clock.now.Sub(written) >= checkpoint.SettleDelay
 	if isFirst && r.killIn <= 0 {
 		r.killIn = killIn
 	}
@@ -204,10 +201,11 @@ func (r *oracleRun) describeMismatch(got map[string]string, n int, final map[str
 		maps.DeleteFunc(rest, func(name, _ string) bool { _, own := have[name]; return own })
 		isDeleted := !maps.Equal(r.entryFiles(final, k), want)
 		isRetained := k > n-r.keep || k == 1 && r.style.KeepsBest
-		// If another rank finishes first, it leads for a moment, and rank 0 keeps what that rank has.
+		// If another rank finishes first, it leads for a moment, and rank 0 keeps what that rank has. A shared
+		// directory keeps all saves, so only a missing save is a difference; see the row "Older saves".
 		mayStay := isRetained || k == n-r.keep && r.style.Ranks > 1 || r.workdir != ""
 		switch {
-		case maps.Equal(have, want) && n == r.settled && len(r.entryFiles(save.ended, k)) == 0 && !save.rotatedLate:
+		case maps.Equal(have, want) && n == r.settled && len(r.entryFiles(save.ended, k)) == 0:
 			return fmt.Sprintf("save %d is there, although the script has deleted it", k)
 		case maps.Equal(have, want) && n == r.settled && r.style.Rotation == 0 && !mayStay:
 			return fmt.Sprintf("save %d is there, although the job keeps only %d", k, r.keep)
@@ -217,7 +215,7 @@ func (r *oracleRun) describeMismatch(got map[string]string, n int, final map[str
 		}
 	}
 	// Only the pointer and the side file are left. They may still be those of an earlier save, unless the
-	// script has trained on.
+	// script has trained on; see the row "Changes after the last finished save".
 	candidates := []map[string]string{save.ended}
 	if save.ended == nil {
 		candidates = append(candidates, final)

@@ -341,7 +341,9 @@ func (r *runner) saveHalf(s Step) {
 	if s.Option != "half" || r.Ranks == 1 || !isKnown || len(r.attempt.exited) > 0 {
 		return
 	}
-	if r.attempt.hasSavedAlone { // llmos stores saves without a pause between them as one
+	// llmos stores saves without a pause between them as one, and cannot date a deletion between them; see
+	// differenceLaterChanges.
+	if r.attempt.hasSavedAlone || r.attempt.editor >= 0 {
 		r.train(s)
 	}
 	r.oracle.forbid(r.saveShard(r.nextNumber(), s.Rank))

@@ -73,6 +73,9 @@ func isTemporary(name string) bool {
 
 var numberedRE = regexp.MustCompile(`^` + CheckpointDir + `/([a-z-]+)-([0-9]+)`)
 
+// A renamed file of the layout Flat forms its own series, which the retention rule keeps.
+var renamedFileRE = regexp.MustCompile(`^` + CheckpointDir + `/[^/]+-rank-[0-9]+(-[a-z]{2})+\.dat$`)
+
 // saveOf returns the series and the step of the numbered save that contains a path, or "".
 func saveOf(name string) (series string, step int) {
 	m := numberedRE.FindStringSubmatch(name)
@@ -191,7 +194,7 @@ func (o *oracle) isPastRetention(name string, got Files) bool {
 		return false
 	}
 	for other := range got {
-		if otherSeries, otherStep := saveOf(other); otherSeries == series && otherStep == step {
+		if otherSeries, otherStep := saveOf(other); otherSeries == series && otherStep == step && !renamedFileRE.MatchString(other) {
 			return false
 		}
 	}

@@ -109,6 +109,9 @@ func (r *runner) beginAttempt(lostRank int) {
 	}
 	r.oracle.collectUnsaved(first.Files, lostRank)
 	r.check(r.oracle.startAttempt(first.Files), "the shared directory")
+	if !r.jobHasSaved { // the job may have no usable step, so its next save is again the first
+		r.jobSaves = 0
+	}
 	r.attempt = attemptState{restored: maps.Clone(first.Files), exited: map[int]bool{}, editor: -1}
 }
 
