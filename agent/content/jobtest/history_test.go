@@ -83,6 +83,9 @@ func TestKnownJobHistories(t *testing.T) {
 	}
 	files, err := filepath.Glob("testdata/*.txt")
 	failOnError(t, err)
+	if len(files) == 0 {
+		t.Fatal("testdata has no scripts, want at least one")
+	}
 	var histories []jobhistory.Named
 	for _, file := range files {
 		histories = append(histories, jobhistory.Load(t, file))
