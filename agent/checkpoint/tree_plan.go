@@ -162,7 +162,7 @@ func (p *treePlanner) holdIncompleteSaves() (held bool) {
 		if !p.ready[it] || it.Kind == savetree.Log || it.changed.Files == 0 || it.extends() || it.announcement != nil || p.obs.Task == TaskSucceeded {
 			continue
 		}
-		if it.Kind == savetree.Save && p.isFollowed(it) {
+		if it.Kind == savetree.Save && p.isFollowed(it) && !p.hasUnsettledCompanion(it) {
 			continue
 		}
 		if p.lacksCompanion(it) || p.hasUnfinishedSibling(it) {
@@ -172,6 +172,19 @@ func (p *treePlanner) holdIncompleteSaves() (held bool) {
 		}
 	}
 	return held
+}
+
+// hasUnsettledCompanion reports whether the task has written an entry's companion of the same step, which
+// is not known to be finished yet.
+func (p *treePlanner) hasUnsettledCompanion(it *treeItem) bool {
+	if it.Step == savetree.NoStep || p.hasLived(it, shrunkSettleDelay) {
+		return false
+	}
+	due := p.dueCompanions(&it.Entry)
+	return slices.ContainsFunc(p.items, func(other *treeItem) bool {
+		isUnsettled := !p.ready[other] && !p.held[other] && other.problem == ""
+		return isUnsettled && other.Kind == savetree.Save && other.Step == it.Step && slices.Contains(due, other.Series)
+	})
 }
 
 // lacksCompanion reports whether an entry that accompanied the earlier saves is still to come.

@@ -140,6 +140,25 @@ func TestSaveWaitsForCompanionsAfterOmittedSaveReturns(t *testing.T) {
 	d.checkStoredFilesAfter(SettleDelay, shardedSaveFiles("200", "300", "400", "500")...)
 }
 
+func TestNextSaveDoesNotSeparateCompanions(t *testing.T) {
+	d := newTrackedDir(t)
+	d.writeFile("model_100.pt", minimalTorchFile)
+	d.writeFile("optim_100.pt", minimalTorchFile)
+	d.scanAfter(SettleDelay)
+
+	d.writeFile("model_200.pt", minimalTorchFile)
+	open, err := d.root.Create("out/optim_200.pt")
+	d.failOnError(err)
+	defer open.Close()
+	d.writeFile("model_300.pt", minimalTorchFile)
+	d.checkStoredFilesAfter(SettleDelay, "model_100.pt", "optim_100.pt")
+
+	_, err = open.WriteString(minimalTorchFile)
+	d.failOnError(err)
+	d.failOnError(open.Close())
+	d.checkStoredFilesAfter(SettleDelay, "model_100.pt", "model_200.pt", "optim_100.pt", "optim_200.pt")
+}
+
 func TestLinkFollowsSavesWithoutSteps(t *testing.T) {
 	d := newTrackedDir(t)
 	for _, name := range []string{"a1b.pt", "a22b.pt"} {

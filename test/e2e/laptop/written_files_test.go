@@ -90,7 +90,8 @@ command: |
 	l.WaitForOutput("the drain is complete", "nodes")
 	l.runCLI("nodes", "rm", "--revoke", node).checkOutput(6, "would lose the unstored files of 1 task (job-1.e2.r0)")
 	l.runCLI("nodes", "rm", "--revoke", "--force", node).checkOutput(0)
-	pull("moved").checkOutput(0, "last:2", "only-1:1", "only-2:2", "!large")
+	l.runCLI("pull", "job", "moved").checkOutput(5, "moved lacks some files that job-1 wrote")
+	l.runProgram("", "grep", "-r", ".", "moved").checkOutput(0, "last:2", "only-1:1", "only-2:2", "!large")
 }
 
 func TestMissingOutputKeepsTheFilesAndIsNotRetried(t *testing.T) {
@@ -106,9 +107,9 @@ func TestMissingOutputKeepsTheFilesAndIsNotRetried(t *testing.T) {
 func TestRequestedDiskSpaceIsFreedButSmallFilesAreKept(t *testing.T) {
 	l := startLaptop(t, 1)
 	l.writeProjectFiles("job.yaml", "{command: echo result >small; truncate -s 300M scratch, resources: {disk: 1Mi}}")
-	l.runCLI("run", "--wait", "job.yaml").checkOutput(0)
+	l.runCLI("run", "--wait", "job.yaml").checkOutput(0, "300 MiB of written files were deleted")
 	l.runCLI("why", "job").checkOutput(0, "300 MiB of written files were deleted with the job's requested disk space")
-	l.runCLI("pull", "job", "saved").checkOutput(0, "that were only on its node are missing")
+	l.runCLI("pull", "job", "saved").checkOutput(5, "that were only on its node are missing", "saved lacks some files that job-1 wrote")
 	l.runProgram("", "ls", "saved").checkOutput(0, "small", "!scratch")
 }
 

@@ -167,9 +167,10 @@ func (o *oracle) forgetChanges() {
 }
 
 // checkTree compares a restored or downloaded checkpoint directory with the shared directory.
-func (o *oracle) checkTree(got Files) error {
+func (o *oracle) checkTree(got Files, isDownload bool) error {
+	hasNoStep := len(o.allowed) == 0 && !isDownload
 	for _, name := range unionOfPaths(got, o.allowed) {
-		staysInPlace := o.job.Workdir == Shared && (isTemporary(name) || o.partial[name] && (len(o.allowed) == 0 || o.leftovers[name]))
+		staysInPlace := o.job.Workdir == Shared && (isTemporary(name) || o.partial[name] && (hasNoStep || o.leftovers[name]))
 		isForeign := o.foreign[name] && got[name].Label == ""
 		if !isInCheckpointDir(name) || staysInPlace || isForeign || o.isPastRetention(name, got) {
 			continue
@@ -213,7 +214,7 @@ func (o *oracle) isPastRetention(name string, got Files) bool {
 
 // checkView compares what a rank finds at the start of an attempt with the shared directory.
 func (o *oracle) checkView(view View) error {
-	if err := o.checkTree(view.Files); err != nil {
+	if err := o.checkTree(view.Files, false); err != nil {
 		return err
 	}
 	for _, name := range unionOfPaths(view.Files, o.files) {

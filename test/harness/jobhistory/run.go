@@ -126,7 +126,7 @@ func (r *runner) waitForTree() (tree Files) {
 		if tree, err = r.cluster.Tree(); err != nil {
 			return err
 		}
-		return r.oracle.checkTree(tree)
+		return r.oracle.checkTree(tree, true)
 	})
 	r.check(err, "checkpoints pull --tree")
 	return tree
