@@ -278,6 +278,19 @@ func (p *treePlanner) findWriting() *WritingSave {
 	return nil
 }
 
+// UnreportedSave returns the save of a plan that could not be stored, if the servers do not know that this
+// rank writes such saves. Otherwise it returns nil.
+func (t *TreeTracker) UnreportedSave(plan *TreePlan) *WritingSave {
+	if !t.InGang || !bindsRanks(&plan.Primary) {
+		return nil
+	}
+	at := slices.IndexFunc(plan.Saves, func(save TreeSave) bool { return !save.Restored })
+	if at < 0 || t.Reported[plan.Saves[at].Series] {
+		return nil
+	}
+	return &WritingSave{plan.Primary, plan.Saves[at]}
+}
+
 // CommitWriting records that a WritingSave was reported as a part.
 func (t *TreeTracker) CommitWriting(w *WritingSave) {
 	t.Revision++

@@ -146,9 +146,9 @@ func (o openParts) close() {
 	}
 }
 
-// AddEmptyTree stores the part that reports a WritingSave.
+// AddEmptyTree stores the part that reports a WritingSave. It succeeds even if the store is full.
 func (t *TreeTracker) AddEmptyTree(ctx context.Context, s *Store) (*chunk.Manifest, error) {
-	return addWithIndex(ctx, s, chunk.TreeSource{}, &savetree.Index{Name: t.Index.Name, Rank: t.Rank})
+	return addWithIndex(ctx, s, chunk.TreeSource{IgnoresLimits: true}, &savetree.Index{Name: t.Index.Name, Rank: t.Rank})
 }
 
 func addWithIndex(ctx context.Context, s *Store, src chunk.TreeSource, x *savetree.Index) (*chunk.Manifest, error) {

@@ -122,6 +122,7 @@ type addOperation struct {
 	checksums     checksumTable
 	dir           string
 	reservedBytes int64
+	ignoresLimits bool   // see TreeSource.IgnoresLimits
 	moveFromDir   string // source directory whose files may be moved into the store; empty means copy
 
 	tree   []TreeFile               // by entry; nil unless the content is a tree
@@ -160,7 +161,7 @@ func (a *addOperation) reserveSpace() (err error) {
 	s.spaceMu.Lock()
 	defer s.spaceMu.Unlock()
 	s.evictExpired()
-	if err := s.evictUntilFits(size, need); err != nil {
+	if err := s.evictUntilFits(size, need); err != nil && !a.ignoresLimits {
 		return err
 	}
 	if err := createContentFiles(a.dir, a.manifest, make); err != nil {

@@ -123,3 +123,43 @@ func copyMemoryFile(from *taskfs.Dir, f memoryFile, home *taskfs.Dir, to string)
 	}
 	return home.SetModified(to, f.modified)
 }
+
+// openLinkedMemoryDir opens the task's tmpfs directory, and returns the path of the link to it. The directory
+// is nil if the task has deleted the link.
+func openLinkedMemoryDir(task taskdir.Task, home *taskfs.Dir, checkpointDir string) (memory *taskfs.Dir, link string) {
+	if link = findMemoryLink(task, home, checkpointDir); link != "" {
+		memory, _ = task.Open(task.MemoryDir()) // a reboot empties the tmpfs
+	}
+	return memory, link
+}
+
+// findMemoryLink returns the path of the link to the tmpfs in the task's private directory, or "". The link
+// is the checkpoint directory, unless the task has renamed that directory.
+func findMemoryLink(task taskdir.Task, home *taskfs.Dir, checkpointDir string) string {
+	memoryDir, _ := task.MemoryDirAndLink()
+	if memoryDir == "" {
+		return ""
+	}
+	target := filepath.Join(memoryDir, checkpoint.SavesDirName)
+	isLink := func(name string) bool {
+		found, _ := home.Readlink(name)
+		return found == target
+	}
+	if isLink(checkpointDir) {
+		return checkpointDir
+	}
+	var links []string
+	_ = home.Walk(func(e *taskfs.Entry) error { // the function returns no error that ends the walk
+		if e.Stat.Mode&syscall.S_IFMT == syscall.S_IFLNK && e.Stat.Size == int64(len(target)) && len(links) < maxBatchFiles {
+			links = append(links, path.Join(e.Dir, e.Name))
+		}
+		if e.Depth >= maxSearchDepth {
+			return fs.SkipDir
+		}
+		return nil
+	})
+	if at := slices.IndexFunc(links, isLink); at >= 0 {
+		return links[at]
+	}
+	return ""
+}

@@ -176,6 +176,13 @@ func (res *Results) locateOutput(a *pb.Assignment, name string) (dir, rel string
 	if memoryDir == "" {
 		return dir, name
 	}
+	if home, err := res.manager.Task(a).Open(dir); err == nil {
+		defer home.Close()
+		_, checkpointDir := res.manager.Task(a).LocateCheckpointDir()
+		if moved := findMemoryLink(res.manager.Task(a), home, checkpointDir); moved != "" {
+			link = filepath.Join(dir, moved)
+		}
+	}
 	below, err := taskenv.RelPathWithin(link, filepath.Join(dir, name))
 	if err != nil {
 		return dir, name

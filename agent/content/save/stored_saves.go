@@ -129,9 +129,11 @@ func (res *Results) findSavedPaths(a *pb.Assignment) (saves savedPaths) {
 	saves.tracker = res.readLastTracker(a)
 	base, dir := task.LocateCheckpointDir()
 	search := treeSearch{root: home, dir: dir, shownAs: dir, tracker: saves.tracker, reached: saves.reached}
-	if memory := openLinkedMemoryDir(task, home, dir); memory != nil {
+	if memory, link := openLinkedMemoryDir(task, home, dir); memory != nil {
 		defer memory.Close()
-		saves.memoryLink = dir
+		dir = link
+		saves.memoryLink = link
+		search.shownAs = link
 		search.root = memory
 		search.dir = checkpoint.SavesDirName
 	}
@@ -168,20 +170,6 @@ func (res *Results) usableProgress(a *pb.Assignment) content.Progress {
 		return content.Progress{Revision: 1<<32 - 1, SavedMS: 1<<63 - 1}
 	}
 	return res.manager.UsableProgress()[taskdir.Key(a)]
-}
-
-// openLinkedMemoryDir opens the task's tmpfs directory if the checkpoint directory dir is still a link to
-// it, and otherwise returns nil.
-func openLinkedMemoryDir(task taskdir.Task, home *taskfs.Dir, dir string) *taskfs.Dir {
-	memoryDir, _ := task.MemoryDirAndLink()
-	if memoryDir == "" {
-		return nil
-	}
-	if target, _ := home.Readlink(dir); target != filepath.Join(memoryDir, checkpoint.SavesDirName) {
-		return nil
-	}
-	memory, _ := task.Open(memoryDir) // a reboot empties the tmpfs
-	return memory
 }
 
 // addUntrackedOnDemandFiles finds the unchanged on-demand files without the tracker, which a power failure

@@ -158,6 +158,10 @@ func (sv *Saver) storeNextTree(obs *checkpoint.Observation, users taskdir.DirUse
 	if err == nil {
 		return true, nil
 	}
+	// Otherwise the steps of the other ranks would be usable without this rank's shard.
+	if save := sv.tree.UnreportedSave(decision.Tree); save != nil && !obs.OnlyAnnounced && errors.Is(err, checkpoint.ErrNoSpace) {
+		sv.storeWriting(save)
+	}
 	if isFileRejected := sv.reportStoreError(decision.Tree, err, ended); isFileRejected {
 		return true, nil
 	}

@@ -70,7 +70,7 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 		return joinNotices(lossNotice, notice)
 	}
 	hasOnlyShards := saves.isPending() && end.State != exec.Succeeded && omitted.Files == 0
-	isScratch := err != nil || omitted.Bytes > maxBatchBytes || hasOnlyShards
+	isScratch := omitted.Bytes > maxBatchBytes || hasOnlyShards && err == nil
 	res.markStored(a, saves, outputs, isScratch)
 	if err != nil || omitted.Files > 0 && !res.isInterruptedSave(a, end, omitted) {
 		if err := exec.MarkUnstoredFiles(dir); err != nil {
