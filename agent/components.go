@@ -62,7 +62,7 @@ type components struct {
 	localData         *localDataMonitor
 	reachability      *serverconn.ReachabilityMonitor
 	discovery         *serverDiscovery
-	server            *grpc.Server
+	server            *transport.GRPCServer
 	tokenRejected     bool      // the servers rejected Config.Token; accessed only by the session loop
 	lastRejoinWarning time.Time // accessed only by the session loop
 }
@@ -237,7 +237,7 @@ func describeSandbox(cfg Config, f exec.SandboxFeatures) *pb.NodeSandbox {
 func nodeFromConfig(cfg Config, h *dataDir, addr string) *pb.Node {
 	return &pb.Node{Id: h.id.MemberID, Host: h.location.Host, Folder: h.location.FileID, Name: cfg.Name, Addr: addr, BootId: procfs.BootID(), Version: cfg.Version,
 		PortMin: int32(cfg.PortMin), PortMax: int32(cfg.PortMax), Labels: maps.Clone(cfg.Labels), LogStore: cfg.LogStore != "", Folders: cfg.MountDirs, NoSharedFolder: cfg.SharedDir == "",
-		TaskUser: taskenv.Site{TaskUser: cfg.TaskUser}.DefaultUserName()}
+		TaskUser: taskenv.Site{TaskUser: cfg.TaskUser}.DefaultUserName(), Addresses: serverconn.ListHostAddresses()}
 }
 
 // newTaskSite returns the settings shared by all tasks on this node.
@@ -321,8 +321,8 @@ func gossipMemberLister(g *gossip.Gossip) func() []gossip.Member {
 // with an error before gRPC blocks them.
 const maxConcurrentRPCs = 16 << 10
 
-func newGRPCServer(service *agentService) *grpc.Server {
-	s := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.MaxConcurrentStreams(maxConcurrentRPCs))...)
+func newGRPCServer(service *agentService) *transport.GRPCServer {
+	s := transport.NewGRPCServer(grpc.MaxConcurrentStreams(maxConcurrentRPCs))
 	pb.RegisterAgentServiceServer(s, service)
 	pprofservice.RegisterService(s, nil)
 	return s

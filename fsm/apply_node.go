@@ -3,6 +3,7 @@ package fsm
 import (
 	"crypto/sha256"
 	"fmt"
+	"net/netip"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -10,6 +11,7 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -70,6 +72,9 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	}
 	if !a.txn.Supports(stateversion.RelayedReplicas) {
 		next.BehindNat = false
+	}
+	if !a.txn.Supports(stateversion.NodeAddresses) || len(next.Addresses) > limits.NodeAddresses || slices.ContainsFunc(next.Addresses, isNotIP) {
+		next.Addresses = nil
 	}
 	if next.TaskPlatform = truncateText(next.TaskPlatform); !a.txn.Supports(stateversion.UploadedCode) {
 		next.TaskPlatform = ""
@@ -311,4 +316,9 @@ func (a *applier) deleteNode(n *pb.Node, expired bool) *pb.Fault {
 		a.markHostForDeletion(host)
 	}
 	return a.updateHookDrains(n, nil)
+}
+
+func isNotIP(text string) bool {
+	addr, err := netip.ParseAddr(text)
+	return err != nil || addr.Zone() != ""
 }

@@ -79,7 +79,7 @@ func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
 	if job.Spec.GetCheckpoint() == nil || !a.txn.Supports(stateversion.UnstoredFiles) {
 		return nil
 	}
-	parts := findPartialParts(a.txn.SavedSteps(job.Id), job.Epoch)
+	parts := state.PartialParts(a.txn.SavedSteps(job.Id), job.Epoch)
 	var first *pb.Checkpoint
 	for _, part := range parts {
 		task := a.txn.Task(state.TaskID(job.Id, job.Epoch, part.Rank))
@@ -106,24 +106,6 @@ func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
 	}
 	job.FilesNotice = truncateText(notice)
 	return nil
-}
-
-// findPartialParts returns the parts of an attempt that are newer than the newest usable step, and that
-// this step does not include. steps must be sorted newest first.
-func findPartialParts(steps []state.SavedStep, epoch uint64) (parts []*pb.Checkpoint) {
-	usable := state.NewestUsableStep(steps)
-	for i := range steps {
-		if &steps[i] == usable || steps[i].Epoch != epoch {
-			break
-		}
-		for _, part := range steps[i].Ranks {
-			hasNoNewFiles := part.Tree != nil && part.Tree.RestoredEntry && !isFinishedPart(part)
-			if !hasNoNewFiles && (usable == nil || usable.PartOfRank(part.Rank) != part) {
-				parts = append(parts, part)
-			}
-		}
-	}
-	return parts
 }
 
 func hasWorkdir(job *pb.Job, task *pb.Task) bool {

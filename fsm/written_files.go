@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"fmt"
-
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
@@ -46,7 +44,7 @@ func (a *applier) publishWrittenFiles(nodeID string, next *pb.ArtifactVersion) *
 	artifact.Made = a.nextArtifactVersion(artifact)
 	artifact.Newest = artifact.Made
 	next.Version, next.CreatedMs, next.User = artifact.Made, a.txn.TimeMS(), job.User
-	next.Source = fmt.Sprintf("job %s, rank %d", job.Id, next.Rank)
+	next.Source = taskconventions.WrittenFilesSource(job.Id, next.Rank)
 	next.BuildInputs = nil
 	a.setRetention(next, taskconventions.WrittenFilesRetention.Milliseconds())
 	a.txn.PutArtifactVersion(next)

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
 
 	"llmos/fsm"
 	"llmos/fsm/access"
@@ -62,7 +61,7 @@ type Server struct {
 	reader          *consensus.LinearizableReader
 	members         *membership
 	revokedNodes    agentsessions.RevokedNodes
-	grpc            *grpc.Server
+	grpc            *transport.GRPCServer
 	progress        *metrics.ProgressTable
 	metricsListener net.Listener     // nil if metrics are disabled
 	gateway         *gateway.Gateway // nil if this server runs no gateway
@@ -207,7 +206,7 @@ func (s *Server) startServices(context.Context) error {
 	services := &web.LocalInvoker{}
 	services.AddInterceptors(audit.Interceptors(s.audit, s))
 	services.AddInterceptors(api.Interceptors(s, s.log))
-	s.grpc = grpc.NewServer(slices.Concat(transport.GRPCServerOptions(), transport.StaticWindowOptions(), services.ServerOptions())...)
+	s.grpc = transport.NewGRPCServer(slices.Concat(transport.StaticWindowOptions(), services.ServerOptions())...)
 	grpcAndHTTP := services.TeeRegistrar(s.grpc)
 	api.RegisterServices(grpcAndHTTP, s, s.log)
 	pb.RegisterSessionServiceServer(s.grpc, &sessionService{server: s})

@@ -114,7 +114,11 @@ func (spec Spec) forStepContainer(dir string, c StepContainer) Spec {
 	program := processsetup.Getenv(spec.Env, programEnvVar)
 	spec.Mounts = slices.Clone(c.Mounts)
 	// The temporary directory has the sockets of the task and of the PMIx server.
-	for _, path := range []string{processsetup.Getenv(spec.Env, "TMPDIR"), spec.Secrets.Dir, processsetup.Getenv(spec.Env, "LLMOS_API")} {
+	// A job can set TMPDIR, so the variable selects only the target.
+	if temp := processsetup.Getenv(spec.Env, "TMPDIR"); temp != "" {
+		spec.Mounts = append(spec.Mounts, Mount{Source: TempDir(dir), Target: temp})
+	}
+	for _, path := range []string{spec.Secrets.Dir, processsetup.Getenv(spec.Env, "LLMOS_API")} {
 		if path != "" {
 			spec.Mounts = append(spec.Mounts, Mount{Source: path, Target: path})
 		}

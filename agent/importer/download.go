@@ -40,8 +40,9 @@ const (
 type downloadRequest struct {
 	URL    string
 	SHA256 []byte // expected checksum of a single file; empty skips the check
-	// Also reject this host's addresses, so that the caller cannot reach local services.
-	externalOnly bool
+	// member is nil for a cluster operator. Other callers can use neither the cluster's addresses nor this
+	// host's credentials.
+	member *memberTransport
 	// onProgress, if not nil, is called with the bytes downloaded and the total size, which is 0 if
 	// unknown.
 	onProgress func(bytes, total int64)
@@ -50,7 +51,7 @@ type downloadRequest struct {
 	dest       *chunk.Import // receives the files; nil while the URL is only resolved
 
 	hubEndpoint, hubToken string // for an hf:// URL; both are optional
-	// transport, if not nil, replaces the transport that externalOnly selects.
+	// transport, if not nil, replaces the result of selectTransport.
 	transport http.RoundTripper
 	// explainStatus, if not nil, may return a specific error for a response that is not a success.
 	explainStatus func(*http.Response) error
@@ -96,11 +97,8 @@ func invalidArgumentError(format string, args ...any) *fault.Error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, format, args...)
 }
 
-// Both transports reject link-local addresses. externalTransport also rejects this host's addresses.
-var (
-	operatorTransport = newGuardedTransport(rejectLinkLocalAddr, http.ProxyFromEnvironment)
-	externalTransport = newGuardedTransport(rejectOwnHostAddr, http.ProxyFromEnvironment)
-)
+// operatorTransport rejects only link-local addresses.
+var operatorTransport = newGuardedTransport(rejectLinkLocalAddr, http.ProxyFromEnvironment)
 
 // redirectError explains why a redirect is not followed.
 type redirectError string
@@ -125,12 +123,12 @@ func newDownloadClient(transport http.RoundTripper) *http.Client {
 }
 
 func (r downloadRequest) httpClient() *http.Client {
-	return newDownloadClient(r.retrier.watch(cmp.Or(r.transport, selectTransport(r.externalOnly))))
+	return newDownloadClient(r.retrier.watch(cmp.Or(r.transport, r.selectTransport())))
 }
 
-func selectTransport(externalOnly bool) http.RoundTripper {
-	if externalOnly {
-		return externalTransport
+func (r downloadRequest) selectTransport() http.RoundTripper {
+	if r.member != nil {
+		return r.member
 	}
 	return operatorTransport
 }

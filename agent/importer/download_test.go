@@ -62,7 +62,7 @@ func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 	}{
 		{downloadRequest{URL: server.URL + "/moved", SHA256: make([]byte, 32)}, pb.ErrorKind_ERROR_KIND_INVALID, "the SHA-256 checksum of"},
 		{downloadRequest{URL: server.URL + "/nothing"}, pb.ErrorKind_ERROR_KIND_INVALID, "the server responded with 404"},
-		{downloadRequest{URL: server.URL + "/file.bin", externalOnly: true}, pb.ErrorKind_ERROR_KIND_DENIED, "127.0.0.1 is an address of the node itself"},
+		{downloadRequest{URL: server.URL + "/file.bin", member: newMemberTransport(t.Context(), nil)}, pb.ErrorKind_ERROR_KIND_DENIED, "127.0.0.1 is an address of the node itself"},
 		{downloadRequest{URL: "ftp://host/x"}, pb.ErrorKind_ERROR_KIND_INVALID, "unsupported URL scheme ftp"},
 		{downloadRequest{URL: "here"}, pb.ErrorKind_ERROR_KIND_INVALID, "invalid URL"},
 	} {

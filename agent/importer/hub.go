@@ -6,10 +6,8 @@ import (
 	"crypto/sha1"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"path"
@@ -55,6 +53,13 @@ func (f hubFile) origin() string {
 		return "sha256 " + f.LFS.OID
 	}
 	return "git " + f.OID
+}
+
+func (f hubFile) textBytes() int {
+	if f.LFS != nil {
+		return len(f.Path) + len(f.OID) + len(f.LFS.OID)
+	}
+	return len(f.Path) + len(f.OID)
 }
 
 // hubImport is a download from one repository.
@@ -130,7 +135,10 @@ func (r downloadRequest) newHubImport(operatorEndpoint string) (*hubImport, erro
 		return nil, invalidArgumentError("the secret is not a Hugging Face access token").Hint("store only the token in the secret")
 	}
 	h := &hubImport{r, endpoint, repo}
-	h.transport = hubTransport{h, selectTransport(r.externalOnly && address != operatorEndpoint)}
+	h.transport = hubTransport{h, r.selectTransport()}
+	if address == operatorEndpoint {
+		h.transport = hubTransport{h, operatorTransport}
+	}
 	h.explainStatus = h.explainHubStatus
 	return h, nil
 }
@@ -204,8 +212,9 @@ func (h *hubImport) apiURL(operation, revision string) string {
 	return fmt.Sprintf("%s/api/%s/%s/%s/%s", h.endpoint, kind, h.repo.ID(), operation, revision)
 }
 
-// getJSON decodes an API response into result, and returns the URL of the next page, or "".
-func (h *hubImport) getJSON(ctx context.Context, address string, result any) (next string, err error) {
+// getJSON passes an API response to decode, and returns the URL of the next page, or "". It calls decode again
+// for each retry.
+func (h *hubImport) getJSON(ctx context.Context, address string, decode func(*hubReply) error) (next string, err error) {
 	err = h.retrier.run(ctx, func() (bool, error) {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 		if err != nil {
@@ -223,12 +232,11 @@ func (h *hubImport) getJSON(ctx context.Context, address string, result any) (ne
 			}
 			return false, err
 		}
-		body, err := io.ReadAll(io.LimitReader(resp.Body, maxHubResponseBytes))
-		if err != nil {
+		reply := newHubReply(resp.Body)
+		if err := decode(reply); errors.Is(err, errInvalidReply) {
+			return false, cmp.Or(reply.readErr, h.notAHubError())
+		} else if err != nil {
 			return false, err
-		}
-		if json.Unmarshal(body, result) != nil {
-			return false, h.notAHubError()
 		}
 		if link := nextPagePattern().FindStringSubmatch(strings.Join(resp.Header.Values("Link"), ",")); link != nil {
 			page, err := url.Parse(link[1])
@@ -261,26 +269,36 @@ func (h *hubImport) listFiles(ctx context.Context, commit, dir string, recursive
 		h = &lister
 	}
 	next += fmt.Sprintf("?recursive=%t&expand=false", recursive)
-	for pages := 0; next != ""; pages++ {
-		if pages == maxHubPages || len(files) > maxBucketObjects {
-			return nil, invalidArgumentError("the repository has too many files; the limit is %d", maxBucketObjects).Hint("select a directory, as in hf://%s/DIRECTORY", h.repo.Path())
+	tooLarge := invalidArgumentError("the repository has too many files; the limit is %d files and %d MiB of names", maxBucketObjects, maxListingBytes>>20).
+		Hint("select a directory, as in hf://%s/DIRECTORY", h.repo.Path())
+	var budget listingBudget
+	addFile := func(f hubFile) error {
+		switch {
+		case !budget.add(f.Type == "file", f.textBytes()):
+			return tooLarge
+		case f.Type != "file":
+			return nil
+		case !isSafeHubPath(f.Path) || f.Size < 0:
+			return invalidArgumentError("the hub lists a file with the unsafe path %.200q or an invalid size", f.Path).Hint("use another revision or hub")
 		}
-		var entries []hubFile
-		next, err = h.getJSON(ctx, next, &entries)
+		files = append(files, f)
+		return nil
+	}
+	for pages := 0; next != ""; pages++ {
+		if pages == maxHubPages {
+			return nil, tooLarge
+		}
+		budgetBefore := budget
+		next, err = h.getJSON(ctx, next, func(page *hubReply) error {
+			budget = budgetBefore // a retry reads the page again
+			files = files[:budget.files]
+			return page.forEachEntry(addFile)
+		})
 		if pages == 0 && errors.Is(err, errNoHubDirectory) {
 			return nil, nil
 		}
 		if err != nil {
 			return nil, err
-		}
-		for _, f := range entries {
-			if f.Type != "file" {
-				continue
-			}
-			if !isSafeHubPath(f.Path) || f.Size < 0 {
-				return nil, invalidArgumentError("the hub lists a file with the unsafe path %.200q or an invalid size", f.Path).Hint("use another revision or hub")
-			}
-			files = append(files, f)
 		}
 	}
 	return files, nil

@@ -71,14 +71,18 @@ func (h *hubImport) selectInRevision(ctx context.Context) (s hubSelection, err e
 func (h *hubImport) omitsDuplicates() bool { return !h.repo.Dataset && h.repo.Subpath == "" }
 
 func (h *hubImport) resolveCommit(ctx context.Context, revision string) (string, error) {
-	var info struct{ SHA string }
-	if _, err := h.getJSON(ctx, h.apiURL("revision", url.PathEscape(revision)), &info); err != nil {
+	var commit string
+	_, err := h.getJSON(ctx, h.apiURL("revision", url.PathEscape(revision)), func(info *hubReply) (err error) {
+		commit, err = info.findString("sha")
+		return err
+	})
+	if err != nil {
 		return "", err
 	}
-	if !commitPattern().MatchString(info.SHA) {
+	if !commitPattern().MatchString(commit) {
 		return "", h.notAHubError()
 	}
-	return info.SHA, nil
+	return commit, nil
 }
 
 // listSubpath returns the files that h.repo.Subpath selects. It lists only the directory that can

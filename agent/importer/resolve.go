@@ -29,13 +29,15 @@ type Remote struct {
 // received and the total size, which is 0 if unknown.
 func Resolve(ctx context.Context, req *pb.FetchContentRequest, onProgress func(bytes, total int64)) (*Remote, error) {
 	r := downloadRequest{
-		URL:          req.GetUrl(),
-		SHA256:       req.GetSha256(),
-		externalOnly: req.GetOutside(),
-		hubEndpoint:  req.GetHubEndpoint(),
-		hubToken:     string(req.GetHubToken()),
-		retrier:      newRetrier(),
-		onProgress:   onProgress,
+		URL:         req.GetUrl(),
+		SHA256:      req.GetSha256(),
+		hubEndpoint: req.GetHubEndpoint(),
+		hubToken:    string(req.GetHubToken()),
+		retrier:     newRetrier(),
+		onProgress:  onProgress,
+	}
+	if req.GetOutside() {
+		r.member = newMemberTransport(ctx, req.GetClusterHosts())
 	}
 	return resolveImport(ctx, req, r)
 }

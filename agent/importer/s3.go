@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/url"
 	"os"
 	"path"
@@ -43,8 +42,8 @@ func (r downloadRequest) withS3Key(use func(s s3Import, key string) (string, err
 	if len(r.SHA256) > 0 {
 		return "", invalidArgumentError("a checksum applies only to a single file, but %s is an S3 address, which can contain several objects", address).Hint("omit --sha256")
 	}
-	var transport http.RoundTripper = externalTransport
-	if r.externalOnly { // The request may use neither this host's credentials nor its addresses.
+	transport := r.selectTransport()
+	if r.member != nil {
 		address.Anonymous = true
 	} else {
 		direct, err := objstore.NewS3Transport()
@@ -184,11 +183,10 @@ func (s s3Import) hasObject(ctx context.Context, key string) (found bool, err er
 		return false, err
 	}
 	// A service that is backed by a file system may describe a directory as an object.
-	listed := 0
+	var budget listingBudget
 	err = s.list(ctx, key, func(k objstore.BucketObject) bool {
 		found = k.Name == key
-		listed++
-		return !found && listed < maxBucketObjects
+		return !found && budget.add(true, len(k.Name))
 	})
 	return found, err
 }
@@ -219,12 +217,13 @@ func (s s3Import) list(ctx context.Context, prefix string, visit func(objstore.B
 func (s s3Import) listTree(ctx context.Context, prefix string) (*objectTree, error) {
 	t := &objectTree{prefix: prefix, dirs: map[string]bool{}}
 	var invalid error
-	objects := 0
+	var budget listingBudget
 	err := s.list(ctx, prefix, func(k objstore.BucketObject) bool {
+		files := len(t.files)
 		invalid = t.addKey(k)
-		objects++
-		if len(t.files) > maxBucketObjects || objects-len(t.files) > maxBucketObjects {
-			invalid = invalidArgumentError("%s contains more than %d objects, which is the limit for one import", s.address, maxBucketObjects).Hint("use a longer prefix")
+		if !budget.add(len(t.files) > files, len(k.Name)+len(k.ETag)) {
+			invalid = invalidArgumentError("%s contains more than %d objects or %d MiB of names, which is the limit for one import", s.address, maxBucketObjects, maxListingBytes>>20).
+				Hint("use a longer prefix")
 		}
 		return invalid == nil
 	})
@@ -335,7 +334,7 @@ func (s s3Import) describeError(err error) error {
 		return nil
 	case errors.Is(err, objstore.ErrNotFound):
 		return invalidArgumentError("no objects were found at %s", s.address).Hint("check the address with an S3 client; llmos accesses the bucket with the node's credentials")
-	case s.externalOnly && errors.Is(err, objstore.ErrForbidden):
+	case s.member != nil && errors.Is(err, objstore.ErrForbidden):
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s is not public, and only node operators can use the node's S3 credentials", s.address).
 			Hint("use a presigned https:// URL for each file, or ask a node operator to import the files")
 	case errors.Is(err, objstore.ErrNoCredentials):

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/proto/bounds"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -144,8 +145,8 @@ func (t *TaskSocket) handleSubmitJob(w http.ResponseWriter, r *http.Request) (*p
 	req := &pb.SubmitForTaskRequest{Task: t.taskAttemptProto(), RequestId: r.Header.Get("Idempotency-Key"), File: text}
 	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind == protobufContentType {
 		req.File, req.Spec = nil, &pb.JobSpec{}
-		if err := proto.Unmarshal(text, req.Spec); err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request body is not a valid job spec: %w", err)
+		if err := bounds.Unmarshal(text, req.Spec); err != nil {
+			return nil, err
 		}
 	}
 	if req.RequestId == "" {

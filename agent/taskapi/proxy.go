@@ -2,14 +2,21 @@ package taskapi
 
 import (
 	"context"
+	"encoding/base64"
 	"errors"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"net/url"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/compat"
 	"llmos/proto/fault"
@@ -83,7 +90,13 @@ func (s *Server) newReverseProxy(alpn string, protocols http.Protocols) *httputi
 		},
 		ModifyResponse: moveStatusToTrailers,
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
-			writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this node cannot reach any server of the cluster: %w", err))
+			unavailable := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this node cannot reach any server of the cluster: %w", err)
+			if alpn == transport.ProtoGRPC {
+				// The request may have reached a server, so the client must not take the error for a rejection.
+				writeGRPCError(w, status.Error(codes.Unavailable, unavailable.Error()))
+				return
+			}
+			writeError(w, unavailable)
 		}}
 }
 
@@ -145,10 +158,22 @@ func (t *TaskSocket) tryProxyToCluster(w http.ResponseWriter, r *http.Request) b
 // ignores the task ID and would authorize the call as coming from the agent.
 func (p *clusterProxy) serveGRPC(w http.ResponseWriter, req *http.Request) {
 	if !strings.HasPrefix(req.URL.Path, clusterServicePrefix) {
-		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task is not allowed to call %s", fault.Quoted(req.URL.Path)))
+		denied := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task is not allowed to call %s", fault.Quoted(req.URL.Path))
+		writeGRPCError(w, denied.Hint("run the command with your own login"))
 		return
 	}
 	req.Context().Value(connContextKey{}).(*upgradedConn).socket.proxyRateLimited(w, req, p.grpcProxy)
+}
+
+// writeGRPCError ends a gRPC call with an error.
+func writeGRPCError(w http.ResponseWriter, err error) {
+	s := status.Convert(err)
+	w.Header().Set("Content-Type", "application/grpc")
+	w.Header().Set("Grpc-Status", strconv.Itoa(int(s.Code())))
+	w.Header().Set("Grpc-Message", url.PathEscape(s.Message()))
+	if details, err := proto.Marshal(s.Proto()); err == nil {
+		w.Header().Set("Grpc-Status-Details-Bin", base64.RawStdEncoding.EncodeToString(details))
+	}
 }
 
 func (t *TaskSocket) proxyRateLimited(w http.ResponseWriter, r *http.Request, proxy *httputil.ReverseProxy) {

@@ -349,7 +349,7 @@ func TestProxyForwardsRequestsWithTaskIdentity(t *testing.T) {
 	}
 	secrets := httptest.NewRecorder()
 	n.sockets.getOrStartProxy().serveGRPC(secrets, httptest.NewRequest("POST", pb.SecretKeeper_GetSecrets_FullMethodName, nil))
-	if secrets.Code != http.StatusForbidden {
-		t.Errorf("the proxy returned %d for an agent-only RPC, want 403", secrets.Code)
+	if got := secrets.Header().Get("Grpc-Status"); got != "7" {
+		t.Errorf("the proxy returned the status %q for an agent-only RPC, want 7 (permission denied)", got)
 	}
 }

@@ -115,7 +115,9 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 	}
 	sort.Strings(own)
 	for _, name := range own {
-		if !strings.HasPrefix(name, taskconventions.EnvPrefix) {
+		// Container steps reach the sockets of a Slurm job only in the task's own temporary directory.
+		isReserved := strings.HasPrefix(name, taskconventions.EnvPrefix) || a.GetSlurm() && name == "TMPDIR"
+		if !isReserved {
 			set(name, roleEnvValue(a, name))
 		}
 	}

@@ -193,6 +193,24 @@ func firstNewSave(tree *pb.CheckpointTree) *pb.TreeSave {
 	return nil
 }
 
+// PartialParts returns the parts of an attempt that are newer than the newest usable step, and that
+// this step does not include. steps must be sorted newest first.
+func PartialParts(steps []SavedStep, epoch uint64) (parts []*pb.Checkpoint) {
+	usable := NewestUsableStep(steps)
+	for i := range steps {
+		if &steps[i] == usable || steps[i].Epoch != epoch {
+			break
+		}
+		for _, part := range steps[i].Ranks {
+			hasNoNewFiles := part.Tree != nil && part.Tree.RestoredEntry && part.Tree.State != pb.TreeState_TREE_STATE_FINISHED
+			if !hasNoNewFiles && (usable == nil || usable.PartOfRank(part.Rank) != part) {
+				parts = append(parts, part)
+			}
+		}
+	}
+	return parts
+}
+
 // PartOfRank returns a rank's part of the step, or nil.
 func (s *SavedStep) PartOfRank(rank int32) *pb.Checkpoint {
 	at, found := slices.BinarySearchFunc(s.Ranks, rank, func(c *pb.Checkpoint, rank int32) int { return cmp.Compare(c.Rank, rank) })

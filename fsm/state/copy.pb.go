@@ -452,6 +452,7 @@ func CopyNode(m *pb.Node) *pb.Node {
 		LocalData:       m.LocalData,
 		HookFailures:    m.HookFailures,
 		HasTaskHooks:    m.HasTaskHooks,
+		Addresses:       m.Addresses,
 	}
 }
 

@@ -157,5 +157,6 @@ const (
 	// RestoredSaves matches the saves that ranks have restored, and lets a rank that has succeeded
 	// contribute its last part to later steps.
 	RestoredSaves = 10
+	NodeAddresses = 10 // nodes report their IP addresses
 	UnstoredFiles = 10 // Task.unstored_files
 )

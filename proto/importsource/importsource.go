@@ -15,6 +15,9 @@ import (
 const (
 	// EndpointEnv is the environment variable that selects a hub other than Hugging Face.
 	EndpointEnv = "HF_ENDPOINT"
+	// MirrorsEnv is the environment variable of an agent that lists the servers on the cluster's own hosts
+	// from which members may import, as comma-separated URLs.
+	MirrorsEnv = "LLMOS_IMPORT_MIRRORS"
 	// TokenSecret is the name under which a job receives its access token for the hub.
 	TokenSecret = "HF_TOKEN"
 	// VerifiedPrefix starts the source of an artifact version if a node has confirmed that it

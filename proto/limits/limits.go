@@ -16,6 +16,9 @@ const (
 // of security.multi_team.
 const DefaultPriority = 50
 
+// NodeAddresses is the maximum number of IP addresses that a node reports (fsm).
+const NodeAddresses = 64
+
 // HookFailures is the maximum number of hook failures that a node reports (fsm).
 const HookFailures = 16
 

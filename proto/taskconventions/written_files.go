@@ -51,3 +51,15 @@ func WrittenFilesArtifact(jobID string, submittedMS int64, rank int32, reader st
 func IsWrittenFilesArtifact(name string) bool {
 	return len(name) == len(writtenFilesPrefix)+2*writtenFilesHashBytes && strings.HasPrefix(name, writtenFilesPrefix)
 }
+
+// WrittenFilesSource returns the source of a version with written files. Only servers set that source, and
+// they authorize a read through the job that it names.
+func WrittenFilesSource(jobID string, rank int32) string {
+	return fmt.Sprintf("job %s, rank %d", jobID, rank)
+}
+
+// ParseWrittenFilesSource reverses WrittenFilesSource.
+func ParseWrittenFilesSource(source string) (jobID string, rank int32, found bool) {
+	_, err := fmt.Sscanf(strings.Replace(source, ",", " ,", 1), "job %s , rank %d", &jobID, &rank)
+	return jobID, rank, err == nil
+}

@@ -21,7 +21,7 @@ func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifact
 	}
 	resp := &pb.ListArtifactsResponse{Index: st.Index()}
 	if req.GetName() != "" {
-		a, err := findUsableArtifact(ctx, st, req.Name, req.AsQueue)
+		a, err := s.findUsableArtifact(ctx, st, req.Name, req.AsQueue)
 		if err != nil {
 			return nil, err
 		}
@@ -60,7 +60,7 @@ func newArtifactView(st *state.State, a *pb.Artifact) *pb.ArtifactView {
 }
 
 // findUsableArtifact returns the named artifact, or an error if the caller may not use it.
-func findUsableArtifact(ctx context.Context, st *state.State, name, asQueue string) (*pb.Artifact, error) {
+func (s *clusterService) findUsableArtifact(ctx context.Context, st *state.State, name, asQueue string) (*pb.Artifact, error) {
 	if err := checkFieldLength("artifact", name, maxNameLen); err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func findUsableArtifact(ctx context.Context, st *state.State, name, asQueue stri
 		return nil, permissionDenied("artifact %s belongs to queue %s and is not shared with queue %s", a.Name, a.Queue, queue).
 			Hint("select the artifact's queue with --as-queue, or ask %s to share the artifact", a.Owner)
 	}
-	return a, nil
+	return a, s.authorizeWrittenFiles(ctx, st, a.Name)
 }
 
 // ChangeArtifact moves tags, pins a version, or transfers an artifact to another queue.
@@ -125,7 +125,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 	known := st.Artifact(req.GetName())
 	queue, err := auth.AuthorizeArtifactWrite(ctx, st, req.GetName(), req.GetAsQueue())
 	if err == nil && known != nil {
-		_, err = findUsableArtifact(ctx, st, known.Name, queue)
+		_, err = s.findUsableArtifact(ctx, st, known.Name, queue)
 	}
 	if err != nil {
 		return nil, err

@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
 	"llmos/proto/fault"
@@ -72,6 +73,11 @@ func (s *clusterService) FetchContent(req *pb.FetchContentRequest, caller grpc.S
 		return err
 	}
 	req.Outside = !isClusterOperator(ctx)
+	req = proto.CloneOf(req) // the audit log records the caller's request without the following lists
+	req.ClusterHosts = nil
+	if req.Outside {
+		req.ClusterHosts = listClusterHosts(st, s.b.Servers())
+	}
 	req.Uploader = describeUploader(ctx, st, node.Id, nil)
 	req.UploaderId = req.Uploader.Id
 	stream, err := agent.FetchContent(ctx, req)
@@ -90,7 +96,7 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	if err != nil {
 		return err
 	}
-	find := findReadableVersion
+	find := s.findReadableVersion
 	if req.GetCheckpointJob() != "" {
 		find = findReadableCheckpoint
 	}
@@ -141,8 +147,8 @@ type readableContent struct {
 	isTreeEntry bool  // the caller named the primary entry of the tree digest
 }
 
-func findReadableVersion(ctx context.Context, st *state.State, req *pb.ReadContentRequest) (*readableContent, error) {
-	artifact, err := findUsableArtifact(ctx, st, req.GetArtifact().GetName(), req.GetAsQueue())
+func (s *clusterService) findReadableVersion(ctx context.Context, st *state.State, req *pb.ReadContentRequest) (*readableContent, error) {
+	artifact, err := s.findUsableArtifact(ctx, st, req.GetArtifact().GetName(), req.GetAsQueue())
 	if err == nil {
 		err = auth.AuthorizeArtifactRead(ctx, artifact)
 	}

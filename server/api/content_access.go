@@ -13,6 +13,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 	"llmos/server/auth"
 )
 
@@ -41,13 +42,19 @@ func uploaderID(ctx context.Context) string {
 	return fmt.Sprintf("%q", p.UserID())
 }
 
+// canReuseContent reports whether a user may publish an artifact's content without sending it. Written files
+// are excluded, because their job decides who may read them.
+func canReuseContent(user *access.User, a *pb.Artifact) bool {
+	return !taskconventions.IsWrittenFilesArtifact(a.GetName()) && access.CanReadArtifact(user, a)
+}
+
 // readableVersionsWithContent iterates over the artifact versions with the given digest that the
 // caller may read.
 func readableVersionsWithContent(ctx context.Context, st *state.State, digest []byte) iter.Seq[*pb.ArtifactVersion] {
 	user := auth.FromContext(ctx).UserRecord()
 	return func(yield func(*pb.ArtifactVersion) bool) {
 		for v := range st.ArtifactVersions("") {
-			if bytes.Equal(v.ManifestSha256, digest) && access.CanReadArtifact(user, st.Artifact(v.Artifact)) && !yield(v) {
+			if bytes.Equal(v.ManifestSha256, digest) && canReuseContent(user, st.Artifact(v.Artifact)) && !yield(v) {
 				return
 			}
 		}
@@ -75,7 +82,7 @@ func describeUploader(ctx context.Context, st *state.State, nodeID string, diges
 	user := auth.FromContext(ctx).UserRecord()
 	var versions []*pb.ArtifactVersion
 	for v := range st.NodeArtifacts(nodeID) {
-		if access.CanReadArtifact(user, st.Artifact(v.Artifact)) {
+		if canReuseContent(user, st.Artifact(v.Artifact)) {
 			versions = append(versions, v)
 		}
 	}

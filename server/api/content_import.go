@@ -2,6 +2,8 @@ package api
 
 import (
 	"context"
+	"net"
+	"slices"
 	"strings"
 
 	"llmos/fsm/access"
@@ -74,4 +76,25 @@ func verifyImportSource(ctx context.Context, agent pb.AgentServiceClient, req *p
 		return permissionDenied("the node did not import this content from the given source").Hint("use a source that does not start with %q", importsource.VerifiedPrefix)
 	}
 	return nil
+}
+
+// listClusterHosts returns FetchContentRequest.cluster_hosts. A node that reports its addresses is not listed
+// by name, which saves the importing node a lookup.
+func listClusterHosts(st *state.State, servers []*pb.ServerStatus) (hosts []string) {
+	hostOf := func(addr string) string {
+		host, _, _ := net.SplitHostPort(addr)
+		return host
+	}
+	for _, server := range servers {
+		hosts = append(hosts, hostOf(server.Addr))
+	}
+	for n := range st.Nodes() {
+		hosts = append(hosts, n.Addresses...)
+		hosts = append(hosts, n.RanksHost)
+		if host := hostOf(n.Addr); len(n.Addresses) == 0 || n.BehindNat || net.ParseIP(host) != nil {
+			hosts = append(hosts, host)
+		}
+	}
+	slices.Sort(hosts)
+	return slices.DeleteFunc(slices.Compact(hosts), func(host string) bool { return host == "" })
 }

@@ -59,7 +59,7 @@ type fakeBackend struct {
 	addr  string
 	creds *transport.Credentials
 	gate  *authInterceptor
-	grpc  *grpc.Server
+	grpc  *transport.GRPCServer
 	// thinks, if set, is the ID of the server that this server considers the leader.
 	thinks string
 	panics bool
@@ -114,8 +114,7 @@ func (r *fakeCluster) startServer(id string) *fakeBackend {
 	b.addr = port.Addr().String()
 	b.gate = newAuthInterceptor(b, r.log)
 	b.gate.leaderTimeout, b.gate.onUnregisteredUser = 500*time.Millisecond, nil
-	opts := append(transport.GRPCServerOptions(), grpc.ChainUnaryInterceptor(b.gate.interceptUnary), grpc.ChainStreamInterceptor(b.gate.interceptStream))
-	b.grpc = grpc.NewServer(opts...)
+	b.grpc = transport.NewGRPCServer(grpc.ChainUnaryInterceptor(b.gate.interceptUnary), grpc.ChainStreamInterceptor(b.gate.interceptStream))
 	registerServices(b.grpc, &clusterService{b: b, log: r.log, whatIfTimeout: testTimeout})
 	pb.RegisterSessionServiceServer(b.grpc, pb.UnimplementedSessionServiceServer{})
 	pb.RegisterRecoveryServiceServer(b.grpc, pb.UnimplementedRecoveryServiceServer{})

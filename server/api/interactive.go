@@ -1,11 +1,9 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -172,7 +170,7 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 	for t := range st.JobTasks(job.Id, job.Epoch) {
 		worldSize++
 		if t.Rank == rank && t.State == pb.TaskState_TASK_STATE_RUNNING {
-			return t, true, authorizeExec(ctx, st, job, t)
+			return t, true, authorizeTaskAccess(ctx, st, job, t)
 		}
 	}
 	if rank < 0 || worldSize > 0 && rank >= worldSize {
@@ -184,40 +182,4 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 		return nil, true, f.Hint("to submit the job again, run: llmos run --again JOB")
 	}
 	return nil, false, f.Hint("to see what the job is waiting for, run: llmos why %s", job.Id)
-}
-
-// authorizeExec rejects an exec or a port forward that would give the caller new rights: the task's
-// Unix account, its mounts, or the rights with which the task can call the API.
-func authorizeExec(ctx context.Context, st *state.State, job *pb.Job, task *pb.Task) error {
-	p := auth.FromContext(ctx)
-	if len(job.Spec.May) > 0 && !p.AccessTable().HoldsTaskRights(p.UserRecord(), job, st.Artifacts()) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot access the tasks of %s: the tasks can submit jobs and transfer data as the job's owner, who has permissions that you lack", job.Id).
-			Hint("the owner or a cluster operator can access the tasks; to share a job, submit it without may: [submit]")
-	}
-	return cmp.Or(authorizeCallingTaskAccount(p, st, task), authorizeUnconfinedMounts(p, job), callerRunAsPolicy(ctx, st, state.JobQueue(job.Spec)).AuthorizeExec(st, job, task))
-}
-
-// authorizeCallingTaskAccount keeps a calling task out of the tasks of other Unix accounts.
-func authorizeCallingTaskAccount(p *auth.Principal, st *state.State, target *pb.Task) error {
-	if p.TaskID() == "" {
-		return nil
-	}
-	own := state.AccountOfTask(st, st.Task(p.TaskID())).Name()
-	other := state.AccountOfTask(st, target).Name()
-	if state.IsSameAccount(own, other) {
-		return nil
-	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task that runs as %s cannot access a task that runs as %s", fault.Quoted(own), fault.Quoted(other)).
-		Hint("run the command with your own login")
-}
-
-// authorizeUnconfinedMounts requires a cluster operator if job is a cluster operator's job with
-// mounts. The agent does not hide the files of other teams in such mounts.
-func authorizeUnconfinedMounts(p *auth.Principal, job *pb.Job) error {
-	hasMounts := slices.ContainsFunc(job.Spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Mounts) > 0 })
-	if !hasMounts || p.UserRecord().CanManageNodes() || !p.AccessTable().JobActor(job).CanManageNodes() {
-		return nil
-	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "job %s mounts host directories with cluster operator permissions", job.Id).
-		Hint("access to this job's tasks requires the operator role on /, which an administrator can grant")
 }

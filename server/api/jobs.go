@@ -52,7 +52,7 @@ func (s *clusterService) commitJob(ctx context.Context, req *pb.SubmitJobRequest
 		return nil, err
 	}
 	st := s.b.LocalState()
-	cmd, err := buildSubmitCommand(ctx, st, s.nowMS(st), req, nil, s.b.NewRequestID)
+	cmd, err := s.buildSubmitCommand(ctx, st, s.nowMS(st), req, nil, s.b.NewRequestID)
 	if err == nil {
 		err = s.resolveStoreResume(ctx, st, cmd.GetSubmitJob())
 		if err == nil {
@@ -87,7 +87,7 @@ func (s *clusterService) SubmitJobs(ctx context.Context, req *pb.SubmitJobsReque
 		return nil, err
 	}
 	st := s.b.LocalState()
-	commands, err := buildSubmitCommands(ctx, st, s.nowMS(st), req, s.b.NewRequestID)
+	commands, err := s.buildSubmitCommands(ctx, st, s.nowMS(st), req, s.b.NewRequestID)
 	if err != nil {
 		return nil, err
 	}

@@ -52,7 +52,7 @@ type recoveryService struct {
 
 // RegisterAdminServices registers RecoveryService and KeyService with s. The gRPC server must use
 // the interceptors returned by Interceptors.
-func RegisterAdminServices(s *grpc.Server, server AdminBackend) {
+func RegisterAdminServices(s grpc.ServiceRegistrar, server AdminBackend) {
 	pb.RegisterRecoveryServiceServer(s, &recoveryService{server: server, backupSlots: make(chan struct{}, maxConcurrentBackups)})
 	pb.RegisterKeyServiceServer(s, &keyService{server: server})
 }

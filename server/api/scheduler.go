@@ -134,7 +134,7 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 		return nil, err
 	}
 	req.Spec.Queue = auth.QueueOrOnlyQueue(ctx, req.Spec.Queue)
-	if err := completeSpec(ctx, st, req.Spec, false); err != nil {
+	if err := s.completeSpec(ctx, st, req.Spec, false); err != nil {
 		return nil, err
 	}
 	if err := checkJobReferences(ctx, st, req.Spec, nil); err != nil {

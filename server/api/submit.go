@@ -75,8 +75,8 @@ func completeRoles(st *state.State, spec *pb.JobSpec) {
 
 // completeSpec authorizes the data and the jobs that a valid spec refers to, and sets the fields that
 // depend on the caller or on the nodes. It does the same for the jobs that are defined inside spec.
-func completeSpec(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) error {
-	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, spec, update), checkFrameworkVersion(st, spec)); err != nil {
+func (s *clusterService) completeSpec(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) error {
+	if err := cmp.Or(s.authorizeSubmit(ctx, st, spec, update), checkFrameworkVersion(st, spec)); err != nil {
 		return err
 	}
 	if err := setAccounts(ctx, st, spec, update); err != nil {
@@ -86,11 +86,18 @@ func completeSpec(ctx context.Context, st *state.State, spec *pb.JobSpec, update
 		return err
 	}
 	return forEachInnerJob(spec, func(inner *pb.JobSpec) error {
-		if err := auth.AuthorizeSubmit(ctx, st, inner, false); err != nil {
+		if err := s.authorizeSubmit(ctx, st, inner, false); err != nil {
 			return err
 		}
 		return setAccounts(ctx, st, inner, false)
 	})
+}
+
+func (s *clusterService) authorizeSubmit(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) error {
+	if err := auth.AuthorizeSubmit(ctx, st, spec, update); err != nil {
+		return err
+	}
+	return s.authorizeWrittenFileInputs(ctx, st, spec)
 }
 
 // forEachInnerJob calls check for each job that is defined inside spec, and returns the first error.
@@ -135,7 +142,7 @@ func serviceToUpdate(st *state.State, spec *pb.JobSpec, update bool) *pb.Job {
 
 // buildSubmitCommand validates and authorizes a submission at time now, and returns the command
 // that stores the job. earlier holds the preceding submissions of the same request.
-func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb.SubmitJobRequest,
+func (s *clusterService) buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb.SubmitJobRequest,
 	earlier []*pb.SubmitJobRequest, newID func() string) (*pb.Command, error) {
 	keepReplicas := req.GetUpdate() && req.GetSpec().GetService().GetReplicasMax() == 0
 	if err := normalizeAndValidateSpec(req.GetSpec()); err != nil {
@@ -157,7 +164,7 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	if keepReplicas {
 		inheritReplicaRange(st, req.Spec)
 	}
-	if err := completeSpec(ctx, st, req.Spec, req.GetUpdate()); err != nil {
+	if err := s.completeSpec(ctx, st, req.Spec, req.GetUpdate()); err != nil {
 		return nil, err
 	}
 	p := auth.FromContext(ctx)
@@ -225,7 +232,7 @@ const (
 
 // buildSubmitCommands calls buildSubmitCommand for each job in req. If any job is invalid, it
 // returns no commands and an error that names the first invalid job.
-func buildSubmitCommands(ctx context.Context, st *state.State, now int64, req *pb.SubmitJobsRequest, newID func() string) ([]*pb.Command, error) {
+func (s *clusterService) buildSubmitCommands(ctx context.Context, st *state.State, now int64, req *pb.SubmitJobsRequest, newID func() string) ([]*pb.Command, error) {
 	if n, size := len(req.GetJobs()), proto.Size(req); n == 0 || n > maxJobsPerSubmit || size > maxSubmitBytes {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request contains %d jobs and is %d bytes long; a request must contain 1 to %d jobs and be at most %d bytes long", n, size, maxJobsPerSubmit, maxSubmitBytes).
 			Hint("split the jobs across several requests").At("jobs", 0)
@@ -235,7 +242,7 @@ func buildSubmitCommands(ctx context.Context, st *state.State, now int64, req *p
 		if one.GetUpdate() {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a service update must be sent in a separate request").At(fmt.Sprintf("jobs[%d].update", i), 0)
 		}
-		cmd, err := buildSubmitCommand(ctx, st, now, one, req.Jobs[:i], newID)
+		cmd, err := s.buildSubmitCommand(ctx, st, now, one, req.Jobs[:i], newID)
 		if err != nil {
 			f := fault.From(err)
 			return nil, f.At(strings.TrimSuffix(fmt.Sprintf("jobs[%d].%s", i, f.Fault.Field), "."), int(f.Fault.Line))

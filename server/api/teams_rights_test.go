@@ -196,8 +196,8 @@ func TestExecDoesNotExposeOwnerArtifactsOrMounts(t *testing.T) {
 		job := &pb.Job{Id: spec.Name + "-1", User: owner, Spec: spec}
 		for user, allowed := range map[string]bool{"olga": false, owner: true, "admin": true} {
 			ctx, _ := c.authorizedContext(user, pb.ClusterService_Exec_FullMethodName)
-			if err := authorizeExec(ctx, c.f.State(), job, &pb.Task{Role: spec.Roles[0].Name, NodeId: "n-1"}); (err == nil) != allowed {
-				t.Errorf("authorizeExec() as %s for job %s returned %v, want allowed = %v", user, job.Id, err, allowed)
+			if err := authorizeTaskAccess(ctx, c.f.State(), job, &pb.Task{Role: spec.Roles[0].Name, NodeId: "n-1"}); (err == nil) != allowed {
+				t.Errorf("authorizeTaskAccess() as %s for job %s returned %v, want allowed = %v", user, job.Id, err, allowed)
 			}
 		}
 	}

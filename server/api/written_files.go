@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -45,7 +46,7 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 	if err != nil {
 		return nil, err
 	}
-	st, job, err := s.findLiveOrArchivedJob(ctx, live, req.GetJobId(), access.ExecInTasks)
+	st, job, err := s.findJobForFiles(ctx, live, req.GetJobId(), req.GetRank())
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +57,7 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 		c.resp.Warnings = notices
 		return c.resp, c.addNewestStored(ctx)
 	}
-	tasks, err := findTasksOfRank(st, job, req)
+	tasks, err := c.findTasks(req)
 	if err != nil {
 		return nil, err
 	}
@@ -65,10 +66,15 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 	}
 	if len(tasks) > maxCollectedAttempts {
 		tasks = tasks[len(tasks)-maxCollectedAttempts:]
-		c.warnf("only the last %d attempts are included; to select an earlier attempt, add --attempt", maxCollectedAttempts)
+		c.omitf("only the last %d attempts are included; to select an earlier attempt, add --attempt", maxCollectedAttempts)
+	}
+	isFirstVersionGone := len(c.stored) > 0 && c.stored[0].Version > 1 && st.Task(state.TaskID(job.Id, c.stored[0].Epoch-1, c.rank)) == nil
+	if isFirstVersionGone && len(tasks) > 1 && c.stored[0].Epoch > 1 {
+		c.omitf("llmos no longer has the files of the attempts before attempt %d", compat.AttemptNumber(job, c.stored[0].Epoch))
 	}
 	var failure error
 	for _, task := range tasks {
+		c.markReplacedPaths(task)
 		if err := c.addTask(ctx, task); err != nil {
 			failure = err
 			c.warnf("the files of attempt %d are missing: %s", compat.AttemptNumber(job, task.Epoch), fault.From(err).Fault.Message)
@@ -108,8 +114,55 @@ func (c *fileCollector) hasUnstoredFiles(task *pb.Task) bool {
 	return true
 }
 
-// findTasksOfRank returns the started tasks that req selects, oldest first.
-func findTasksOfRank(st *state.State, job *pb.Job, req *pb.CollectFilesRequest) (tasks []*pb.Task, err error) {
+// hasPartialSave reports whether a task has saved files that no usable step includes.
+func (c *fileCollector) hasPartialSave(task *pb.Task) bool {
+	parts := state.PartialParts(c.live.SavedSteps(c.job.Id), task.Epoch)
+	return slices.ContainsFunc(parts, func(part *pb.Checkpoint) bool { return part.Rank == task.Rank })
+}
+
+// findTask returns the rank's task in an attempt, or nil. The state keeps only the latest task records, so an
+// older task is known only by its stored files, and has no node.
+func (c *fileCollector) findTask(epoch uint64) *pb.Task {
+	id := state.TaskID(c.job.Id, epoch, c.rank)
+	if task := c.st.Task(id); task != nil {
+		return task
+	}
+	at := slices.IndexFunc(c.stored, func(v *pb.ArtifactVersion) bool { return v.Epoch == epoch })
+	if at < 0 {
+		return nil
+	}
+	return &pb.Task{Id: id, JobId: c.job.Id, Epoch: epoch, Rank: c.rank, StartedMs: c.stored[at].CreatedMs}
+}
+
+// markReplacedPaths records that a task's outputs and saves replace those paths in the files of the earlier
+// attempts. The task's own written files lack these paths.
+func (c *fileCollector) markReplacedPaths(task *pb.Task) {
+	if c.resp.Artifact == nil {
+		return
+	}
+	var paths []string
+	for _, role := range c.job.Spec.Roles {
+		for _, out := range role.Outputs {
+			if role.Name == task.Role && task.State == pb.TaskState_TASK_STATE_SUCCEEDED {
+				paths = append(paths, path.Clean(out.Path))
+			}
+		}
+	}
+	for _, step := range c.live.SavedSteps(c.job.Id) {
+		if part := step.PartOfRank(c.rank); step.Usable && part.GetEpoch() == task.Epoch && part.Tree != nil && !part.Tree.RestoredEntry {
+			paths = append(paths, path.Join(c.job.Spec.Checkpoint.GetPath(), part.Tree.EntryPath))
+		}
+	}
+	for _, name := range paths {
+		if name != "." && name != path.Clean(c.job.Spec.Checkpoint.GetPath()) {
+			c.resp.Replaced = append(c.resp.Replaced, &pb.ReplacedPath{Path: name, Versions: int32(len(c.resp.Earlier) + 1)})
+		}
+	}
+}
+
+// findTasks returns the started tasks that req selects, oldest first.
+func (c *fileCollector) findTasks(req *pb.CollectFilesRequest) (tasks []*pb.Task, err error) {
+	st, job := c.st, c.job
 	if state.IsParentJob(job) {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s has no tasks of its own", job.Id).Hint("to list its jobs, run: llmos ps -a --copies %s", job.Id)
 	}
@@ -118,7 +171,7 @@ func findTasksOfRank(st *state.State, job *pb.Job, req *pb.CollectFilesRequest) 
 		if req.GetAttempt() > 0 {
 			isSelected = compat.AttemptNumber(job, attempt.Epoch) == req.Attempt
 		}
-		if task := st.Task(state.TaskID(job.Id, attempt.Epoch, req.GetRank())); task != nil && isSelected {
+		if task := c.findTask(attempt.Epoch); task != nil && isSelected {
 			tasks = append(tasks, task)
 		}
 	}
@@ -173,6 +226,9 @@ func (c *fileCollector) addTask(ctx context.Context, task *pb.Task) error {
 	if isOnlyCopyGone && (err == nil || version != nil) {
 		c.omitf("the files of attempt %d that were only on its node are missing", attempt)
 	}
+	if err != nil && version != nil && !isOnlyCopyGone && c.hasPartialSave(task) {
+		c.omitf("the files of a partial save of attempt %d are missing, because they are only on its node", attempt)
+	}
 	switch digest := onNode.GetManifestSha256(); {
 	case len(digest) > 0 && !bytes.Equal(digest, version.GetManifestSha256()):
 		stat := onNode.Content
@@ -212,7 +268,7 @@ func (c *fileCollector) addStored(ctx context.Context, v *pb.ArtifactVersion) er
 func (c *fileCollector) publish(ctx context.Context, nodeID string, v *pb.ArtifactVersion) error {
 	user, queue := callerUserID(ctx), c.resp.Queue
 	v.Artifact = taskconventions.WrittenFilesArtifact(c.job.Id, c.job.SubmittedMs, c.rank, user+" "+queue)
-	v.Source = fmt.Sprintf("job %s, rank %d", c.job.Id, c.rank)
+	v.Source = taskconventions.WrittenFilesSource(c.job.Id, c.rank)
 	v.Copies, v.KeepMs = 1, collectedFilesRetention.Milliseconds()
 	publish := &pb.PublishArtifact{NodeId: nodeID, User: user, AsQueue: queue, Queue: queue, Version: v}
 	res, err := c.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})

@@ -8,6 +8,7 @@ import (
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 	"llmos/server/jobspec"
 )
 
@@ -59,7 +60,8 @@ func (s *pullStream) SendMsg(m any) error {
 
 func (s *pullStream) record(req *pb.ReadContentRequest) {
 	st, ref := s.w.server.LocalState(), req.GetArtifact()
-	if v := st.FindArtifactVersion(ref); v != nil {
+	v := st.FindArtifactVersion(ref)
+	if v != nil {
 		ref = &pb.ArtifactRef{Name: v.Artifact, Version: v.Version}
 	}
 	l := s.w.newCallLine(s.Context(), pb.ClusterService_ReadContent_FullMethodName)
@@ -68,7 +70,15 @@ func (s *pullStream) record(req *pb.ReadContentRequest) {
 	if task := metadata.ValueFromIncomingContext(s.Context(), compat.TaskMetadataKey); len(task) == 1 && l.Role == roleName(pb.MemberRole_MEMBER_ROLE_AGENT) {
 		l.Job = st.Task(task[0]).GetJobId()
 	}
-	if s.w.pulls.startsPull(pullKey{l.Actor, l.Address, l.Job, l.Object}, req.GetManifest(), s.w.now()) {
-		s.w.log.RecordCall(l)
+	if !s.w.pulls.startsPull(pullKey{l.Actor, l.Address, l.Job, l.Object}, req.GetManifest(), s.w.now()) {
+		return
 	}
+	if job, _, found := taskconventions.ParseWrittenFilesSource(v.GetSource()); found && taskconventions.IsWrittenFilesArtifact(v.Artifact) {
+		if l.Job != "" {
+			l.Object += " for job " + l.Job
+		}
+		l.Job = job
+		l.Queue = st.Artifact(v.Artifact).GetQueue()
+	}
+	s.w.log.RecordCall(l)
 }

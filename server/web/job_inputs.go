@@ -37,6 +37,9 @@ func (ah *apiHandler) resolveInputs(ctx context.Context, a *apiRequest, report j
 			return err
 		}
 	}
+	if err := resolver.CheckBeforeImport(ctx, spec, imports); err != nil {
+		return err
+	}
 	if err := resolver.Resolve(ctx, spec, imports); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/proto/bounds"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -76,11 +77,20 @@ func (l *LocalInvoker) CallUnary(ctx context.Context, name string, read func(pro
 		return nil, methodLookupError(name, err)
 	}
 	ctx = grpc.NewContextWithServerTransportStream(ctx, localTransportStream(name))
-	resp, err := m.unary.Handler(m.impl, ctx, func(in any) error { return read(in.(proto.Message)) }, l.runUnaryInterceptors)
+	resp, err := m.unary.Handler(m.impl, ctx, func(in any) error { return readWithinLimits(in, read) }, l.runUnaryInterceptors)
 	if err != nil {
 		return nil, err
 	}
 	return resp.(proto.Message), nil
+}
+
+// readWithinLimits fills in a request, and applies the limits that a gRPC server would.
+func readWithinLimits(request any, read func(proto.Message) error) error {
+	m := request.(proto.Message)
+	if err := read(m); err != nil {
+		return err
+	}
+	return bounds.Check(m)
 }
 
 // runUnaryInterceptors runs handler inside the interceptor chain. The first interceptor is
@@ -150,7 +160,7 @@ type localServerStream struct {
 }
 
 func (s *localServerStream) Context() context.Context { return s.ctx }
-func (s *localServerStream) RecvMsg(m any) error      { return s.read(m.(proto.Message)) }
+func (s *localServerStream) RecvMsg(m any) error      { return readWithinLimits(m, s.read) }
 func (s *localServerStream) SendMsg(m any) error      { return s.send(m.(proto.Message)) }
 
 // Headers and trailers are discarded, because in-process callers do not read them.

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"llmos/proto/bounds"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -179,6 +180,9 @@ func unmarshalBody(body []byte, m proto.Message) error {
 	if n := countJSONObjects(body); n > maxBodyObjects {
 		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request body has %d JSON objects; the limit is %d", n, maxBodyObjects).
 			Hint("split the request into smaller requests")
+	}
+	if err := bounds.CheckJSONCounts(body, m.ProtoReflect().Descriptor()); err != nil {
+		return err
 	}
 	err := protojson.Unmarshal(body, m)
 	if err == nil {

@@ -157,7 +157,8 @@ func (ah *apiHandler) callUnary(ctx context.Context, a *apiRequest) (proto.Messa
 	var request proto.Message
 	var report importWarnings
 	decode := func() error {
-		if err := ah.parseInSlot(ctx, a, request); err != nil {
+		parse := func(m proto.Message) error { return ah.parseInSlot(ctx, a, m) }
+		if err := readWithinLimits(request, parse); err != nil {
 			return err
 		}
 		return ah.resolveInputs(ctx, a, &report)

@@ -45,7 +45,7 @@ func NewS3Transport() (*http.Transport, error) { return minio.DefaultTransport(t
 // OpenExternalBucket opens the bucket of an address. All requests go through roundTripper. They use
 // this host's credentials unless the address is anonymous.
 func OpenExternalBucket(a ExternalAddress, roundTripper http.RoundTripper) (*ExternalBucket, error) {
-	client, err := newS3Client(a, minio.Options{Transport: roundTripper, MaxRetries: maxExternalTries})
+	client, err := newS3Client(a, minio.Options{Transport: &listingLimiter{next: roundTripper}, MaxRetries: maxExternalTries})
 	if err != nil {
 		return nil, err
 	}

@@ -48,6 +48,11 @@ func (p *Preparer) prepareRun(ctx context.Context, spec *pb.JobSpec) error {
 	for _, role := range subjobs.Roles(spec) {
 		p.WaitForBuilds = p.WaitForBuilds || p.Sources.Projects[role].InheritsEnvironment(role)
 	}
+	if len(p.Sources.Imports) > 0 {
+		if err := p.InputResolver().CheckBeforeImport(ctx, spec, p.Sources.Imports); err != nil {
+			return err
+		}
+	}
 	if err := p.prepareJob(ctx, spec, false); err != nil {
 		return err
 	}

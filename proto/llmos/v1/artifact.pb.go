@@ -3332,7 +3332,10 @@ type FetchContentRequest struct {
 	ResolveOnly bool `protobuf:"varint,975,opt,name=resolve_only,json=resolveOnly,proto3" json:"resolve_only,omitempty"`
 	// Set by the server, which discards the client's value. The node reuses only files of content that
 	// the caller may read.
-	Uploader      *ContentUploader `protobuf:"bytes,976,opt,name=uploader,proto3" json:"uploader,omitempty"`
+	Uploader *ContentUploader `protobuf:"bytes,976,opt,name=uploader,proto3" json:"uploader,omitempty"`
+	// With outside, the addresses or names of all nodes and servers, which the import must not reach. Set
+	// by the server, which discards the client's value.
+	ClusterHosts  []string `protobuf:"bytes,977,rep,name=cluster_hosts,json=clusterHosts,proto3" json:"cluster_hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3447,6 +3450,13 @@ func (x *FetchContentRequest) GetResolveOnly() bool {
 func (x *FetchContentRequest) GetUploader() *ContentUploader {
 	if x != nil {
 		return x.Uploader
+	}
+	return nil
+}
+
+func (x *FetchContentRequest) GetClusterHosts() []string {
+	if x != nil {
+		return x.ClusterHosts
 	}
 	return nil
 }
@@ -3720,7 +3730,7 @@ var File_llmos_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\"\xe3\x01\n" +
+	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\"\xe3\x01\n" +
 	"\bArtifact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
@@ -3759,34 +3769,35 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\aused_ms\x18\xc1\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06usedMs\x12:\n" +
 	"\x05store\x18\xd4\a \x01(\v2\x1d.llmos.v1.ArtifactStoreStatusB\x04\xc0\xf3\x18\aR\x05store\x127\n" +
 	"\x06origin\x18\xb0\t \x01(\v2\x18.llmos.v1.ArtifactOriginB\x04\xc0\xf3\x18\bR\x06origin\x12>\n" +
-	"\fbuild_inputs\x18\xb1\t \x03(\v2\x14.llmos.v1.BuildInputB\x04\xc0\xf3\x18\bR\vbuildInputs\">\n" +
+	"\fbuild_inputs\x18\xb1\t \x03(\v2\x14.llmos.v1.BuildInputB\x04\xc0\xf3\x18\bR\vbuildInputs\"L\n" +
 	"\n" +
-	"BuildInput\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\x06digest\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\x06digest\"p\n" +
+	"BuildInput\x12\x1a\n" +
+	"\x04name\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\"\n" +
+	"\x06digest\x18\x02 \x01(\fB\n" +
+	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80@R\x06digest\"p\n" +
 	"\x0eArtifactOrigin\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12+\n" +
 	"\x05limit\x18\x02 \x01(\v2\x15.llmos.v1.RightsLimitR\x05limit\x12\x1b\n" +
-	"\tunix_user\x18\x03 \x01(\tR\bunixUser\"R\n" +
-	"\vArtifactPin\x12\x12\n" +
-	"\x04user\x18\x01 \x01(\tR\x04user\x12\x17\n" +
-	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"v\n" +
-	"\vArtifactRef\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\x12'\n" +
-	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\"\xab\x01\n" +
+	"\tunix_user\x18\x03 \x01(\tR\bunixUser\"a\n" +
+	"\vArtifactPin\x12\x19\n" +
+	"\x04user\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04user\x12\x17\n" +
+	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x1e\n" +
+	"\x06reason\x18\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06reason\"\x8b\x01\n" +
+	"\vArtifactRef\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x17\n" +
+	"\x03tag\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x03tag\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x12.\n" +
+	"\x0fmanifest_sha256\x18\x04 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\"\xb3\x01\n" +
 	"\tInputSpec\x121\n" +
-	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\x12*\n" +
+	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x1a\n" +
+	"\x04path\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04path\x12*\n" +
 	"\x05shard\x18\x03 \x01(\x0e2\x14.llmos.v1.InputShardR\x05shard\x12+\n" +
-	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseB\x04\xc0\xf3\x18\aR\x03use\"\xe1\x01\n" +
+	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseB\x04\xc0\xf3\x18\aR\x03use\"\xf7\x01\n" +
 	"\n" +
-	"OutputSpec\x12\x1a\n" +
-	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\x12\x10\n" +
-	"\x03tag\x18\x03 \x01(\tR\x03tag\x12+\n" +
+	"OutputSpec\x12!\n" +
+	"\bartifact\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\bartifact\x12\x1a\n" +
+	"\x04path\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04path\x12\x17\n" +
+	"\x03tag\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x03tag\x12+\n" +
 	"\x05ranks\x18\x04 \x01(\x0e2\x15.llmos.v1.OutputRanksR\x05ranks\x12\x1e\n" +
 	"\aby_copy\x18\x82\x01 \x01(\bB\x04\xc0\xf3\x18\x06R\x06byCopy\x12$\n" +
 	"\n" +
@@ -3810,39 +3821,41 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\acontent\x18\x8e\a \x01(\v2\x19.llmos.v1.ArtifactVersionB\x04\xc0\xf3\x18\aR\acontent\x12C\n" +
 	"\n" +
 	"provenance\x18\x8f\a \x01(\v2\x1c.llmos.v1.ArtifactProvenanceB\x04\xc0\xf3\x18\aR\n" +
-	"provenance\"\xa9\x02\n" +
+	"provenance\"\xcf\x02\n" +
 	"\x0eChangeArtifact\x121\n" +
-	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\x12\x19\n" +
-	"\bas_queue\x18\x03 \x01(\tR\aasQueue\x12\x12\n" +
-	"\x04tags\x18\x04 \x03(\tR\x04tags\x12\x1b\n" +
-	"\tdrop_tags\x18\x05 \x03(\tR\bdropTags\x12'\n" +
+	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x19\n" +
+	"\x04user\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x04user\x12 \n" +
+	"\bas_queue\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\x12\x1e\n" +
+	"\x04tags\x18\x04 \x03(\tB\n" +
+	"\x80\x99\x19\x80 \x88\x99\x19\x80 R\x04tags\x12'\n" +
+	"\tdrop_tags\x18\x05 \x03(\tB\n" +
+	"\x80\x99\x19\x80 \x88\x99\x19\x80 R\bdropTags\x12'\n" +
 	"\x03pin\x18\x06 \x01(\v2\x15.llmos.v1.ArtifactPinR\x03pin\x12\x14\n" +
 	"\x05unpin\x18\a \x01(\bR\x05unpin\x12\x16\n" +
 	"\x06copies\x18\b \x01(\x05R\x06copies\x12-\n" +
-	"\x05scope\x18\t \x01(\v2\x17.llmos.v1.ArtifactScopeR\x05scope\"%\n" +
-	"\rArtifactScope\x12\x14\n" +
-	"\x05queue\x18\x01 \x01(\tR\x05queue\"\x84\x01\n" +
+	"\x05scope\x18\t \x01(\v2\x17.llmos.v1.ArtifactScopeR\x05scope\",\n" +
+	"\rArtifactScope\x12\x1b\n" +
+	"\x05queue\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\"\x84\x01\n" +
 	"\x0eRemoveArtifact\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x19\n" +
-	"\bas_queue\x18\x04 \x01(\tR\aasQueue\"\x89\x01\n" +
-	"\x14ListArtifactsRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x19\n" +
-	"\bas_queue\x18\x03 \x01(\tR\aasQueue\x12\x15\n" +
-	"\x05limit\x18\xb5\x04 \x01(\x05R\x05limit\x12\x15\n" +
-	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"x\n" +
+	"\bas_queue\x18\x04 \x01(\tR\aasQueue\"\x9e\x01\n" +
+	"\x14ListArtifactsRequest\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x14\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\x12 \n" +
+	"\bas_queue\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\x12\x15\n" +
+	"\x05limit\x18\xb5\x04 \x01(\x05R\x05limit\x12\x1c\n" +
+	"\x05after\x18\xb6\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05after\"x\n" +
 	"\x15ListArtifactsResponse\x124\n" +
 	"\tartifacts\x18\x01 \x03(\v2\x16.llmos.v1.ArtifactViewR\tartifacts\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
-	"\x04more\x18\xb5\x04 \x01(\bR\x04more\"\xa1\x01\n" +
-	"\x13ResolveInputRequest\x12\x14\n" +
-	"\x05queue\x18\x01 \x01(\tR\x05queue\x121\n" +
+	"\x04more\x18\xb5\x04 \x01(\bR\x04more\"\xaf\x01\n" +
+	"\x13ResolveInputRequest\x12\x1b\n" +
+	"\x05queue\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x121\n" +
 	"\bartifact\x18\x02 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12$\n" +
-	"\x03use\x18\x03 \x01(\x0e2\x12.llmos.v1.InputUseR\x03use\x12\x1b\n" +
-	"\tunix_user\x18\x04 \x01(\tR\bunixUser\"\x99\x01\n" +
+	"\x03use\x18\x03 \x01(\x0e2\x12.llmos.v1.InputUseR\x03use\x12\"\n" +
+	"\tunix_user\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\bunixUser\"\x99\x01\n" +
 	"\x14ResolveInputResponse\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x127\n" +
@@ -3854,50 +3867,50 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x06change\x18\x01 \x01(\v2\x18.llmos.v1.ChangeArtifactR\x06change\"H\n" +
 	"\x16ChangeArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"w\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"~\n" +
 	"\x15RemoveArtifactRequest\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x10\n" +
-	"\x03all\x18\x02 \x01(\bR\x03all\x12\x19\n" +
-	"\bas_queue\x18\x03 \x01(\tR\aasQueue\"H\n" +
+	"\x03all\x18\x02 \x01(\bR\x03all\x12 \n" +
+	"\bas_queue\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\"H\n" +
 	"\x16RemoveArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xec\x01\n" +
-	"\x12PreparePushRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
-	"\bas_queue\x18\x02 \x01(\tR\aasQueue\x12'\n" +
-	"\x0fmanifest_sha256\x18\x03 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\x95\x02\n" +
+	"\x12PreparePushRequest\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12 \n" +
+	"\bas_queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\x12.\n" +
+	"\x0fmanifest_sha256\x18\x03 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x03R\tsizeBytes\x12!\n" +
-	"\vincremental\x18\xc0\a \x01(\bR\vincremental\x12%\n" +
-	"\x0eavoid_node_ids\x18\xca\a \x03(\tR\favoidNodeIds\x12\x15\n" +
-	"\x05queue\x18\xcd\b \x01(\tR\x05queue\"_\n" +
+	"\vincremental\x18\xc0\a \x01(\bR\vincremental\x122\n" +
+	"\x0eavoid_node_ids\x18\xca\a \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\x80\x04R\favoidNodeIds\x12\x1c\n" +
+	"\x05queue\x18\xcd\b \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\"_\n" +
 	"\x13PreparePushResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\bR\x04held\"\xcd\x02\n" +
-	"\x16PublishArtifactRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x19\n" +
-	"\bas_queue\x18\x03 \x01(\tR\aasQueue\x12\x14\n" +
-	"\x05queue\x18\x04 \x01(\tR\x05queue\x12'\n" +
-	"\x0fmanifest_sha256\x18\x05 \x01(\fR\x0emanifestSha256\x12\x17\n" +
-	"\anode_id\x18\x06 \x01(\tR\x06nodeId\x12\x16\n" +
-	"\x06source\x18\a \x01(\tR\x06source\x12\x16\n" +
+	"\x04held\x18\x03 \x01(\bR\x04held\"\x86\x03\n" +
+	"\x16PublishArtifactRequest\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x17\n" +
+	"\x03tag\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x03tag\x12 \n" +
+	"\bas_queue\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\x12\x1b\n" +
+	"\x05queue\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12.\n" +
+	"\x0fmanifest_sha256\x18\x05 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12\x1e\n" +
+	"\anode_id\x18\x06 \x01(\tB\x05\x80\x99\x19\x80 R\x06nodeId\x12\x1e\n" +
+	"\x06source\x18\a \x01(\tB\x06\x80\x99\x19\x80\x80\x04R\x06source\x12\x16\n" +
 	"\x06copies\x18\b \x01(\x05R\x06copies\x12\x18\n" +
-	"\akeep_ms\x18\xc0\a \x01(\x03R\x06keepMs\x12&\n" +
-	"\x0echeckpoint_job\x18\xca\a \x01(\tR\rcheckpointJob\x12(\n" +
+	"\akeep_ms\x18\xc0\a \x01(\x03R\x06keepMs\x12-\n" +
+	"\x0echeckpoint_job\x18\xca\a \x01(\tB\x05\x80\x99\x19\x80 R\rcheckpointJob\x12(\n" +
 	"\x0fcheckpoint_step\x18\xcb\a \x01(\x03R\x0echeckpointStep\"I\n" +
 	"\x17PublishArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\x9d\x01\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xa6\x01\n" +
 	"\x10SendContentInput\x122\n" +
-	"\x05start\x18\x01 \x01(\v2\x1a.llmos.v1.SendContentStartH\x00R\x05start\x12\x1c\n" +
-	"\bmanifest\x18\x02 \x01(\fH\x00R\bmanifest\x12.\n" +
+	"\x05start\x18\x01 \x01(\v2\x1a.llmos.v1.SendContentStartH\x00R\x05start\x12%\n" +
+	"\bmanifest\x18\x02 \x01(\fB\a\x80\x99\x19\x80\x80\x80\bH\x00R\bmanifest\x12.\n" +
 	"\x05chunk\x18\x03 \x01(\v2\x16.llmos.v1.ContentChunkH\x00R\x05chunkB\a\n" +
-	"\x05input\"\xcc\x01\n" +
-	"\x10SendContentStart\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
-	"\x0fmanifest_sha256\x18\x02 \x01(\fR\x0emanifestSha256\x12%\n" +
+	"\x05input\"\xda\x01\n" +
+	"\x10SendContentStart\x12\x1e\n" +
+	"\anode_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06nodeId\x12.\n" +
+	"\x0fmanifest_sha256\x18\x02 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12%\n" +
 	"\x0emanifest_bytes\x18\x03 \x01(\x03R\rmanifestBytes\x126\n" +
 	"\buploader\x18\xac\a \x01(\v2\x19.llmos.v1.ContentUploaderR\buploader\x12\x17\n" +
 	"\x06direct\x18\xad\a \x01(\bR\x06direct\"r\n" +
@@ -3905,46 +3918,46 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12 \n" +
 	"\vconnections\x18\x02 \x01(\x05R\vconnections\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x04 \x01(\tR\x04addr\"]\n" +
-	"\x0fContentUploader\x12\x0f\n" +
-	"\x02id\x18\xac\a \x01(\tR\x02id\x12\x1c\n" +
-	"\treads_all\x18\xad\a \x01(\bR\breadsAll\x12\x1b\n" +
-	"\breadable\x18\xae\a \x03(\fR\breadable\"\xe4\x01\n" +
+	"\x04addr\x18\x04 \x01(\tR\x04addr\"q\n" +
+	"\x0fContentUploader\x12\x16\n" +
+	"\x02id\x18\xac\a \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1c\n" +
+	"\treads_all\x18\xad\a \x01(\bR\breadsAll\x12(\n" +
+	"\breadable\x18\xae\a \x03(\fB\v\x80\x99\x19\x80 \x88\x99\x19\x80\x80\x04R\breadable\"\xe4\x01\n" +
 	"\x11SendContentOutput\x12)\n" +
 	"\x0fmanifest_wanted\x18\x01 \x01(\bH\x00R\x0emanifestWanted\x12>\n" +
 	"\rchunks_wanted\x18\x02 \x01(\v2\x17.llmos.v1.ContentRangesH\x00R\fchunksWanted\x12-\n" +
 	"\x05whole\x18\x04 \x01(\v2\x15.llmos.v1.ContentStatH\x00R\x05whole\x12+\n" +
 	"\x05offer\x18\x05 \x01(\v2\x15.llmos.v1.DirectOfferR\x05offerB\b\n" +
-	"\x06output\"?\n" +
-	"\rContentRanges\x12.\n" +
-	"\x06ranges\x18\x01 \x03(\v2\x16.llmos.v1.ContentRangeR\x06ranges\"2\n" +
+	"\x06output\"G\n" +
+	"\rContentRanges\x126\n" +
+	"\x06ranges\x18\x01 \x03(\v2\x16.llmos.v1.ContentRangeB\x06\x88\x99\x19\x80\xb5\x18R\x06ranges\"2\n" +
 	"\fContentRange\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x05R\x04from\x12\x0e\n" +
-	"\x02to\x18\x02 \x01(\x05R\x02to\"P\n" +
+	"\x02to\x18\x02 \x01(\x05R\x02to\"Y\n" +
 	"\fContentChunk\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x05R\x06number\x12\x14\n" +
-	"\x05codec\x18\x02 \x01(\x05R\x05codec\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\"\x84\x01\n" +
+	"\x05codec\x18\x02 \x01(\x05R\x05codec\x12\x1b\n" +
+	"\x04data\x18\x03 \x01(\fB\a\x80\x99\x19\x80\x80\x80\bR\x04data\"\x84\x01\n" +
 	"\vContentStat\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x12\x14\n" +
 	"\x05files\x18\x03 \x01(\x05R\x05files\x12,\n" +
-	"\x11uploader_verified\x18\xac\a \x01(\bR\x10uploaderVerified\"x\n" +
-	"\x12StatContentRequest\x12'\n" +
-	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x17\n" +
-	"\x06verify\x18\x98\a \x01(\bR\x06verify\x12 \n" +
-	"\vuploader_id\x18\xac\a \x01(\tR\n" +
-	"uploaderId\"\xc5\x02\n" +
+	"\x11uploader_verified\x18\xac\a \x01(\bR\x10uploaderVerified\"\x86\x01\n" +
+	"\x12StatContentRequest\x12.\n" +
+	"\x0fmanifest_sha256\x18\x01 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12\x17\n" +
+	"\x06verify\x18\x98\a \x01(\bR\x06verify\x12'\n" +
+	"\vuploader_id\x18\xac\a \x01(\tB\x05\x80\x99\x19\x80 R\n" +
+	"uploaderId\"\xda\x02\n" +
 	"\x12ReadContentRequest\x121\n" +
-	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x19\n" +
-	"\bas_queue\x18\x02 \x01(\tR\aasQueue\x12\x14\n" +
-	"\x05index\x18\x03 \x01(\x04R\x05index\x12'\n" +
-	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\x12\x1a\n" +
+	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12 \n" +
+	"\bas_queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\x12\x14\n" +
+	"\x05index\x18\x03 \x01(\x04R\x05index\x12.\n" +
+	"\x0fmanifest_sha256\x18\x04 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12\x1a\n" +
 	"\bmanifest\x18\x05 \x01(\bR\bmanifest\x12/\n" +
 	"\x06chunks\x18\x06 \x01(\v2\x17.llmos.v1.ContentRangesR\x06chunks\x12\x14\n" +
-	"\x05files\x18\a \x01(\bR\x05files\x12&\n" +
-	"\x0echeckpoint_job\x18\xd4\a \x01(\tR\rcheckpointJob\x12\x17\n" +
+	"\x05files\x18\a \x01(\bR\x05files\x12-\n" +
+	"\x0echeckpoint_job\x18\xd4\a \x01(\tB\x05\x80\x99\x19\x80 R\rcheckpointJob\x12\x17\n" +
 	"\x06direct\x18\xd5\a \x01(\bR\x06direct\"\xc2\x01\n" +
 	"\vContentPart\x12\x1c\n" +
 	"\bmanifest\x18\x01 \x01(\fH\x00R\bmanifest\x12.\n" +
@@ -3954,21 +3967,23 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04part\"8\n" +
 	"\fContentFiles\x12\x12\n" +
 	"\x04sums\x18\x01 \x03(\fR\x04sums\x12\x14\n" +
-	"\x05sizes\x18\x02 \x03(\x03R\x05sizes\"\x8a\x03\n" +
-	"\x13FetchContentRequest\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x10\n" +
-	"\x03url\x18\x02 \x01(\tR\x03url\x12\x16\n" +
-	"\x06sha256\x18\x03 \x01(\fR\x06sha256\x12\x19\n" +
-	"\aoutside\x18\xed\x02 \x01(\bR\aoutside\x12 \n" +
-	"\vuploader_id\x18\xac\a \x01(\tR\n" +
-	"uploaderId\x12\x1a\n" +
-	"\bas_queue\x18\xca\a \x01(\tR\aasQueue\x12\"\n" +
-	"\fhub_endpoint\x18\xcb\a \x01(\tR\vhubEndpoint\x12\x17\n" +
-	"\x06secret\x18\xcc\a \x01(\tR\x06secret\x12\"\n" +
-	"\thub_token\x18\xcd\a \x01(\fB\x04\xc0\x8c\x19\x01R\bhubToken\x12\x1a\n" +
+	"\x05sizes\x18\x02 \x03(\x03R\x05sizes\"\xf6\x03\n" +
+	"\x13FetchContentRequest\x12\x1e\n" +
+	"\anode_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06nodeId\x12\x18\n" +
+	"\x03url\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80\x04R\x03url\x12\x1d\n" +
+	"\x06sha256\x18\x03 \x01(\fB\x05\x80\x99\x19\x80 R\x06sha256\x12\x19\n" +
+	"\aoutside\x18\xed\x02 \x01(\bR\aoutside\x12'\n" +
+	"\vuploader_id\x18\xac\a \x01(\tB\x05\x80\x99\x19\x80 R\n" +
+	"uploaderId\x12!\n" +
+	"\bas_queue\x18\xca\a \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\x12*\n" +
+	"\fhub_endpoint\x18\xcb\a \x01(\tB\x06\x80\x99\x19\x80\x80\x04R\vhubEndpoint\x12\x1e\n" +
+	"\x06secret\x18\xcc\a \x01(\tB\x05\x80\x99\x19\x80 R\x06secret\x12(\n" +
+	"\thub_token\x18\xcd\a \x01(\fB\n" +
+	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80@R\bhubToken\x12\x1a\n" +
 	"\bas_input\x18\xce\a \x01(\bR\aasInput\x12\"\n" +
 	"\fresolve_only\x18\xcf\a \x01(\bR\vresolveOnly\x126\n" +
-	"\buploader\x18\xd0\a \x01(\v2\x19.llmos.v1.ContentUploaderR\buploader\"\x91\x02\n" +
+	"\buploader\x18\xd0\a \x01(\v2\x19.llmos.v1.ContentUploaderR\buploader\x121\n" +
+	"\rcluster_hosts\x18\xd1\a \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\fclusterHosts\"\x91\x02\n" +
 	"\rFetchProgress\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vbytes_total\x18\x02 \x01(\x03R\n" +
@@ -3983,15 +3998,15 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\romitted_files\x18\x02 \x01(\x05R\fomittedFiles\x12#\n" +
 	"\romitted_bytes\x18\x03 \x01(\x03R\fomittedBytes\x12#\n" +
 	"\romitted_paths\x18\x04 \x03(\tR\fomittedPaths\x12\"\n" +
-	"\rall_files_url\x18\x05 \x01(\tR\vallFilesUrl\"\xa4\x01\n" +
+	"\rall_files_url\x18\x05 \x01(\tR\vallFilesUrl\"\xc4\x01\n" +
 	"\x12ArtifactProvenance\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
-	"generation\x12\x14\n" +
-	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
-	"\x05queue\x18\x03 \x01(\tR\x05queue\x12\x12\n" +
-	"\x04user\x18\x04 \x01(\tR\x04user\x12\x16\n" +
-	"\x06source\x18\x05 \x01(\tR\x06source\x12\x16\n" +
+	"generation\x12\x1c\n" +
+	"\x05owner\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05owner\x12\x1c\n" +
+	"\x05queue\x18\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05queue\x12\x1a\n" +
+	"\x04user\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04user\x12\x1e\n" +
+	"\x06source\x18\x05 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06source\x12\x16\n" +
 	"\x06copies\x18\x06 \x01(\x05R\x06copies*B\n" +
 	"\n" +
 	"InputShard\x12\x1b\n" +
@@ -4126,6 +4141,7 @@ func file_llmos_v1_artifact_proto_init() {
 	if File_llmos_v1_artifact_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_since_proto_init()

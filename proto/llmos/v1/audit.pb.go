@@ -420,18 +420,18 @@ var File_llmos_v1_audit_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_audit_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/audit.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"\x99\x01\n" +
+	"\x14llmos/v1/audit.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"\x99\x01\n" +
 	"\x06Caller\x12\x17\n" +
 	"\x06member\x18\x90\x03 \x01(\tR\x06member\x12)\n" +
 	"\x04role\x18\x91\x03 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x19\n" +
 	"\aaddress\x18\x92\x03 \x01(\tR\aaddress\x12\x17\n" +
 	"\x06server\x18\x93\x03 \x01(\tR\x06server\x12\x17\n" +
-	"\x06method\x18\x94\x03 \x01(\tR\x06method\"\x9b\x01\n" +
-	"\x10ListAuditRequest\x12\x11\n" +
-	"\x03who\x18\x90\x03 \x01(\tR\x03who\x12\x1a\n" +
-	"\bsince_ms\x18\x91\x03 \x01(\x03R\asinceMs\x12\x17\n" +
-	"\x06method\x18\x92\x03 \x01(\tR\x06method\x12\x11\n" +
-	"\x03job\x18\x93\x03 \x01(\tR\x03job\x12\x15\n" +
+	"\x06method\x18\x94\x03 \x01(\tR\x06method\"\xb0\x01\n" +
+	"\x10ListAuditRequest\x12\x18\n" +
+	"\x03who\x18\x90\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x03who\x12\x1a\n" +
+	"\bsince_ms\x18\x91\x03 \x01(\x03R\asinceMs\x12\x1e\n" +
+	"\x06method\x18\x92\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x06method\x12\x18\n" +
+	"\x03job\x18\x93\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x03job\x12\x15\n" +
 	"\x05limit\x18\x94\x03 \x01(\x05R\x05limit\x12\x15\n" +
 	"\x05local\x18\x95\x03 \x01(\bR\x05local\"k\n" +
 	"\tAuditPart\x12\x15\n" +
@@ -494,6 +494,7 @@ func file_llmos_v1_audit_proto_init() {
 	if File_llmos_v1_audit_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_types_proto_init()
 	type x struct{}

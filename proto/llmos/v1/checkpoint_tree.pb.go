@@ -622,34 +622,34 @@ var File_llmos_v1_checkpoint_tree_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
 	"\n" +
-	"\x1ellmos/v1/checkpoint_tree.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\"\xd1\x04\n" +
-	"\x0eCheckpointTree\x12\x1d\n" +
+	"\x1ellmos/v1/checkpoint_tree.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\"\x82\x05\n" +
+	"\x0eCheckpointTree\x12%\n" +
 	"\n" +
-	"entry_path\x18\x01 \x01(\tR\tentryPath\x12@\n" +
+	"entry_path\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\tentryPath\x12@\n" +
 	"\rother_content\x18\x02 \x01(\v2\x1b.llmos.v1.CheckpointContentR\fotherContent\x12)\n" +
-	"\x05state\x18\x03 \x01(\x0e2\x13.llmos.v1.TreeStateR\x05state\x12(\n" +
-	"\x05saves\x18\x04 \x03(\v2\x12.llmos.v1.TreeSaveR\x05saves\x12#\n" +
-	"\rcovered_ranks\x18\x05 \x03(\x05R\fcoveredRanks\x12\x1d\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x13.llmos.v1.TreeStateR\x05state\x120\n" +
+	"\x05saves\x18\x04 \x03(\v2\x12.llmos.v1.TreeSaveB\x06\x88\x99\x19\x80\xb5\x18R\x05saves\x12+\n" +
+	"\rcovered_ranks\x18\x05 \x03(\x05B\x06\x88\x99\x19\x80\xb5\x18R\fcoveredRanks\x12%\n" +
 	"\n" +
-	"kept_steps\x18\x06 \x03(\x03R\tkeptSteps\x12\x14\n" +
+	"kept_steps\x18\x06 \x03(\x03B\x06\x88\x99\x19\x80\xb5\x18R\tkeptSteps\x12\x14\n" +
 	"\x05first\x18\a \x01(\bR\x05first\x12\x1a\n" +
-	"\bexplicit\x18\b \x01(\bR\bexplicit\x12\x16\n" +
-	"\x06notice\x18\t \x01(\tR\x06notice\x12.\n" +
+	"\bexplicit\x18\b \x01(\bR\bexplicit\x12\x1f\n" +
+	"\x06notice\x18\t \x01(\tB\a\x80\x99\x19\x80\x80\x80\bR\x06notice\x126\n" +
 	"\amembers\x18\n" +
-	" \x03(\v2\x14.llmos.v1.TreeMemberR\amembers\x12,\n" +
+	" \x03(\v2\x14.llmos.v1.TreeMemberB\x06\x88\x99\x19\x80\xb5\x18R\amembers\x12,\n" +
 	"\x12source_finished_ms\x18\v \x01(\x03R\x10sourceFinishedMs\x121\n" +
 	"\x05model\x18\x98\x11 \x01(\v2\x14.llmos.v1.SavedModelB\x04\xc0\xf3\x18\tR\x05model\x12<\n" +
 	"\vfinal_model\x18\x99\x11 \x01(\v2\x14.llmos.v1.SavedModelB\x04\xc0\xf3\x18\tR\n" +
 	"finalModel\x12,\n" +
 	"\x0erestored_entry\x18\xf0\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
-	"R\rrestoredEntry\"R\n" +
+	"R\rrestoredEntry\"j\n" +
 	"\n" +
-	"SavedModel\x12\x12\n" +
-	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\fR\x06sha256\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"q\n" +
-	"\x11CheckpointContent\x12'\n" +
-	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
+	"SavedModel\x12\x1a\n" +
+	"\x04path\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04path\x12\x1d\n" +
+	"\x06sha256\x18\x02 \x01(\fB\x05\x80\x99\x19\x80 R\x06sha256\x12!\n" +
+	"\aproblem\x18\x03 \x01(\tB\a\x80\x99\x19\x80\x80\x80\bR\aproblem\"x\n" +
+	"\x11CheckpointContent\x12.\n" +
+	"\x0fmanifest_sha256\x18\x01 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x12\x14\n" +
 	"\x05files\x18\x03 \x01(\x05R\x05files\"\xa6\x01\n" +
@@ -724,6 +724,7 @@ func file_llmos_v1_checkpoint_tree_proto_init() {
 	if File_llmos_v1_checkpoint_tree_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

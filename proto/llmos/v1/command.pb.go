@@ -4064,7 +4064,7 @@ var File_llmos_v1_command_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/notify.proto\x1a\x13llmos/v1/pool.proto\x1a\x15llmos/v1/rights.proto\x1a\x15llmos/v1/secret.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"k\n" +
+	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/notify.proto\x1a\x13llmos/v1/pool.proto\x1a\x15llmos/v1/rights.proto\x1a\x15llmos/v1/secret.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"k\n" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
@@ -4206,35 +4206,35 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\x9c\a\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xc5\a\n" +
 	"\n" +
-	"TaskReport\x12\x17\n" +
-	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
+	"TaskReport\x12\x1e\n" +
+	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12)\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x13.llmos.v1.TaskStateR\x05state\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12\x16\n" +
-	"\x06signal\x18\x05 \x01(\x05R\x06signal\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x1d\n" +
+	"\x06signal\x18\x05 \x01(\x05R\x06signal\x12\x1f\n" +
+	"\x06reason\x18\x06 \x01(\tB\a\x80\x99\x19\x80\x80\x80\bR\x06reason\x12\x1d\n" +
 	"\n" +
 	"started_ms\x18\a \x01(\x03R\tstartedMs\x12\x19\n" +
 	"\bended_ms\x18\b \x01(\x03R\aendedMs\x12#\n" +
 	"\rresume_failed\x18\t \x01(\bR\fresumeFailed\x12\x14\n" +
 	"\x05ready\x18\n" +
 	" \x01(\bR\x05ready\x12\"\n" +
-	"\tblameless\x18d \x01(\bB\x04\xc0\xf3\x18\x06R\tblameless\x12\x1d\n" +
-	"\x06unkept\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x06unkept\x12\x18\n" +
+	"\tblameless\x18d \x01(\bB\x04\xc0\xf3\x18\x06R\tblameless\x12$\n" +
+	"\x06unkept\x18\x82\x01 \x01(\tB\v\xc0\xf3\x18\x06\x80\x99\x19\x80\x80\x80\bR\x06unkept\x12\x18\n" +
 	"\aanswers\x18< \x01(\bR\aanswers\x121\n" +
 	"\x05image\x18\xfa\x01 \x01(\v2\x14.llmos.v1.FoundImageB\x04\xc0\xf3\x18\x06R\x05image\x12\x1f\n" +
-	"\alistens\x18\xbf\x06 \x01(\bB\x04\xc0\xf3\x18\x06R\alistens\x120\n" +
-	"\x11bad_copy_node_ids\x18\x8e\a \x03(\tB\x04\xc0\xf3\x18\aR\x0ebadCopyNodeIds\x12,\n" +
+	"\alistens\x18\xbf\x06 \x01(\bB\x04\xc0\xf3\x18\x06R\alistens\x12;\n" +
+	"\x11bad_copy_node_ids\x18\x8e\a \x03(\tB\x0f\xc0\xf3\x18\a\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\x0ebadCopyNodeIds\x12,\n" +
 	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\x123\n" +
 	"\bend_kind\x18\xf8\n" +
 	" \x01(\x0e2\x11.llmos.v1.EndKindB\x04\xc0\xf3\x18\bR\aendKind\x128\n" +
 	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryB\x04\xc0\xf3\x18\bR\ametrics\x128\n" +
 	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightsReportB\x04\xc0\xf3\x18\bR\aweights\x126\n" +
 	"\tgpu_meter\x18\x9e\x0f \x01(\v2\x12.llmos.v1.GpuMeterB\x04\xc0\xf3\x18\bR\bgpuMeter\x12,\n" +
-	"\x0eoutput_missing\x18\xb8\x12 \x01(\bB\x04\xc0\xf3\x18\tR\routputMissing\x12(\n" +
-	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\x12(\n" +
+	"\x0eoutput_missing\x18\xb8\x12 \x01(\bB\x04\xc0\xf3\x18\tR\routputMissing\x12/\n" +
+	"\ffiles_notice\x18\xb9\x12 \x01(\tB\v\xc0\xf3\x18\t\x80\x99\x19\x80\x80\x80\bR\vfilesNotice\x12(\n" +
 	"\fsaves_stored\x18\xf0\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
 	"R\vsavesStored\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
@@ -4634,6 +4634,7 @@ func file_llmos_v1_command_proto_init() {
 	file_llmos_v1_audit_proto_init()
 	file_llmos_v1_gpu_usage_proto_init()
 	file_llmos_v1_keys_proto_init()
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_notify_proto_init()
 	file_llmos_v1_pool_proto_init()
 	file_llmos_v1_rights_proto_init()

@@ -561,12 +561,13 @@ var File_llmos_v1_hooks_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_hooks_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/hooks.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\"\xd7\x01\n" +
+	"\x14llmos/v1/hooks.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\"\xeb\x01\n" +
 	"\vHookFailure\x12#\n" +
-	"\x04hook\x18\xec\x0e \x01(\x0e2\x0e.llmos.v1.HookR\x04hook\x12\x19\n" +
-	"\amessage\x18\xed\x0e \x01(\tR\amessage\x12\x1e\n" +
-	"\ajob_key\x18\xee\x0e \x01(\tB\x04\xc0\xf3\x18\tR\x06jobKey\x12\x1e\n" +
-	"\atask_id\x18\xef\x0e \x01(\tB\x04\xc0\xf3\x18\tR\x06taskId\x12\"\n" +
+	"\x04hook\x18\xec\x0e \x01(\x0e2\x0e.llmos.v1.HookR\x04hook\x12\"\n" +
+	"\amessage\x18\xed\x0e \x01(\tB\a\x80\x99\x19\x80\x80\x80\bR\amessage\x12$\n" +
+	"\ajob_key\x18\xee\x0e \x01(\tB\n" +
+	"\xc0\xf3\x18\t\x80\x99\x19\x80\x80@R\x06jobKey\x12#\n" +
+	"\atask_id\x18\xef\x0e \x01(\tB\t\xc0\xf3\x18\t\x80\x99\x19\x80 R\x06taskId\x12\"\n" +
 	"\tfailed_ms\x18\xf0\x0e \x01(\x03B\x04\xc0\xf3\x18\tR\bfailedMs\x12$\n" +
 	"\n" +
 	"over_limit\x18\xf1\x0e \x01(\bB\x04\xc0\xf3\x18\tR\toverLimit\"?\n" +
@@ -593,11 +594,11 @@ const file_llmos_v1_hooks_proto_rawDesc = "" +
 	"\vFailingNode\x12\x13\n" +
 	"\x04name\x18\xec\x0e \x01(\tR\x04name\x120\n" +
 	"\afailure\x18\xed\x0e \x01(\v2\x15.llmos.v1.HookFailureR\afailure\x12\x19\n" +
-	"\adrained\x18\xee\x0e \x01(\bR\adrained\"m\n" +
-	"\x12RunNodeHookRequest\x12\x18\n" +
-	"\anode_id\x18\xec\x0e \x01(\tR\x06nodeId\x12#\n" +
-	"\x04hook\x18\xed\x0e \x01(\x0e2\x0e.llmos.v1.HookR\x04hook\x12\x18\n" +
-	"\aboot_id\x18\xee\x0e \x01(\tR\x06bootId\"G\n" +
+	"\adrained\x18\xee\x0e \x01(\bR\adrained\"{\n" +
+	"\x12RunNodeHookRequest\x12\x1f\n" +
+	"\anode_id\x18\xec\x0e \x01(\tB\x05\x80\x99\x19\x80 R\x06nodeId\x12#\n" +
+	"\x04hook\x18\xed\x0e \x01(\x0e2\x0e.llmos.v1.HookR\x04hook\x12\x1f\n" +
+	"\aboot_id\x18\xee\x0e \x01(\tB\x05\x80\x99\x19\x80 R\x06bootId\"G\n" +
 	"\x13RunNodeHookResponse\x120\n" +
 	"\afailure\x18\xec\x0e \x01(\v2\x15.llmos.v1.HookFailureR\afailure*f\n" +
 	"\x04Hook\x12\x14\n" +
@@ -649,6 +650,7 @@ func file_llmos_v1_hooks_proto_init() {
 	if File_llmos_v1_hooks_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

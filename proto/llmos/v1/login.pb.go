@@ -185,12 +185,14 @@ var File_llmos_v1_login_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_login_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/login.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/session.proto\"\x14\n" +
-	"\x12GetProviderRequest\"t\n" +
-	"\fLoginRequest\x12 \n" +
-	"\bid_token\x18\xf4\x03 \x01(\tB\x04\xc0\x8c\x19\x01R\aidToken\x12\x18\n" +
-	"\acsr_der\x18\xf5\x03 \x01(\fR\x06csrDer\x12(\n" +
-	"\faccess_token\x18\xa2\a \x01(\tB\x04\xc0\x8c\x19\x01R\vaccessToken\"\x83\x01\n" +
+	"\x14llmos/v1/login.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/session.proto\"\x14\n" +
+	"\x12GetProviderRequest\"\x88\x01\n" +
+	"\fLoginRequest\x12&\n" +
+	"\bid_token\x18\xf4\x03 \x01(\tB\n" +
+	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80@R\aidToken\x12 \n" +
+	"\acsr_der\x18\xf5\x03 \x01(\fB\x06\x80\x99\x19\x80\x80\x04R\x06csrDer\x12.\n" +
+	"\faccess_token\x18\xa2\a \x01(\tB\n" +
+	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80@R\vaccessToken\"\x83\x01\n" +
 	"\rLoginResponse\x12/\n" +
 	"\x06joined\x18\xfa\x03 \x01(\v2\x16.llmos.v1.JoinResponseR\x06joined\x12\x13\n" +
 	"\x04name\x18\xfb\x03 \x01(\tR\x04name\x12,\n" +
@@ -240,6 +242,7 @@ func file_llmos_v1_login_proto_init() {
 		return
 	}
 	file_llmos_v1_access_proto_init()
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_session_proto_init()

@@ -1574,7 +1574,7 @@ var File_llmos_v1_notify_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/notify.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x92\x04\n" +
+	"\x15llmos/v1/notify.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x92\x04\n" +
 	"\vDestination\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12-\n" +
@@ -1629,13 +1629,14 @@ const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\askipped\x18\x04 \x01(\x05R\askipped\"X\n" +
 	"\x0eNotifySettings\x12\x1c\n" +
 	"\tallowlist\x18\x01 \x03(\tR\tallowlist\x12(\n" +
-	"\x04smtp\x18\x02 \x01(\v2\x14.llmos.v1.SMTPServerR\x04smtp\"\x85\x01\n" +
+	"\x04smtp\x18\x02 \x01(\v2\x14.llmos.v1.SMTPServerR\x04smtp\"\xa0\x01\n" +
 	"\n" +
-	"SMTPServer\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\tR\x04from\x12\x1a\n" +
-	"\busername\x18\x03 \x01(\tR\busername\x12-\n" +
-	"\x0fsealed_password\x18\x04 \x01(\fB\x04\xc0\x8c\x19\x01R\x0esealedPassword\"~\n" +
+	"SMTPServer\x12\x1f\n" +
+	"\aaddress\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\aaddress\x12\x19\n" +
+	"\x04from\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x04from\x12!\n" +
+	"\busername\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\busername\x123\n" +
+	"\x0fsealed_password\x18\x04 \x01(\fB\n" +
+	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80\x04R\x0esealedPassword\"~\n" +
 	"\x11ChangeDestination\x12'\n" +
 	"\x03add\x18\x01 \x01(\v2\x15.llmos.v1.DestinationR\x03add\x12\x1f\n" +
 	"\vremove_user\x18\x02 \x01(\tR\n" +
@@ -1657,13 +1658,14 @@ const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\x0eDeliveryResult\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
 	"\aordinal\x18\x02 \x01(\rR\aordinal\x123\n" +
-	"\aoutcome\x18\x03 \x01(\x0e2\x19.llmos.v1.DeliveryOutcomeR\aoutcome\"\xbf\x01\n" +
-	"\x15AddDestinationRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12-\n" +
-	"\x04kind\x18\x02 \x01(\x0e2\x19.llmos.v1.DestinationKindR\x04kind\x12\x1e\n" +
-	"\aaddress\x18\x03 \x01(\tB\x04\xc0\x8c\x19\x01R\aaddress\x12-\n" +
-	"\x06events\x18\x04 \x03(\x0e2\x15.llmos.v1.NotifyEventR\x06events\x12\x14\n" +
-	"\x05queue\x18\x05 \x01(\tR\x05queue\"U\n" +
+	"\aoutcome\x18\x03 \x01(\x0e2\x19.llmos.v1.DeliveryOutcomeR\aoutcome\"\xdb\x01\n" +
+	"\x15AddDestinationRequest\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12-\n" +
+	"\x04kind\x18\x02 \x01(\x0e2\x19.llmos.v1.DestinationKindR\x04kind\x12$\n" +
+	"\aaddress\x18\x03 \x01(\tB\n" +
+	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80\x04R\aaddress\x125\n" +
+	"\x06events\x18\x04 \x03(\x0e2\x15.llmos.v1.NotifyEventB\x06\x88\x99\x19\x80\x80\x04R\x06events\x12\x1b\n" +
+	"\x05queue\x18\x05 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\"U\n" +
 	"\x16AddDestinationResponse\x12%\n" +
 	"\vsigning_key\x18\x01 \x01(\tB\x04\xc0\x8c\x19\x01R\n" +
 	"signingKey\x12\x14\n" +
@@ -1672,21 +1674,22 @@ const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\x03all\x18\x01 \x01(\bR\x03all\"\x8b\x01\n" +
 	"\x18ListDestinationsResponse\x129\n" +
 	"\fdestinations\x18\x01 \x03(\v2\x15.llmos.v1.DestinationR\fdestinations\x124\n" +
-	"\bsettings\x18\x02 \x01(\v2\x18.llmos.v1.NotifySettingsR\bsettings\"B\n" +
-	"\x18RemoveDestinationRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\"1\n" +
+	"\bsettings\x18\x02 \x01(\v2\x18.llmos.v1.NotifySettingsR\bsettings\"P\n" +
+	"\x18RemoveDestinationRequest\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x19\n" +
+	"\x04user\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x04user\"1\n" +
 	"\x19RemoveDestinationResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\",\n" +
-	"\x16TestDestinationRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\")\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"3\n" +
+	"\x16TestDestinationRequest\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\")\n" +
 	"\x17TestDestinationResponse\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\xc2\x01\n" +
-	"\x18SetNotifySettingsRequest\x12\x14\n" +
-	"\x05allow\x18\x01 \x03(\tR\x05allow\x12\x1a\n" +
-	"\bdisallow\x18\x02 \x03(\tR\bdisallow\x12(\n" +
-	"\x04smtp\x18\x03 \x01(\v2\x14.llmos.v1.SMTPServerR\x04smtp\x12)\n" +
-	"\rsmtp_password\x18\x04 \x01(\tB\x04\xc0\x8c\x19\x01R\fsmtpPassword\x12\x1f\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xe2\x01\n" +
+	"\x18SetNotifySettingsRequest\x12!\n" +
+	"\x05allow\x18\x01 \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\x80\x04R\x05allow\x12'\n" +
+	"\bdisallow\x18\x02 \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\x80\x04R\bdisallow\x12(\n" +
+	"\x04smtp\x18\x03 \x01(\v2\x14.llmos.v1.SMTPServerR\x04smtp\x12/\n" +
+	"\rsmtp_password\x18\x04 \x01(\tB\n" +
+	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80\x04R\fsmtpPassword\x12\x1f\n" +
 	"\vremove_smtp\x18\x05 \x01(\bR\n" +
 	"removeSmtp\"1\n" +
 	"\x19SetNotifySettingsResponse\x12\x14\n" +
@@ -1792,6 +1795,7 @@ func file_llmos_v1_notify_proto_init() {
 	if File_llmos_v1_notify_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_notify_event_proto_init()
 	file_llmos_v1_rights_proto_init()

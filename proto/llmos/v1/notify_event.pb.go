@@ -208,10 +208,10 @@ var File_llmos_v1_notify_event_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_notify_event_proto_rawDesc = "" +
 	"\n" +
-	"\x1bllmos/v1/notify_event.proto\x12\bllmos.v1\"\\\n" +
-	"\tJobNotify\x12 \n" +
-	"\vdestination\x18\x01 \x01(\tR\vdestination\x12-\n" +
-	"\x06events\x18\x02 \x03(\x0e2\x15.llmos.v1.NotifyEventR\x06events\"U\n" +
+	"\x1bllmos/v1/notify_event.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\"l\n" +
+	"\tJobNotify\x12(\n" +
+	"\vdestination\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\vdestination\x125\n" +
+	"\x06events\x18\x02 \x03(\x0e2\x15.llmos.v1.NotifyEventB\x06\x88\x99\x19\x80\xb5\x18R\x06events\"U\n" +
 	"\rElementNotice\x12+\n" +
 	"\x05event\x18\x01 \x01(\x0e2\x15.llmos.v1.NotifyEventR\x05event\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs*\x9c\x02\n" +
@@ -261,6 +261,7 @@ func file_llmos_v1_notify_event_proto_init() {
 	if File_llmos_v1_notify_event_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -1357,19 +1357,19 @@ var File_llmos_v1_pool_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_pool_proto_rawDesc = "" +
 	"\n" +
-	"\x13llmos/v1/pool.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\xdc\x03\n" +
-	"\bPoolSpec\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\x13llmos/v1/pool.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x94\x04\n" +
+	"\bPoolSpec\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1b\n" +
 	"\tmin_hosts\x18\x02 \x01(\x05R\bminHosts\x12\x1b\n" +
 	"\tmax_hosts\x18\x03 \x01(\x05R\bmaxHosts\x12\x12\n" +
-	"\x04gpus\x18\x04 \x01(\x05R\x04gpus\x12\x1b\n" +
-	"\tgpu_model\x18\x05 \x01(\tR\bgpuModel\x12\x1b\n" +
+	"\x04gpus\x18\x04 \x01(\x05R\x04gpus\x12\"\n" +
+	"\tgpu_model\x18\x05 \x01(\tB\x05\x80\x99\x19\x80 R\bgpuModel\x12\x1b\n" +
 	"\tcpu_milli\x18\x06 \x01(\x03R\bcpuMilli\x12!\n" +
-	"\fmemory_bytes\x18\a \x01(\x03R\vmemoryBytes\x126\n" +
-	"\x06labels\x18\b \x03(\v2\x1e.llmos.v1.PoolSpec.LabelsEntryR\x06labels\x12%\n" +
-	"\x0ecreate_command\x18\t \x03(\tR\rcreateCommand\x12%\n" +
+	"\fmemory_bytes\x18\a \x01(\x03R\vmemoryBytes\x12D\n" +
+	"\x06labels\x18\b \x03(\v2\x1e.llmos.v1.PoolSpec.LabelsEntryB\f\x80\x99\x19\x80\x80\x04\x88\x99\x19\x80\x80\x04R\x06labels\x123\n" +
+	"\x0ecreate_command\x18\t \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\x80\x04R\rcreateCommand\x123\n" +
 	"\x0edelete_command\x18\n" +
-	" \x03(\tR\rdeleteCommand\x12&\n" +
+	" \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\x80\x04R\rdeleteCommand\x12&\n" +
 	"\x0fidle_timeout_ms\x18\v \x01(\x03R\ridleTimeoutMs\x12(\n" +
 	"\x10start_timeout_ms\x18\f \x01(\x03R\x0estartTimeoutMs\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
@@ -1418,11 +1418,11 @@ const file_llmos_v1_pool_proto_rawDesc = "" +
 	" \x01(\bH\x00R\adeleted\x12)\n" +
 	"\ftrial_passed\x18\v \x01(\bB\x04\xc0\xf3\x18\tH\x00R\vtrialPassed\x12O\n" +
 	"\x0ereplace_delete\x18\f \x01(\v2\".llmos.v1.DeleteCommandReplacementB\x04\xc0\xf3\x18\tR\rreplaceDeleteB\b\n" +
-	"\x06change\"\\\n" +
-	"\x18DeleteCommandReplacement\x12\x1f\n" +
-	"\vold_command\x18\x01 \x03(\tR\n" +
-	"oldCommand\x12\x1f\n" +
-	"\vnew_command\x18\x02 \x03(\tR\n" +
+	"\x06change\"x\n" +
+	"\x18DeleteCommandReplacement\x12-\n" +
+	"\vold_command\x18\x01 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\x80\x04R\n" +
+	"oldCommand\x12-\n" +
+	"\vnew_command\x18\x02 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\x80\x04R\n" +
 	"newCommand\"\xbb\x01\n" +
 	"\vAddPoolHost\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
@@ -1434,9 +1434,9 @@ const file_llmos_v1_pool_proto_rawDesc = "" +
 	"\bremoving\x18\x02 \x01(\bR\bremoving\x12I\n" +
 	"\x0ereplace_delete\x18\x03 \x01(\v2\".llmos.v1.DeleteCommandReplacementR\rreplaceDelete\"'\n" +
 	"\x0fSetPoolResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"'\n" +
-	"\x11RemovePoolRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"*\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\".\n" +
+	"\x11RemovePoolRequest\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\"*\n" +
 	"\x12RemovePoolResponse\x12\x14\n" +
 	"\x05hosts\x18\x01 \x01(\x05R\x05hosts\"\x12\n" +
 	"\x10ListPoolsRequest\"=\n" +
@@ -1530,6 +1530,7 @@ func file_llmos_v1_pool_proto_init() {
 	if File_llmos_v1_pool_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_types_proto_init()
 	file_llmos_v1_pool_proto_msgTypes[6].OneofWrappers = []any{

@@ -135,10 +135,10 @@ var File_llmos_v1_profile_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_profile_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/profile.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\"Y\n" +
-	"\x12TakeProfileRequest\x12\x16\n" +
-	"\x06member\x18\x01 \x01(\tR\x06member\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x17\n" +
+	"\x16llmos/v1/profile.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\"g\n" +
+	"\x12TakeProfileRequest\x12\x1d\n" +
+	"\x06member\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06member\x12\x19\n" +
+	"\x04kind\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x04kind\x12\x17\n" +
 	"\aspan_ms\x18\x03 \x01(\x03R\x06spanMs\"!\n" +
 	"\vProfilePart\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data2h\n" +
@@ -177,6 +177,7 @@ func file_llmos_v1_profile_proto_init() {
 	if File_llmos_v1_profile_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_method_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -529,13 +529,13 @@ var File_llmos_v1_removal_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/removal.proto\x12\bllmos.v1\"\x94\x01\n" +
+	"\x16llmos/v1/removal.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\"\xa2\x01\n" +
 	"\x0eContentSummary\x12+\n" +
 	"\x11artifact_versions\x18\x01 \x01(\x05R\x10artifactVersions\x12 \n" +
 	"\vcheckpoints\x18\x02 \x01(\x05R\vcheckpoints\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\x14\n" +
-	"\x05names\x18\x04 \x03(\tR\x05names\"\x85\x04\n" +
+	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\"\n" +
+	"\x05names\x18\x04 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\x05names\"\x85\x04\n" +
 	"\vRemovalLoss\x12\x14\n" +
 	"\x05tasks\x18\x01 \x01(\x05R\x05tasks\x12%\n" +
 	"\x0eorphaned_tasks\x18\x02 \x01(\x05R\rorphanedTasks\x123\n" +
@@ -553,11 +553,11 @@ const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\rServiceOnNode\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x05R\breplicas\x12\x14\n" +
-	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\xa8\x02\n" +
+	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\xb5\x02\n" +
 	"\tLocalData\x12:\n" +
 	"\vquarantined\x18\x01 \x01(\v2\x18.llmos.v1.ContentSummaryR\vquarantined\x12%\n" +
-	"\x0eunstored_tasks\x18\x02 \x01(\x05R\runstoredTasks\x12*\n" +
-	"\x11unstored_task_ids\x18\x03 \x03(\tR\x0funstoredTaskIds\x12$\n" +
+	"\x0eunstored_tasks\x18\x02 \x01(\x05R\runstoredTasks\x127\n" +
+	"\x11unstored_task_ids\x18\x03 \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\x0funstoredTaskIds\x12$\n" +
 	"\x0edrain_since_ms\x18\x04 \x01(\x03R\fdrainSinceMs\x12\x12\n" +
 	"\x04logs\x18\x05 \x01(\x05R\x04logs\x12%\n" +
 	"\x0einherited_logs\x18\x06 \x01(\bR\rinheritedLogs\x12+\n" +
@@ -614,6 +614,7 @@ func file_llmos_v1_removal_proto_init() {
 	if File_llmos_v1_removal_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -759,7 +759,7 @@ var File_llmos_v1_secret_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_secret_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/secret.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\"\xcf\x01\n" +
+	"\x15llmos/v1/secret.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\"\xcf\x01\n" +
 	"\x06Secret\x12\x15\n" +
 	"\x05queue\x18\xe0\x03 \x01(\tR\x05queue\x12\x13\n" +
 	"\x04name\x18\xe1\x03 \x01(\tR\x04name\x12\x19\n" +
@@ -773,17 +773,18 @@ const file_llmos_v1_secret_proto_rawDesc = "" +
 	"\fremove_queue\x18\xe1\x03 \x01(\tR\vremoveQueue\x12 \n" +
 	"\vremove_name\x18\xe2\x03 \x01(\tR\n" +
 	"removeName\x12\x13\n" +
-	"\x04user\x18\xe3\x03 \x01(\tR\x04user\"[\n" +
-	"\x10SetSecretRequest\x12\x15\n" +
-	"\x05queue\x18\xe0\x03 \x01(\tR\x05queue\x12\x13\n" +
-	"\x04name\x18\xe1\x03 \x01(\tR\x04name\x12\x1b\n" +
-	"\x05value\x18\xe2\x03 \x01(\fB\x04\xc0\x8c\x19\x01R\x05value\"k\n" +
+	"\x04user\x18\xe3\x03 \x01(\tR\x04user\"o\n" +
+	"\x10SetSecretRequest\x12\x1c\n" +
+	"\x05queue\x18\xe0\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x1a\n" +
+	"\x04name\x18\xe1\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12!\n" +
+	"\x05value\x18\xe2\x03 \x01(\fB\n" +
+	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80@R\x05value\"k\n" +
 	"\x11SetSecretResponse\x12\x19\n" +
 	"\aversion\x18\xe0\x03 \x01(\x04R\aversion\x12\x15\n" +
 	"\x05index\x18\xe1\x03 \x01(\x04R\x05index\x12$\n" +
-	"\rreplaced_user\x18\xa4\x12 \x01(\tR\freplacedUser\"+\n" +
-	"\x12ListSecretsRequest\x12\x15\n" +
-	"\x05queue\x18\xe0\x03 \x01(\tR\x05queue\"F\n" +
+	"\rreplaced_user\x18\xa4\x12 \x01(\tR\freplacedUser\"2\n" +
+	"\x12ListSecretsRequest\x12\x1c\n" +
+	"\x05queue\x18\xe0\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\"F\n" +
 	"\x13ListSecretsResponse\x12/\n" +
 	"\asecrets\x18\xe0\x03 \x03(\v2\x14.llmos.v1.SecretViewR\asecrets\"\x9a\x01\n" +
 	"\n" +
@@ -793,14 +794,14 @@ const file_llmos_v1_secret_proto_rawDesc = "" +
 	"\aversion\x18\xe2\x03 \x01(\x04R\aversion\x12\x13\n" +
 	"\x04user\x18\xe3\x03 \x01(\tR\x04user\x12\x16\n" +
 	"\x06set_ms\x18\xe4\x03 \x01(\x03R\x05setMs\x12\x18\n" +
-	"\aused_by\x18\xe5\x03 \x03(\tR\x06usedBy\"A\n" +
-	"\x13RemoveSecretRequest\x12\x15\n" +
-	"\x05queue\x18\xe0\x03 \x01(\tR\x05queue\x12\x13\n" +
-	"\x04name\x18\xe1\x03 \x01(\tR\x04name\"-\n" +
+	"\aused_by\x18\xe5\x03 \x03(\tR\x06usedBy\"O\n" +
+	"\x13RemoveSecretRequest\x12\x1c\n" +
+	"\x05queue\x18\xe0\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x1a\n" +
+	"\x04name\x18\xe1\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\"-\n" +
 	"\x14RemoveSecretResponse\x12\x15\n" +
-	"\x05index\x18\xe0\x03 \x01(\x04R\x05index\"D\n" +
-	"\x11GetSecretsRequest\x12\x18\n" +
-	"\atask_id\x18\xe0\x03 \x01(\tR\x06taskId\x12\x15\n" +
+	"\x05index\x18\xe0\x03 \x01(\x04R\x05index\"K\n" +
+	"\x11GetSecretsRequest\x12\x1f\n" +
+	"\atask_id\x18\xe0\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x15\n" +
 	"\x05epoch\x18\xe1\x03 \x01(\x04R\x05epoch\"D\n" +
 	"\x12GetSecretsResponse\x12.\n" +
 	"\x06values\x18\xe0\x03 \x03(\v2\x15.llmos.v1.SecretValueR\x06values\"g\n" +
@@ -870,6 +871,7 @@ func file_llmos_v1_secret_proto_init() {
 	if File_llmos_v1_secret_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()

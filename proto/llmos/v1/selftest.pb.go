@@ -250,9 +250,9 @@ var File_llmos_v1_selftest_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_selftest_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/selftest.proto\x12\bllmos.v1\"*\n" +
-	"\x0fTestNodeRequest\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"m\n" +
+	"\x17llmos/v1/selftest.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\"1\n" +
+	"\x0fTestNodeRequest\x12\x1e\n" +
+	"\anode_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06nodeId\"m\n" +
 	"\x10TestNodeResponse\x12*\n" +
 	"\x05parts\x18\x01 \x03(\v2\x14.llmos.v1.TestedPartR\x05parts\x12\x17\n" +
 	"\atook_ms\x18\x02 \x01(\x03R\x06tookMs\x12\x14\n" +
@@ -303,6 +303,7 @@ func file_llmos_v1_selftest_proto_init() {
 	if File_llmos_v1_selftest_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -3108,13 +3108,13 @@ var File_llmos_v1_service_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_service_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/service.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x16llmos/v1/weights.proto\"\xfe\x03\n" +
+	"\x16llmos/v1/service.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x16llmos/v1/weights.proto\"\x9c\x04\n" +
 	"\vServiceSpec\x12!\n" +
 	"\freplicas_min\x18\x01 \x01(\x05R\vreplicasMin\x12!\n" +
-	"\freplicas_max\x18\x02 \x01(\x05R\vreplicasMax\x12\x12\n" +
-	"\x04port\x18\x03 \x01(\tR\x04port\x12\x16\n" +
-	"\x06models\x18\x04 \x03(\tR\x06models\x12\x16\n" +
-	"\x06engine\x18\x05 \x01(\tR\x06engine\x12)\n" +
+	"\freplicas_max\x18\x02 \x01(\x05R\vreplicasMax\x12\x1a\n" +
+	"\x04port\x18\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04port\x12$\n" +
+	"\x06models\x18\x04 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\x06models\x12\x1e\n" +
+	"\x06engine\x18\x05 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06engine\x12)\n" +
 	"\astartup\x18\x06 \x01(\v2\x0f.llmos.v1.ProbeR\astartup\x12-\n" +
 	"\treadiness\x18\a \x01(\v2\x0f.llmos.v1.ProbeR\treadiness\x12+\n" +
 	"\bliveness\x18\b \x01(\v2\x0f.llmos.v1.ProbeR\bliveness\x12/\n" +
@@ -3130,12 +3130,12 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x05slots\x18\x03 \x03(\tR\x05slots\x12%\n" +
 	"\x03key\x18\x04 \x01(\v2\x13.llmos.v1.AccessKeyR\x03key\x12%\n" +
 	"\vkey_revoked\x18\x05 \x01(\bB\x04\xc0\xf3\x18\tR\n" +
-	"keyRevoked\"\xda\x01\n" +
-	"\x05Probe\x12\x1b\n" +
-	"\thttp_path\x18\x01 \x01(\tR\bhttpPath\x12\x10\n" +
-	"\x03tcp\x18\x02 \x01(\bR\x03tcp\x12\x18\n" +
-	"\acommand\x18\x03 \x03(\tR\acommand\x12\x12\n" +
-	"\x04port\x18\x04 \x01(\tR\x04port\x12\x1b\n" +
+	"keyRevoked\"\xf8\x01\n" +
+	"\x05Probe\x12#\n" +
+	"\thttp_path\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\bhttpPath\x12\x10\n" +
+	"\x03tcp\x18\x02 \x01(\bR\x03tcp\x12&\n" +
+	"\acommand\x18\x03 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\acommand\x12\x1a\n" +
+	"\x04port\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04port\x12\x1b\n" +
 	"\tperiod_ms\x18\x05 \x01(\x03R\bperiodMs\x12\x1d\n" +
 	"\n" +
 	"timeout_ms\x18\x06 \x01(\x03R\ttimeoutMs\x12\x1a\n" +
@@ -3149,19 +3149,19 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"errors_max\x18\x04 \x01(\x01R\terrorsMax\x12\x1f\n" +
 	"\vprogress_ms\x18\x05 \x01(\x03R\n" +
 	"progressMs\x12\x12\n" +
-	"\x04keep\x18\x06 \x01(\bR\x04keep\"\xdc\x02\n" +
+	"\x04keep\x18\x06 \x01(\bR\x04keep\"\xe4\x02\n" +
 	"\tScaleSpec\x12 \n" +
 	"\voutstanding\x18\x01 \x01(\x01R\voutstanding\x12\x19\n" +
 	"\bqueue_ms\x18\x02 \x01(\x03R\aqueueMs\x12 \n" +
 	"\ftokens_per_s\x18\x03 \x01(\x01R\n" +
-	"tokensPerS\x12\x16\n" +
-	"\x06metric\x18\x04 \x01(\tR\x06metric\x12#\n" +
+	"tokensPerS\x12\x1e\n" +
+	"\x06metric\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06metric\x12#\n" +
 	"\rmetric_target\x18\x05 \x01(\x01R\fmetricTarget\x12\x1e\n" +
 	"\vup_every_ms\x18\x06 \x01(\x03R\tupEveryMs\x12\"\n" +
 	"\rdown_after_ms\x18\a \x01(\x03R\vdownAfterMs\x12$\n" +
 	"\x0esleep_after_ms\x18\b \x01(\x03R\fsleepAfterMs\x12\x19\n" +
 	"\bahead_ms\x18\t \x01(\x03R\aaheadMs\x12.\n" +
-	"\x10min_residence_ms\x18( \x01(\x03B\x04\xc0\xf3\x18\aR\x0eminResidenceMs\"\xdc\x01\n" +
+	"\x10min_residence_ms\x18( \x01(\x03B\x04\xc0\xf3\x18\aR\x0eminResidenceMs\"\xe4\x01\n" +
 	"\vTrafficSpec\x12 \n" +
 	"\vconcurrency\x18\x01 \x01(\x05R\vconcurrency\x12\x1b\n" +
 	"\tqueue_max\x18\x02 \x01(\x05R\bqueueMax\x12\x19\n" +
@@ -3170,8 +3170,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"request_ms\x18\x04 \x01(\x03R\trequestMs\x12\x1d\n" +
 	"\n" +
 	"body_bytes\x18\x05 \x01(\x03R\tbodyBytes\x12\x19\n" +
-	"\bhedge_ms\x18\x06 \x01(\x03R\ahedgeMs\x12\x1a\n" +
-	"\baffinity\x18\a \x01(\tR\baffinity\"\x91\x02\n" +
+	"\bhedge_ms\x18\x06 \x01(\x03R\ahedgeMs\x12\"\n" +
+	"\baffinity\x18\a \x01(\tB\x06\x80\x99\x19\x80\x80@R\baffinity\"\x91\x02\n" +
 	"\rReplicaStatus\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\bR\x05ready\x12\x19\n" +
@@ -3222,24 +3222,24 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\"?\n" +
 	"\fChargeTokens\x12/\n" +
-	"\acharges\x18\x01 \x03(\v2\x15.llmos.v1.TokenChargeR\acharges\"\xb7\x01\n" +
-	"\vTokenCharge\x12\x14\n" +
-	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\x12\x10\n" +
+	"\acharges\x18\x01 \x03(\v2\x15.llmos.v1.TokenChargeR\acharges\"\xc5\x01\n" +
+	"\vTokenCharge\x12\x1b\n" +
+	"\x05queue\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x19\n" +
+	"\x04user\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x04user\x12\x10\n" +
 	"\x03day\x18\x03 \x01(\x03R\x03day\x12\x1a\n" +
 	"\brequests\x18\x04 \x01(\x03R\brequests\x12#\n" +
 	"\rprompt_tokens\x18\x05 \x01(\x03R\fpromptTokens\x12+\n" +
-	"\x11completion_tokens\x18\x06 \x01(\x03R\x10completionTokens\"r\n" +
-	"\x13ScaleServiceRequest\x12\x15\n" +
-	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12!\n" +
+	"\x11completion_tokens\x18\x06 \x01(\x03R\x10completionTokens\"y\n" +
+	"\x13ScaleServiceRequest\x12\x1c\n" +
+	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12!\n" +
 	"\freplicas_min\x18\x02 \x01(\x05R\vreplicasMin\x12!\n" +
 	"\freplicas_max\x18\x03 \x01(\x05R\vreplicasMax\"C\n" +
 	"\x14ScaleServiceResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\x9e\x01\n" +
-	"\x16CreateAccessKeyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x15\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xac\x01\n" +
+	"\x16CreateAccessKeyRequest\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1b\n" +
+	"\x05queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x03R\x05ttlMs\x12)\n" +
 	"\x05limit\x18\x04 \x01(\v2\x13.llmos.v1.RateLimitR\x05limit\x12\x18\n" +
 	"\acontrol\x18\x05 \x01(\bR\acontrol\"X\n" +
@@ -3248,9 +3248,9 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x06record\x18\x02 \x01(\v2\x13.llmos.v1.AccessKeyR\x06record\"\x17\n" +
 	"\x15ListAccessKeysRequest\"A\n" +
 	"\x16ListAccessKeysResponse\x12'\n" +
-	"\x04keys\x18\x01 \x03(\v2\x13.llmos.v1.AccessKeyR\x04keys\"(\n" +
-	"\x16RemoveAccessKeyRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"/\n" +
+	"\x04keys\x18\x01 \x03(\v2\x13.llmos.v1.AccessKeyR\x04keys\"/\n" +
+	"\x16RemoveAccessKeyRequest\x12\x15\n" +
+	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\"/\n" +
 	"\x17RemoveAccessKeyResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\"5\n" +
 	"\x12WatchRoutesRequest\x12\x1f\n" +
@@ -3292,43 +3292,43 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\fengine_model\x18\b \x01(\tR\vengineModel\x12\x19\n" +
 	"\arelayed\x18\xf8\n" +
 	" \x01(\bR\arelayed\x122\n" +
-	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightVersionR\aweights\"\xf0\x03\n" +
-	"\x14ReportTrafficRequest\x12\x1d\n" +
+	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightVersionR\aweights\"\xac\x04\n" +
+	"\x14ReportTrafficRequest\x12$\n" +
 	"\n" +
-	"gateway_id\x18\x01 \x01(\tR\tgatewayId\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\x124\n" +
-	"\bservices\x18\x03 \x03(\v2\x18.llmos.v1.ServiceTrafficR\bservices\x12/\n" +
-	"\acharges\x18\x04 \x03(\v2\x15.llmos.v1.TokenChargeR\acharges\x12?\n" +
-	"\x05spent\x18\x05 \x03(\v2).llmos.v1.ReportTrafficRequest.SpentEntryR\x05spent\x12\x16\n" +
+	"gateway_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\tgatewayId\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12<\n" +
+	"\bservices\x18\x03 \x03(\v2\x18.llmos.v1.ServiceTrafficB\x06\x88\x99\x19\x80\x80\x04R\bservices\x127\n" +
+	"\acharges\x18\x04 \x03(\v2\x15.llmos.v1.TokenChargeB\x06\x88\x99\x19\x80\xb5\x18R\acharges\x12L\n" +
+	"\x05spent\x18\x05 \x03(\v2).llmos.v1.ReportTrafficRequest.SpentEntryB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\x05spent\x12\x16\n" +
 	"\x06leaves\x18\x06 \x01(\bR\x06leaves\x12\x10\n" +
-	"\x03seq\x18\a \x01(\x04R\x03seq\x12\x10\n" +
-	"\x03url\x18F \x01(\tR\x03url\x12(\n" +
-	"\x06deaths\x18\xd8\x04 \x03(\v2\x0f.llmos.v1.DeathR\x06deaths\x12F\n" +
+	"\x03seq\x18\a \x01(\x04R\x03seq\x12\x18\n" +
+	"\x03url\x18F \x01(\tB\x06\x80\x99\x19\x80\x80\x04R\x03url\x120\n" +
+	"\x06deaths\x18\xd8\x04 \x03(\v2\x0f.llmos.v1.DeathB\x06\x88\x99\x19\x80\x80\x04R\x06deaths\x12N\n" +
 	"\x0fadapter_changes\x18\x94\n" +
-	" \x03(\v2\x1c.llmos.v1.ChangeAdapterNamesR\x0eadapterChanges\x1aM\n" +
+	" \x03(\v2\x1c.llmos.v1.ChangeAdapterNamesB\x06\x88\x99\x19\x80\x80\x04R\x0eadapterChanges\x1aM\n" +
 	"\n" +
 	"SpentEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xb3\x01\n" +
-	"\x05Death\x12\x16\n" +
-	"\x06job_id\x18\xd8\x04 \x01(\tR\x05jobId\x12\x19\n" +
-	"\areplica\x18\xd9\x04 \x01(\tR\areplica\x12\x19\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xc1\x01\n" +
+	"\x05Death\x12\x1d\n" +
+	"\x06job_id\x18\xd8\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12 \n" +
+	"\areplica\x18\xd9\x04 \x01(\tB\x05\x80\x99\x19\x80 R\areplica\x12\x19\n" +
 	"\arequest\x18\xda\x04 \x01(\x06R\arequest\x12\x16\n" +
 	"\x06ago_ms\x18\xdb\x04 \x01(\x03R\x05agoMs\x12\x1a\n" +
 	"\bafter_us\x18\xdc\x04 \x01(\x03R\aafterUs\x12(\n" +
-	"\x06before\x18\xdd\x04 \x01(\v2\x0f.llmos.v1.DeathR\x06before\"\x97\x02\n" +
-	"\x0eServiceTraffic\x12\x15\n" +
-	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x18\n" +
+	"\x06before\x18\xdd\x04 \x01(\v2\x0f.llmos.v1.DeathR\x06before\"\xa6\x02\n" +
+	"\x0eServiceTraffic\x12\x1c\n" +
+	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\x05R\awaiting\x12&\n" +
-	"\x0flongest_wait_ms\x18\x03 \x01(\x03R\rlongestWaitMs\x124\n" +
-	"\breplicas\x18\x04 \x03(\v2\x18.llmos.v1.ReplicaTrafficR\breplicas\x12\x18\n" +
+	"\x0flongest_wait_ms\x18\x03 \x01(\x03R\rlongestWaitMs\x12<\n" +
+	"\breplicas\x18\x04 \x03(\v2\x18.llmos.v1.ReplicaTrafficB\x06\x88\x99\x19\x80\x80\x04R\breplicas\x12\x18\n" +
 	"\aarrived\x18\x05 \x01(\x03R\aarrived\x12\x18\n" +
 	"\arefused\x18\x06 \x01(\x03R\arefused\x12\x1f\n" +
 	"\vwants_trial\x18\a \x01(\bR\n" +
 	"wantsTrial\x12!\n" +
-	"\ftrial_active\x18\b \x01(\bR\vtrialActive\"\xe7\x02\n" +
-	"\x0eReplicaTraffic\x12\x15\n" +
-	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12 \n" +
+	"\ftrial_active\x18\b \x01(\bR\vtrialActive\"\xee\x02\n" +
+	"\x0eReplicaTraffic\x12\x1c\n" +
+	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12 \n" +
 	"\voutstanding\x18\x02 \x01(\x05R\voutstanding\x12\x14\n" +
 	"\x05ended\x18\x03 \x01(\x03R\x05ended\x12\x16\n" +
 	"\x06failed\x18\x04 \x01(\x03R\x06failed\x12#\n" +
@@ -3366,11 +3366,11 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\vAdapterName\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vrecorded_ms\x18\x02 \x01(\x03R\n" +
-	"recordedMs\"U\n" +
-	"\x12ChangeAdapterNames\x12\x15\n" +
-	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x10\n" +
-	"\x03add\x18\x02 \x03(\tR\x03add\x12\x16\n" +
-	"\x06remove\x18\x03 \x03(\tR\x06remove*z\n" +
+	"recordedMs\"v\n" +
+	"\x12ChangeAdapterNames\x12\x1c\n" +
+	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x1d\n" +
+	"\x03add\x18\x02 \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\x80\x04R\x03add\x12#\n" +
+	"\x06remove\x18\x03 \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\x80\x04R\x06remove*z\n" +
 	"\fRolloutState\x12\x1d\n" +
 	"\x19ROLLOUT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ROLLOUT_STATE_DONE\x10\x01\x12\x18\n" +
@@ -3491,6 +3491,7 @@ func file_llmos_v1_service_proto_init() {
 	if File_llmos_v1_service_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_weights_proto_init()

@@ -4530,9 +4530,9 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"&\n" +
-	"\x0fCallBackRequest\x12\x13\n" +
-	"\x04addr\x18\x8e\x02 \x01(\tR\x04addr\"1\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\".\n" +
+	"\x0fCallBackRequest\x12\x1b\n" +
+	"\x04addr\x18\x8e\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
 	"\tunreached\x18\x8e\x02 \x01(\tR\tunreached\"\x8a\x03\n" +
 	"\fAgentMessage\x12'\n" +
@@ -4543,42 +4543,42 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tinventory\x18\x05 \x01(\v2\x0e.llmos.v1.NodeH\x00R\tinventory\x123\n" +
 	"\ttransfers\x18\x14 \x01(\v2\x13.llmos.v1.TransfersH\x00R\ttransfers\x12H\n" +
 	"\x11gang_list_request\x18\xc4\x13 \x01(\v2\x19.llmos.v1.GangListRequestH\x00R\x0fgangListRequestB\t\n" +
-	"\amessage\"\x98\x03\n" +
+	"\amessage\"\xbf\x03\n" +
 	"\x05Hello\x12\"\n" +
-	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x12*\n" +
-	"\x05tasks\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\x05tasks\x12\x1d\n" +
+	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x122\n" +
+	"\x05tasks\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportB\x06\x88\x99\x19\x80\xb5\x18R\x05tasks\x12\x1d\n" +
 	"\n" +
-	"seen_index\x18\x03 \x01(\x04R\tseenIndex\x12\x1d\n" +
+	"seen_index\x18\x03 \x01(\x04R\tseenIndex\x12$\n" +
 	"\n" +
-	"cluster_id\x18\x04 \x01(\tR\tclusterId\x12\x1a\n" +
-	"\bprotocol\x18F \x01(\rR\bprotocol\x12\x13\n" +
-	"\x04host\x18\x84\x02 \x01(\tR\x04host\x12\x17\n" +
-	"\x06folder\x18\x85\x02 \x01(\tR\x06folder\x12\x1f\n" +
+	"cluster_id\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\tclusterId\x12\x1a\n" +
+	"\bprotocol\x18F \x01(\rR\bprotocol\x12\x1b\n" +
+	"\x04host\x18\x84\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04host\x12\x1f\n" +
+	"\x06folder\x18\x85\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06folder\x12\x1f\n" +
 	"\n" +
 	"generation\x18\xa2\x02 \x01(\x04R\n" +
-	"generation\x12&\n" +
-	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\x123\n" +
+	"generation\x12.\n" +
+	"\x0egeneration_tag\x18\xa3\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\rgenerationTag\x123\n" +
 	"\x15accepts_desired_parts\x18\xac\a \x01(\bR\x13acceptsDesiredParts\x129\n" +
-	"\x18accepts_partial_holdings\x18\xc4\x13 \x01(\bR\x16acceptsPartialHoldings\"\x89\x01\n" +
+	"\x18accepts_partial_holdings\x18\xc4\x13 \x01(\bR\x16acceptsPartialHoldings\"\x99\x01\n" +
 	"\aReports\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\x12<\n" +
-	"\vcheckpoints\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointReportR\vcheckpoints\"\xde\x01\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\x126\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportB\x06\x88\x99\x19\x80\xb5\x18R\areports\x12D\n" +
+	"\vcheckpoints\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointReportB\x06\x88\x99\x19\x80\xb5\x18R\vcheckpoints\"\xf7\x01\n" +
 	"\x10CheckpointReport\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.llmos.v1.CheckpointR\n" +
 	"checkpoint\x12\x12\n" +
-	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x10\n" +
-	"\x03tag\x18\x04 \x01(\tR\x03tag\x12\x1c\n" +
-	"\tin_memory\x18\xaa\x06 \x01(\bR\binMemory\x128\n" +
-	"\fbuild_inputs\x18\xb0\t \x03(\v2\x14.llmos.v1.BuildInputR\vbuildInputs\"$\n" +
+	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x1f\n" +
+	"\x06reason\x18\x03 \x01(\tB\a\x80\x99\x19\x80\x80\x80\bR\x06reason\x12\x18\n" +
+	"\x03tag\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x03tag\x12\x1c\n" +
+	"\tin_memory\x18\xaa\x06 \x01(\bR\binMemory\x12@\n" +
+	"\fbuild_inputs\x18\xb0\t \x03(\v2\x14.llmos.v1.BuildInputB\x06\x88\x99\x19\x80\xb5\x18R\vbuildInputs\"$\n" +
 	"\tHeartbeat\x12\x17\n" +
-	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\"\x95\x01\n" +
-	"\tTelemetry\x12.\n" +
-	"\bprogress\x18\x01 \x03(\v2\x12.llmos.v1.ProgressR\bprogress\x12(\n" +
-	"\x04node\x18\x02 \x01(\v2\x14.llmos.v1.NodeSampleR\x04node\x12.\n" +
-	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportR\x06leases\"\x9a\x04\n" +
+	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\"\xa5\x01\n" +
+	"\tTelemetry\x126\n" +
+	"\bprogress\x18\x01 \x03(\v2\x12.llmos.v1.ProgressB\x06\x88\x99\x19\x80\xb5\x18R\bprogress\x12(\n" +
+	"\x04node\x18\x02 \x01(\v2\x14.llmos.v1.NodeSampleR\x04node\x126\n" +
+	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportB\x06\x88\x99\x19\x80\xb5\x18R\x06leases\"\x9a\x04\n" +
 	"\rServerMessage\x12-\n" +
 	"\awelcome\x18\x01 \x01(\v2\x11.llmos.v1.WelcomeH\x00R\awelcome\x12-\n" +
 	"\adesired\x18\x02 \x01(\v2\x11.llmos.v1.DesiredH\x00R\adesired\x129\n" +
@@ -4727,11 +4727,11 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\vGangListRef\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x122\n" +
 	"\x06source\x18\x02 \x01(\v2\x1a.llmos.v1.CheckpointSourceR\x06source\x12\x14\n" +
-	"\x05depth\x18\x03 \x01(\x05R\x05depth\"V\n" +
-	"\x0fGangListRequest\x12\x15\n" +
-	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06sha256\x18\x03 \x01(\fR\x06sha256\"R\n" +
+	"\x05depth\x18\x03 \x01(\x05R\x05depth\"d\n" +
+	"\x0fGangListRequest\x12\x1c\n" +
+	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1d\n" +
+	"\x06sha256\x18\x03 \x01(\fB\x05\x80\x99\x19\x80 R\x06sha256\"R\n" +
 	"\x0fEncodedGangList\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -4790,27 +4790,27 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04port\x18\x04 \x01(\x05R\x04port\"P\n" +
 	"\vAcknowledge\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12/\n" +
-	"\aunknown\x18\x8e\a \x03(\v2\x14.llmos.v1.CheckpointR\aunknown\"m\n" +
-	"\rSummonRequest\x12\x13\n" +
-	"\x04addr\x18\xa2\x02 \x01(\tR\x04addr\x12\x1f\n" +
+	"\aunknown\x18\x8e\a \x03(\v2\x14.llmos.v1.CheckpointR\aunknown\"}\n" +
+	"\rSummonRequest\x12\x1b\n" +
+	"\x04addr\x18\xa2\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04addr\x12\x1f\n" +
 	"\n" +
 	"generation\x18\xa3\x02 \x01(\x04R\n" +
-	"generation\x12&\n" +
-	"\x0egeneration_tag\x18\xa4\x02 \x01(\tR\rgenerationTag\"Y\n" +
+	"generation\x12.\n" +
+	"\x0egeneration_tag\x18\xa4\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\rgenerationTag\"Y\n" +
 	"\x0eSummonResponse\x12\x1f\n" +
 	"\n" +
 	"generation\x18\xa2\x02 \x01(\x04R\n" +
 	"generation\x12&\n" +
-	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\"d\n" +
-	"\x0fKeepLogsRequest\x12*\n" +
-	"\x06pieces\x18\x01 \x03(\v2\x12.llmos.v1.LogPieceR\x06pieces\x12%\n" +
-	"\x0eorigin_node_id\x18\xb4\x10 \x01(\tR\foriginNodeId\"\xc5\x01\n" +
-	"\bLogPiece\x12\x17\n" +
-	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
-	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x14\n" +
+	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\"s\n" +
+	"\x0fKeepLogsRequest\x122\n" +
+	"\x06pieces\x18\x01 \x03(\v2\x12.llmos.v1.LogPieceB\x06\x88\x99\x19\x80\xb5\x18R\x06pieces\x12,\n" +
+	"\x0eorigin_node_id\x18\xb4\x10 \x01(\tB\x05\x80\x99\x19\x80 R\foriginNodeId\"\xdd\x01\n" +
+	"\bLogPiece\x12\x1e\n" +
+	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x1c\n" +
+	"\x05queue\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05queue\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\x03R\x05after\x12\x12\n" +
-	"\x04next\x18\x04 \x01(\x03R\x04next\x12\x16\n" +
-	"\x06chunks\x18\x05 \x01(\fR\x06chunks\x12\x10\n" +
+	"\x04next\x18\x04 \x01(\x03R\x04next\x12\x1f\n" +
+	"\x06chunks\x18\x05 \x01(\fB\a\x80\x99\x19\x80\x80\x80\bR\x06chunks\x12\x10\n" +
 	"\x03end\x18\x06 \x01(\bR\x03end\x12\x1d\n" +
 	"\n" +
 	"keep_bytes\x18\a \x01(\x03R\tkeepBytes\x12\x17\n" +
@@ -4819,31 +4819,32 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04kept\x18\x01 \x03(\x03R\x04kept\"\x0e\n" +
 	"\fProbeRequest\"\x1f\n" +
 	"\tProbeData\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"d\n" +
-	"\x10DivideGPURequest\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
-	"\tdevice_id\x18\x02 \x01(\tR\bdeviceId\x12\x1a\n" +
-	"\bprofiles\x18\x03 \x03(\tR\bprofiles\"?\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"~\n" +
+	"\x10DivideGPURequest\x12\x1e\n" +
+	"\anode_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06nodeId\x12\"\n" +
+	"\tdevice_id\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\bdeviceId\x12&\n" +
+	"\bprofiles\x18\x03 \x03(\tB\n" +
+	"\x80\x99\x19\x80 \x88\x99\x19\x80 R\bprofiles\"?\n" +
 	"\x11DivideGPUResponse\x12*\n" +
-	"\adevices\x18\x01 \x03(\v2\x10.llmos.v1.DeviceR\adevices\"I\n" +
-	"\x11RepairNodeRequest\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
-	"\tdevice_id\x18\x02 \x01(\tR\bdeviceId\".\n" +
+	"\adevices\x18\x01 \x03(\v2\x10.llmos.v1.DeviceR\adevices\"W\n" +
+	"\x11RepairNodeRequest\x12\x1e\n" +
+	"\anode_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06nodeId\x12\"\n" +
+	"\tdevice_id\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\bdeviceId\".\n" +
 	"\x12RepairNodeResponse\x12\x18\n" +
-	"\acleared\x18\x01 \x03(\tR\acleared\"\xd0\x02\n" +
-	"\x0fReadLogsRequest\x12\x15\n" +
-	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
-	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x17\n" +
-	"\atask_id\x18\x03 \x01(\tR\x06taskId\x12\x16\n" +
+	"\acleared\x18\x01 \x03(\tR\acleared\"\xf4\x02\n" +
+	"\x0fReadLogsRequest\x12\x1c\n" +
+	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x12\n" +
+	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x1e\n" +
+	"\atask_id\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x16\n" +
 	"\x06follow\x18\x04 \x01(\bR\x06follow\x12\x16\n" +
 	"\x06offset\x18\x05 \x01(\x03R\x06offset\x12\x1d\n" +
 	"\n" +
 	"tail_lines\x18\x06 \x01(\x03R\ttailLines\x12\x14\n" +
-	"\x05epoch\x18\a \x01(\x04R\x05epoch\x12\x17\n" +
-	"\acopy_of\x18\b \x01(\tR\x06copyOf\x12\x14\n" +
-	"\x05queue\x18\t \x01(\tR\x05queue\x12\x18\n" +
+	"\x05epoch\x18\a \x01(\x04R\x05epoch\x12\x1e\n" +
+	"\acopy_of\x18\b \x01(\tB\x05\x80\x99\x19\x80 R\x06copyOf\x12\x1b\n" +
+	"\x05queue\x18\t \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12 \n" +
 	"\aoffsets\x18\n" +
-	" \x03(\x03R\aoffsets\x12\x14\n" +
+	" \x03(\x03B\x06\x88\x99\x19\x80\x80\x04R\aoffsets\x12\x14\n" +
 	"\x05index\x18\v \x01(\x04R\x05index\x12\x1a\n" +
 	"\bprogress\x18\f \x01(\bR\bprogress\x12\x19\n" +
 	"\bsince_ms\x18\r \x01(\x03R\asinceMs\"\xba\x01\n" +
@@ -4855,19 +4856,20 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06offset\x18\x05 \x01(\x03R\x06offset\x12\x17\n" +
 	"\atime_ms\x18\x06 \x01(\x03R\x06timeMs\x12\x10\n" +
 	"\x03end\x18\a \x01(\bR\x03end\x12\x12\n" +
-	"\x04note\x18\b \x01(\tR\x04note\"G\n" +
-	"\x12FindServersRequest\x12\x1a\n" +
-	"\btoken_id\x18\xf2\a \x01(\tR\atokenId\x12\x15\n" +
-	"\x05proof\x18\xf3\a \x01(\fR\x05proof\"9\n" +
+	"\x04note\x18\b \x01(\tR\x04note\"U\n" +
+	"\x12FindServersRequest\x12!\n" +
+	"\btoken_id\x18\xf2\a \x01(\tB\x05\x80\x99\x19\x80 R\atokenId\x12\x1c\n" +
+	"\x05proof\x18\xf3\a \x01(\fB\x05\x80\x99\x19\x80 R\x05proof\"9\n" +
 	"\x13FindServersResponse\x12\"\n" +
-	"\fserver_addrs\x18\xf2\a \x03(\tR\vserverAddrs\"\xb6\x01\n" +
-	"\vJoinRequest\x12\x19\n" +
-	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
-	"\x06secret\x18\x02 \x01(\fR\x06secret\x12(\n" +
-	"\x04role\x18\x03 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x1b\n" +
-	"\tmember_id\x18\x04 \x01(\tR\bmemberId\x12\x17\n" +
-	"\acsr_der\x18\x05 \x01(\fR\x06csrDer\x12\x14\n" +
-	"\x05hosts\x18\x06 \x03(\tR\x05hosts\"\xec\x02\n" +
+	"\fserver_addrs\x18\xf2\a \x03(\tR\vserverAddrs\"\xdf\x01\n" +
+	"\vJoinRequest\x12 \n" +
+	"\btoken_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\atokenId\x12\x1d\n" +
+	"\x06secret\x18\x02 \x01(\fB\x05\x80\x99\x19\x80 R\x06secret\x12(\n" +
+	"\x04role\x18\x03 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\"\n" +
+	"\tmember_id\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\bmemberId\x12\x1f\n" +
+	"\acsr_der\x18\x05 \x01(\fB\x06\x80\x99\x19\x80\x80\x04R\x06csrDer\x12 \n" +
+	"\x05hosts\x18\x06 \x03(\tB\n" +
+	"\x80\x99\x19\x80 \x88\x99\x19\x80 R\x05hosts\"\xec\x02\n" +
 	"\fJoinResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12'\n" +
@@ -4884,12 +4886,12 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"generation\x18\xa2\x02 \x01(\x04R\n" +
 	"generation\x12&\n" +
 	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\x12\x1c\n" +
-	"\tlater_der\x18\xb8\x03 \x01(\fR\blaterDer\"'\n" +
-	"\fRenewRequest\x12\x17\n" +
-	"\acsr_der\x18\x01 \x01(\fR\x06csrDer\"X\n" +
-	"\x12RenewLapsedRequest\x12\x18\n" +
-	"\acsr_der\x18\xd4\x02 \x01(\fR\x06csrDer\x12(\n" +
-	"\x0fcertificate_der\x18\xd5\x02 \x01(\fR\x0ecertificateDer\"V\n" +
+	"\tlater_der\x18\xb8\x03 \x01(\fR\blaterDer\"/\n" +
+	"\fRenewRequest\x12\x1f\n" +
+	"\acsr_der\x18\x01 \x01(\fB\x06\x80\x99\x19\x80\x80\x04R\x06csrDer\"h\n" +
+	"\x12RenewLapsedRequest\x12 \n" +
+	"\acsr_der\x18\xd4\x02 \x01(\fB\x06\x80\x99\x19\x80\x80\x04R\x06csrDer\x120\n" +
+	"\x0fcertificate_der\x18\xd5\x02 \x01(\fB\x06\x80\x99\x19\x80\x80\x04R\x0ecertificateDer\"V\n" +
 	"\rRenewResponse\x12'\n" +
 	"\x0fcertificate_der\x18\x01 \x01(\fR\x0ecertificateDer\x12\x1c\n" +
 	"\tlater_der\x18\xb8\x03 \x01(\fR\blaterDer*<\n" +
@@ -5233,6 +5235,7 @@ func file_llmos_v1_session_proto_init() {
 	}
 	file_llmos_v1_hooks_proto_init()
 	file_llmos_v1_checkpoint_tree_proto_init()
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_types_proto_init()
 	file_llmos_v1_access_proto_init()

@@ -771,13 +771,13 @@ var File_llmos_v1_store_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_store_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/store.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x14llmos/v1/since.proto\"\xe5\x02\n" +
-	"\rStoredVersion\x12\x1a\n" +
-	"\blocation\x18\x01 \x01(\tR\blocation\x12\x14\n" +
-	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x19\n" +
-	"\bjob_name\x18\x03 \x01(\tR\ajobName\x12\x15\n" +
-	"\x06job_id\x18\x04 \x01(\tR\x05jobId\x12\x1a\n" +
-	"\bartifact\x18\x05 \x01(\tR\bartifact\x12\x1b\n" +
+	"\x14llmos/v1/store.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\"\x94\x03\n" +
+	"\rStoredVersion\x12\"\n" +
+	"\blocation\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\blocation\x12\x1c\n" +
+	"\x05queue\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05queue\x12!\n" +
+	"\bjob_name\x18\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\ajobName\x12\x1c\n" +
+	"\x06job_id\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\"\n" +
+	"\bartifact\x18\x05 \x01(\tB\x06\x80\x99\x19\x80\x80@R\bartifact\x12\x1b\n" +
 	"\torigin_ms\x18\x06 \x01(\x03R\boriginMs\x12\x16\n" +
 	"\x06number\x18\a \x01(\x03R\x06number\x12\x17\n" +
 	"\atime_ms\x18\b \x01(\x03R\x06timeMs\x12\x14\n" +
@@ -785,13 +785,13 @@ const file_llmos_v1_store_proto_rawDesc = "" +
 	"\x0efallback_level\x18\n" +
 	" \x01(\rR\rfallbackLevel\x12\x1d\n" +
 	"\n" +
-	"world_size\x18\v \x01(\x05R\tworldSize\x12*\n" +
-	"\x05parts\x18\f \x03(\v2\x14.llmos.v1.StoredPartR\x05parts\"\xc7\x01\n" +
+	"world_size\x18\v \x01(\x05R\tworldSize\x122\n" +
+	"\x05parts\x18\f \x03(\v2\x14.llmos.v1.StoredPartB\x06\x88\x99\x19\x80\xb5\x18R\x05parts\"\xd6\x01\n" +
 	"\n" +
 	"StoredPart\x12\x12\n" +
-	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12'\n" +
-	"\x0fmanifest_sha256\x18\x03 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
+	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x1a\n" +
+	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12.\n" +
+	"\x0fmanifest_sha256\x18\x03 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x03R\tsizeBytes\x12\x14\n" +
 	"\x05files\x18\x05 \x01(\x05R\x05files\x123\n" +
@@ -804,9 +804,9 @@ const file_llmos_v1_store_proto_rawDesc = "" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x1b\n" +
 	"\tstored_ms\x18\x03 \x01(\x03R\bstoredMs\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"7\n" +
-	"\x0fStoreResumeSpec\x12\x10\n" +
-	"\x03job\x18\x01 \x01(\tR\x03job\x12\x12\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"?\n" +
+	"\x0fStoreResumeSpec\x12\x18\n" +
+	"\x03job\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x03job\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\"W\n" +
 	"\fRecordUpload\x121\n" +
 	"\aversion\x18\x01 \x01(\v2\x17.llmos.v1.StoredVersionR\aversion\x12\x14\n" +
@@ -817,10 +817,10 @@ const file_llmos_v1_store_proto_rawDesc = "" +
 	"\x13CommitUploadRequest\x121\n" +
 	"\aversion\x18\x01 \x01(\v2\x17.llmos.v1.StoredVersionR\aversion\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\x05R\x04keep\"\x16\n" +
-	"\x14CommitUploadResponse\"\x80\x01\n" +
-	"\x11FindStoredRequest\x12\x1a\n" +
-	"\blocation\x18\x01 \x01(\tR\blocation\x12\x14\n" +
-	"\x05queue\x18\x02 \x01(\tR\x05queue\x129\n" +
+	"\x14CommitUploadResponse\"\x90\x01\n" +
+	"\x11FindStoredRequest\x12\"\n" +
+	"\blocation\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\blocation\x12\x1c\n" +
+	"\x05queue\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05queue\x129\n" +
 	"\n" +
 	"checkpoint\x18\x03 \x01(\v2\x19.llmos.v1.StoreResumeSpecR\n" +
 	"checkpoint\"E\n" +
@@ -878,6 +878,7 @@ func file_llmos_v1_store_proto_init() {
 		return
 	}
 	file_llmos_v1_checkpoint_tree_proto_init()
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -598,23 +598,23 @@ var File_llmos_v1_task_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_task_proto_rawDesc = "" +
 	"\n" +
-	"\x13llmos/v1/task.proto\x12\bllmos.v1\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"<\n" +
-	"\tAttempted\x12\x18\n" +
-	"\atask_id\x18\x88\x04 \x01(\tR\x06taskId\x12\x15\n" +
-	"\x05epoch\x18\x89\x04 \x01(\x04R\x05epoch\"\x9d\x01\n" +
+	"\x13llmos/v1/task.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"C\n" +
+	"\tAttempted\x12\x1f\n" +
+	"\atask_id\x18\x88\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x15\n" +
+	"\x05epoch\x18\x89\x04 \x01(\x04R\x05epoch\"\xac\x01\n" +
 	"\x14SubmitForTaskRequest\x12(\n" +
-	"\x04task\x18\x88\x04 \x01(\v2\x13.llmos.v1.AttemptedR\x04task\x12\x1e\n" +
+	"\x04task\x18\x88\x04 \x01(\v2\x13.llmos.v1.AttemptedR\x04task\x12%\n" +
 	"\n" +
-	"request_id\x18\x89\x04 \x01(\tR\trequestId\x12&\n" +
-	"\x04spec\x18\x8a\x04 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12\x13\n" +
-	"\x04file\x18\x8b\x04 \x01(\fR\x04file\"x\n" +
+	"request_id\x18\x89\x04 \x01(\tB\x05\x80\x99\x19\x80 R\trequestId\x12&\n" +
+	"\x04spec\x18\x8a\x04 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12\x1b\n" +
+	"\x04file\x18\x8b\x04 \x01(\fB\x06\x80\x99\x19\x80\x80@R\x04file\"x\n" +
 	"\x15SubmitForTaskResponse\x12\x16\n" +
 	"\x06job_id\x18\x88\x04 \x01(\tR\x05jobId\x12*\n" +
 	"\x10repeated_request\x18\x89\x04 \x01(\bR\x0frepeatedRequest\x12\x1b\n" +
-	"\bwarnings\x18\x8a\x04 \x03(\tR\bwarnings\"U\n" +
+	"\bwarnings\x18\x8a\x04 \x03(\tR\bwarnings\"\\\n" +
 	"\x11GetForTaskRequest\x12(\n" +
-	"\x04task\x18\x88\x04 \x01(\v2\x13.llmos.v1.AttemptedR\x04task\x12\x16\n" +
-	"\x06job_id\x18\x89\x04 \x01(\tR\x05jobId\"\xb9\x01\n" +
+	"\x04task\x18\x88\x04 \x01(\v2\x13.llmos.v1.AttemptedR\x04task\x12\x1d\n" +
+	"\x06job_id\x18\x89\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\"\xb9\x01\n" +
 	"\x12GetForTaskResponse\x12\x16\n" +
 	"\x06job_id\x18\x88\x04 \x01(\tR\x05jobId\x12)\n" +
 	"\x05state\x18\x89\x04 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x17\n" +
@@ -697,6 +697,7 @@ func file_llmos_v1_task_proto_init() {
 	if File_llmos_v1_task_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_method_options_proto_init()
 	file_llmos_v1_types_proto_init()
 	type x struct{}

@@ -862,7 +862,7 @@ var File_llmos_v1_transfer_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/transfer.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\"\xe9\x01\n" +
+	"\x17llmos/v1/transfer.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/types.proto\"\xe9\x01\n" +
 	"\x06Ticket\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12%\n" +
@@ -895,13 +895,13 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"\x04base\x18\x02 \x01(\bR\x04base\x12\x1d\n" +
 	"\n" +
 	"stripe_ips\x18\x03 \x03(\tR\tstripeIps\x12!\n" +
-	"\fcontrol_tags\x18\x04 \x01(\bR\vcontrolTags\"`\n" +
-	"\tTransfers\x120\n" +
-	"\ttransfers\x18\x01 \x03(\v2\x12.llmos.v1.TransferR\ttransfers\x12!\n" +
-	"\fwhole_sha256\x18\x02 \x03(\fR\vwholeSha256\"\xad\x03\n" +
-	"\bTransfer\x12%\n" +
-	"\x0econtent_sha256\x18\x01 \x01(\fR\rcontentSha256\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
+	"\fcontrol_tags\x18\x04 \x01(\bR\vcontrolTags\"u\n" +
+	"\tTransfers\x128\n" +
+	"\ttransfers\x18\x01 \x03(\v2\x12.llmos.v1.TransferB\x06\x88\x99\x19\x80\xb5\x18R\ttransfers\x12.\n" +
+	"\fwhole_sha256\x18\x02 \x03(\fB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\vwholeSha256\"\xdf\x03\n" +
+	"\bTransfer\x12,\n" +
+	"\x0econtent_sha256\x18\x01 \x01(\fB\x05\x80\x99\x19\x80 R\rcontentSha256\x12\x1a\n" +
+	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\x1d\n" +
 	"\n" +
@@ -910,16 +910,16 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"movedBytes\x12\x1d\n" +
 	"\n" +
 	"wire_bytes\x18\x06 \x01(\x03R\twireBytes\x12\x12\n" +
-	"\x04rate\x18\a \x01(\x03R\x04rate\x12\x1d\n" +
+	"\x04rate\x18\a \x01(\x03R\x04rate\x12*\n" +
 	"\n" +
-	"source_ids\x18\b \x03(\tR\tsourceIds\x12\x1f\n" +
-	"\vfailing_ids\x18\t \x03(\tR\n" +
+	"source_ids\x18\b \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\tsourceIds\x12,\n" +
+	"\vfailing_ids\x18\t \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\n" +
 	"failingIds\x12\x1e\n" +
 	"\n" +
 	"background\x18\n" +
 	" \x01(\bR\n" +
-	"background\x12\x16\n" +
-	"\x06reason\x18\v \x01(\tR\x06reason\x12\x19\n" +
+	"background\x12\x1f\n" +
+	"\x06reason\x18\v \x01(\tB\a\x80\x99\x19\x80\x80\x80\bR\x06reason\x12\x19\n" +
 	"\bbegan_ms\x18\f \x01(\x03R\abeganMs\x12#\n" +
 	"\rticket_wanted\x18\r \x01(\bR\fticketWanted\x12\x1c\n" +
 	"\tselection\x18\x0e \x01(\x06R\tselection\"\xb6\x01\n" +
@@ -989,6 +989,7 @@ func file_llmos_v1_transfer_proto_init() {
 	if File_llmos_v1_transfer_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_types_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

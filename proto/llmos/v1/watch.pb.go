@@ -693,14 +693,14 @@ var File_llmos_v1_watch_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_watch_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/watch.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\"\xb8\x01\n" +
-	"\vLeaseReport\x12\x18\n" +
-	"\atask_id\x18\xb4\x06 \x01(\tR\x06taskId\x12\x13\n" +
+	"\x14llmos/v1/watch.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\"\xc7\x01\n" +
+	"\vLeaseReport\x12\x1f\n" +
+	"\atask_id\x18\xb4\x06 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x13\n" +
 	"\x04port\x18\xb5\x06 \x01(\x05R\x04port\x12\x1d\n" +
 	"\twitnessed\x18\xb6\x06 \x01(\bR\twitnessed\x12\x15\n" +
 	"\x05bound\x18\xb7\x06 \x01(\bR\x05bound\x12\x18\n" +
-	"\aasks_ms\x18\xb8\x06 \x01(\x03R\x06asksMs\x12*\n" +
-	"\x05wards\x18\xb9\x06 \x03(\v2\x13.llmos.v1.LeaseWardR\x05wards\"W\n" +
+	"\aasks_ms\x18\xb8\x06 \x01(\x03R\x06asksMs\x122\n" +
+	"\x05wards\x18\xb9\x06 \x03(\v2\x13.llmos.v1.LeaseWardB\x06\x88\x99\x19\x80\xb5\x18R\x05wards\"W\n" +
 	"\tLeaseWard\x12\x13\n" +
 	"\x04rank\x18\xb4\x06 \x01(\x05R\x04rank\x12\x1c\n" +
 	"\tsilent_ms\x18\xb5\x06 \x01(\x03R\bsilentMs\x12\x17\n" +
@@ -720,22 +720,22 @@ const file_llmos_v1_watch_proto_rawDesc = "" +
 	"\amessage\x18\xb6\x06 \x01(\tB\x04\xc0\xf3\x18\x06R\amessage\x12;\n" +
 	"\n" +
 	"divergence\x18\xc0\f \x01(\v2\x14.llmos.v1.DivergenceB\x04\xc0\xf3\x18\bR\n" +
-	"divergence\"\x87\x01\n" +
+	"divergence\"\x8f\x01\n" +
 	"\rMetricSummary\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
-	"\x04step\x18\x02 \x01(\x03R\x04step\x12*\n" +
-	"\ametrics\x18\x03 \x03(\v2\x10.llmos.v1.MetricR\ametrics\x12\"\n" +
-	"\tautomatic\x18\x04 \x01(\bB\x04\xc0\xf3\x18\tR\tautomatic\"\xe7\x01\n" +
-	"\x06Metric\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x04step\x18\x02 \x01(\x03R\x04step\x122\n" +
+	"\ametrics\x18\x03 \x03(\v2\x10.llmos.v1.MetricB\x06\x88\x99\x19\x80\xb5\x18R\ametrics\x12\"\n" +
+	"\tautomatic\x18\x04 \x01(\bB\x04\xc0\xf3\x18\tR\tautomatic\"\xf7\x01\n" +
+	"\x06Metric\x12\x1a\n" +
+	"\x04name\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x01R\x04last\x12\x10\n" +
 	"\x03min\x18\x04 \x01(\x01R\x03min\x12\x10\n" +
 	"\x03max\x18\x05 \x01(\x01R\x03max\x12\x19\n" +
 	"\bmin_step\x18\x06 \x01(\x03R\aminStep\x12\x19\n" +
-	"\bmax_step\x18\a \x01(\x03R\amaxStep\x12\x1d\n" +
+	"\bmax_step\x18\a \x01(\x03R\amaxStep\x12%\n" +
 	"\n" +
-	"non_finite\x18\b \x01(\tR\tnonFinite\x12&\n" +
+	"non_finite\x18\b \x01(\tB\x06\x80\x99\x19\x80\x80@R\tnonFinite\x12&\n" +
 	"\x0fnon_finite_step\x18\t \x01(\x03R\rnonFiniteStep\"b\n" +
 	"\n" +
 	"Divergence\x12\x16\n" +
@@ -796,6 +796,7 @@ func file_llmos_v1_watch_proto_init() {
 	if File_llmos_v1_watch_proto != nil {
 		return
 	}
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -833,14 +833,14 @@ var File_llmos_v1_weights_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/weights.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\"\xd6\x01\n" +
-	"\vWeightsSpec\x12\x16\n" +
-	"\x06follow\x18\x01 \x01(\tR\x06follow\x12\x10\n" +
-	"\x03job\x18\x02 \x01(\tR\x03job\x121\n" +
-	"\bartifact\x18\x03 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x18\n" +
-	"\ainitial\x18\x04 \x01(\tR\ainitial\x12/\n" +
-	"\x06update\x18\x05 \x01(\x0e2\x17.llmos.v1.WeightsUpdateR\x06update\x12\x1f\n" +
-	"\vreload_path\x18\x06 \x01(\tR\n" +
+	"\x16llmos/v1/weights.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\"\xf6\x01\n" +
+	"\vWeightsSpec\x12\x1e\n" +
+	"\x06follow\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06follow\x12\x18\n" +
+	"\x03job\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x03job\x121\n" +
+	"\bartifact\x18\x03 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12 \n" +
+	"\ainitial\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\ainitial\x12/\n" +
+	"\x06update\x18\x05 \x01(\x0e2\x17.llmos.v1.WeightsUpdateR\x06update\x12'\n" +
+	"\vreload_path\x18\x06 \x01(\tB\x06\x80\x99\x19\x80\x80@R\n" +
 	"reloadPath\"p\n" +
 	"\rWeightVersion\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\x04R\x06serial\x12\x16\n" +
@@ -866,12 +866,12 @@ const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\x06staged\x18\x03 \x01(\x04R\x06staged\x12\x1f\n" +
 	"\vdrain_index\x18\x04 \x01(\x04R\n" +
 	"drainIndex\x12\x19\n" +
-	"\bdrain_ms\x18\x05 \x01(\x03R\adrainMs\"\xb5\x01\n" +
+	"\bdrain_ms\x18\x05 \x01(\x03R\adrainMs\"\xbe\x01\n" +
 	"\rWeightsReport\x12\x16\n" +
 	"\x06loaded\x18\x01 \x01(\x04R\x06loaded\x12\x16\n" +
 	"\x06staged\x18\x02 \x01(\x04R\x06staged\x12\x16\n" +
-	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\x12D\n" +
+	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x1f\n" +
+	"\x06reason\x18\x04 \x01(\tB\a\x80\x99\x19\x80\x80\x80\bR\x06reason\x12D\n" +
 	"\x0eloaded_version\x18\x05 \x01(\v2\x17.llmos.v1.WeightVersionB\x04\xc0\xf3\x18\tR\rloadedVersion\"\xe0\x01\n" +
 	"\rChangeWeights\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x16\n" +
@@ -887,14 +887,14 @@ const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\x06number\x18\x02 \x01(\x03R\x06number\x123\n" +
 	"\acontent\x18\x03 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x1e\n" +
-	"\ainitial\x18\x05 \x01(\bB\x04\xc0\xf3\x18\tR\ainitial\"\xdd\x01\n" +
-	"\x15ExtractWeightsRequest\x12'\n" +
-	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
+	"\ainitial\x18\x05 \x01(\bB\x04\xc0\xf3\x18\tR\ainitial\"\xfa\x01\n" +
+	"\x15ExtractWeightsRequest\x12.\n" +
+	"\x0fmanifest_sha256\x18\x01 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12%\n" +
 	"\n" +
-	"entry_path\x18\x02 \x01(\tR\tentryPath\x12/\n" +
+	"entry_path\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\tentryPath\x12/\n" +
 	"\x06stored\x18\x03 \x01(\v2\x17.llmos.v1.StoredVersionR\x06stored\x12#\n" +
-	"\ris_model_path\x18\x98\x11 \x01(\bR\visModelPath\x12&\n" +
-	"\x0emodel_patterns\x18\x99\x11 \x03(\tR\rmodelPatterns\"g\n" +
+	"\ris_model_path\x18\x98\x11 \x01(\bR\visModelPath\x124\n" +
+	"\x0emodel_patterns\x18\x99\x11 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\rmodelPatterns\"g\n" +
 	"\x16ExtractWeightsResponse\x123\n" +
 	"\acontent\x18\x01 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem*\x84\x01\n" +
@@ -959,6 +959,7 @@ func file_llmos_v1_weights_proto_init() {
 		return
 	}
 	file_llmos_v1_artifact_proto_init()
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_store_proto_init()
 	type x struct{}

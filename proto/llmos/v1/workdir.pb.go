@@ -410,7 +410,8 @@ type CollectFilesResponse struct {
 	Warnings []string       `protobuf:"bytes,2361,rep,name=warnings,proto3" json:"warnings,omitempty"` // Describe the files that are missing.
 	// The result lacks files that a task is known to have written, or all files of the last selected
 	// attempt.
-	Incomplete    bool `protobuf:"varint,2362,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	Incomplete    bool            `protobuf:"varint,2362,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	Replaced      []*ReplacedPath `protobuf:"bytes,2363,rep,name=replaced,proto3" json:"replaced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -487,6 +488,68 @@ func (x *CollectFilesResponse) GetIncomplete() bool {
 	return false
 }
 
+func (x *CollectFilesResponse) GetReplaced() []*ReplacedPath {
+	if x != nil {
+		return x.Replaced
+	}
+	return nil
+}
+
+// ReplacedPath is a file or directory that an attempt has stored as an output or a checkpoint. A download
+// omits what earlier attempts left there.
+type ReplacedPath struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Path  string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// The number of versions to which this applies, counted from the oldest in CollectFilesResponse.
+	Versions      int32 `protobuf:"varint,2,opt,name=versions,proto3" json:"versions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplacedPath) Reset() {
+	*x = ReplacedPath{}
+	mi := &file_llmos_v1_workdir_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplacedPath) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplacedPath) ProtoMessage() {}
+
+func (x *ReplacedPath) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_workdir_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplacedPath.ProtoReflect.Descriptor instead.
+func (*ReplacedPath) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_workdir_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ReplacedPath) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ReplacedPath) GetVersions() int32 {
+	if x != nil {
+		return x.Versions
+	}
+	return 0
+}
+
 type StoreWrittenFilesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TaskId        string                 `protobuf:"bytes,1,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`
@@ -497,7 +560,7 @@ type StoreWrittenFilesRequest struct {
 
 func (x *StoreWrittenFilesRequest) Reset() {
 	*x = StoreWrittenFilesRequest{}
-	mi := &file_llmos_v1_workdir_proto_msgTypes[6]
+	mi := &file_llmos_v1_workdir_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -509,7 +572,7 @@ func (x *StoreWrittenFilesRequest) String() string {
 func (*StoreWrittenFilesRequest) ProtoMessage() {}
 
 func (x *StoreWrittenFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_workdir_proto_msgTypes[6]
+	mi := &file_llmos_v1_workdir_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -522,7 +585,7 @@ func (x *StoreWrittenFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreWrittenFilesRequest.ProtoReflect.Descriptor instead.
 func (*StoreWrittenFilesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_workdir_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_workdir_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *StoreWrittenFilesRequest) GetTaskId() string {
@@ -552,7 +615,7 @@ type StoreWrittenFilesResponse struct {
 
 func (x *StoreWrittenFilesResponse) Reset() {
 	*x = StoreWrittenFilesResponse{}
-	mi := &file_llmos_v1_workdir_proto_msgTypes[7]
+	mi := &file_llmos_v1_workdir_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +627,7 @@ func (x *StoreWrittenFilesResponse) String() string {
 func (*StoreWrittenFilesResponse) ProtoMessage() {}
 
 func (x *StoreWrittenFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_workdir_proto_msgTypes[7]
+	mi := &file_llmos_v1_workdir_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +640,7 @@ func (x *StoreWrittenFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreWrittenFilesResponse.ProtoReflect.Descriptor instead.
 func (*StoreWrittenFilesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_workdir_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_workdir_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *StoreWrittenFilesResponse) GetManifestSha256() []byte {
@@ -612,31 +675,31 @@ var File_llmos_v1_workdir_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_workdir_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/workdir.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/types.proto\"q\n" +
-	"\x0eDirectoryProbe\x12\x12\n" +
-	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\tR\x05token\x12\x14\n" +
+	"\x16llmos/v1/workdir.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/types.proto\"\x80\x01\n" +
+	"\x0eDirectoryProbe\x12\x1a\n" +
+	"\x04path\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80\x04R\x04path\x12\x1b\n" +
+	"\x05token\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05token\x12\x14\n" +
 	"\x05inode\x18\x03 \x01(\x04R\x05inode\x12\x1f\n" +
 	"\vmodified_ns\x18\x04 \x01(\x03R\n" +
 	"modifiedNs\"N\n" +
 	"\x16ProbeDirectoryResponse\x124\n" +
-	"\asharing\x18\x01 \x01(\x0e2\x1a.llmos.v1.DirectorySharingR\asharing\"\x97\x01\n" +
-	"\x15InspectWorkdirRequest\x12\x14\n" +
-	"\x05queue\x18\x01 \x01(\tR\x05queue\x12$\n" +
+	"\asharing\x18\x01 \x01(\x0e2\x1a.llmos.v1.DirectorySharingR\asharing\"\x9e\x01\n" +
+	"\x15InspectWorkdirRequest\x12\x1b\n" +
+	"\x05queue\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12$\n" +
 	"\x05where\x18\x02 \x01(\v2\x0e.llmos.v1.ExprR\x05where\x12\x12\n" +
 	"\x04gpus\x18\x03 \x01(\bR\x04gpus\x12.\n" +
 	"\x05probe\x18\x04 \x01(\v2\x18.llmos.v1.DirectoryProbeR\x05probe\"\x82\x01\n" +
 	"\x16InspectWorkdirResponse\x124\n" +
 	"\asharing\x18\x01 \x01(\x0e2\x1a.llmos.v1.DirectorySharingR\asharing\x12\x1a\n" +
 	"\bplatform\x18\x02 \x01(\tR\bplatform\x12\x16\n" +
-	"\x06caller\x18\x03 \x01(\tR\x06caller\"\xa1\x01\n" +
-	"\x13CollectFilesRequest\x12\x15\n" +
-	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
+	"\x06caller\x18\x03 \x01(\tR\x06caller\"\xa8\x01\n" +
+	"\x13CollectFilesRequest\x12\x1c\n" +
+	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x19\n" +
 	"\aattempt\x18\xb8\x12 \x01(\x04R\aattempt\x12\"\n" +
 	"\fall_attempts\x18\xb9\x12 \x01(\bR\vallAttempts\x12 \n" +
 	"\vstored_only\x18\xba\x12 \x01(\bR\n" +
-	"storedOnly\"\xe6\x01\n" +
+	"storedOnly\"\x9b\x02\n" +
 	"\x14CollectFilesResponse\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x15\n" +
@@ -645,9 +708,13 @@ const file_llmos_v1_workdir_proto_rawDesc = "" +
 	"\bwarnings\x18\xb9\x12 \x03(\tR\bwarnings\x12\x1f\n" +
 	"\n" +
 	"incomplete\x18\xba\x12 \x01(\bR\n" +
-	"incomplete\"H\n" +
-	"\x18StoreWrittenFilesRequest\x12\x17\n" +
-	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x13\n" +
+	"incomplete\x123\n" +
+	"\breplaced\x18\xbb\x12 \x03(\v2\x16.llmos.v1.ReplacedPathR\breplaced\">\n" +
+	"\fReplacedPath\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1a\n" +
+	"\bversions\x18\x02 \x01(\x05R\bversions\"O\n" +
+	"\x18StoreWrittenFilesRequest\x12\x1e\n" +
+	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x13\n" +
 	"\x04live\x18\xb8\x12 \x01(\bR\x04live\"\xbb\x01\n" +
 	"\x19StoreWrittenFilesResponse\x12'\n" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12/\n" +
@@ -673,7 +740,7 @@ func file_llmos_v1_workdir_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_workdir_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_workdir_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_llmos_v1_workdir_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_llmos_v1_workdir_proto_goTypes = []any{
 	(DirectorySharing)(0),             // 0: llmos.v1.DirectorySharing
 	(*DirectoryProbe)(nil),            // 1: llmos.v1.DirectoryProbe
@@ -682,25 +749,27 @@ var file_llmos_v1_workdir_proto_goTypes = []any{
 	(*InspectWorkdirResponse)(nil),    // 4: llmos.v1.InspectWorkdirResponse
 	(*CollectFilesRequest)(nil),       // 5: llmos.v1.CollectFilesRequest
 	(*CollectFilesResponse)(nil),      // 6: llmos.v1.CollectFilesResponse
-	(*StoreWrittenFilesRequest)(nil),  // 7: llmos.v1.StoreWrittenFilesRequest
-	(*StoreWrittenFilesResponse)(nil), // 8: llmos.v1.StoreWrittenFilesResponse
-	(*Expr)(nil),                      // 9: llmos.v1.Expr
-	(*ArtifactRef)(nil),               // 10: llmos.v1.ArtifactRef
-	(*ContentStat)(nil),               // 11: llmos.v1.ContentStat
+	(*ReplacedPath)(nil),              // 7: llmos.v1.ReplacedPath
+	(*StoreWrittenFilesRequest)(nil),  // 8: llmos.v1.StoreWrittenFilesRequest
+	(*StoreWrittenFilesResponse)(nil), // 9: llmos.v1.StoreWrittenFilesResponse
+	(*Expr)(nil),                      // 10: llmos.v1.Expr
+	(*ArtifactRef)(nil),               // 11: llmos.v1.ArtifactRef
+	(*ContentStat)(nil),               // 12: llmos.v1.ContentStat
 }
 var file_llmos_v1_workdir_proto_depIdxs = []int32{
 	0,  // 0: llmos.v1.ProbeDirectoryResponse.sharing:type_name -> llmos.v1.DirectorySharing
-	9,  // 1: llmos.v1.InspectWorkdirRequest.where:type_name -> llmos.v1.Expr
+	10, // 1: llmos.v1.InspectWorkdirRequest.where:type_name -> llmos.v1.Expr
 	1,  // 2: llmos.v1.InspectWorkdirRequest.probe:type_name -> llmos.v1.DirectoryProbe
 	0,  // 3: llmos.v1.InspectWorkdirResponse.sharing:type_name -> llmos.v1.DirectorySharing
-	10, // 4: llmos.v1.CollectFilesResponse.artifact:type_name -> llmos.v1.ArtifactRef
-	10, // 5: llmos.v1.CollectFilesResponse.earlier:type_name -> llmos.v1.ArtifactRef
-	11, // 6: llmos.v1.StoreWrittenFilesResponse.content:type_name -> llmos.v1.ContentStat
-	7,  // [7:7] is the sub-list for method output_type
-	7,  // [7:7] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	11, // 4: llmos.v1.CollectFilesResponse.artifact:type_name -> llmos.v1.ArtifactRef
+	11, // 5: llmos.v1.CollectFilesResponse.earlier:type_name -> llmos.v1.ArtifactRef
+	7,  // 6: llmos.v1.CollectFilesResponse.replaced:type_name -> llmos.v1.ReplacedPath
+	12, // 7: llmos.v1.StoreWrittenFilesResponse.content:type_name -> llmos.v1.ContentStat
+	8,  // [8:8] is the sub-list for method output_type
+	8,  // [8:8] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_workdir_proto_init() }
@@ -709,6 +778,7 @@ func file_llmos_v1_workdir_proto_init() {
 		return
 	}
 	file_llmos_v1_artifact_proto_init()
+	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_types_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -716,7 +786,7 @@ func file_llmos_v1_workdir_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_workdir_proto_rawDesc), len(file_llmos_v1_workdir_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -236,6 +236,7 @@ var programVariables = []envRow{
 	{"LLMOS_INIT_CHILD", "server, agent, gateway", "A daemon sets this variable for itself when it runs as process 1."},
 	{"container KUBERNETES_SERVICE_HOST", "server, agent", "If either variable is set, the process assumes that it runs in a container when it checks whether its data directory was copied."},
 	{"HF_ENDPOINT", "CLI, agent", "The [Hugging Face hub](../jobs/data.md#use-a-mirror) from which nodes import `hf://` URLs."},
+	{"LLMOS_IMPORT_MIRRORS", "agent", "Comma-separated URLs of the servers on the cluster's hosts from which [members may import](data.md#address-restrictions-and-proxies)."},
 }
 
 // undocumentedNames lists the names that the scan finds but that the page omits.
