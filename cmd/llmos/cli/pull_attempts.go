@@ -41,7 +41,7 @@ func (a *app) downloadWrittenFiles(ctx context.Context, s *session, timeout time
 // mergeAttempts puts the latest version of each file into dest. If it cannot download an earlier
 // attempt, it adds a warning to files and marks them as incomplete.
 func mergeAttempts(ctx context.Context, files *pb.CollectFilesResponse, dest string, download func(ref *pb.ArtifactRef, to string) error) error {
-	if len(files.Earlier) == 0 {
+	if len(files.Earlier) == 0 && len(files.Replaced) == 0 {
 		return download(files.Artifact, dest)
 	}
 	tmp, err := os.MkdirTemp(dest, ".llmos-pull-")
@@ -53,12 +53,18 @@ func mergeAttempts(ctx context.Context, files *pb.CollectFilesResponse, dest str
 	if err := download(files.Artifact, merged); err != nil {
 		return err
 	}
+	if err := removeReplacedPaths(merged, files.Replaced, len(files.Earlier)); err != nil {
+		return err
+	}
 	for i := len(files.Earlier) - 1; i >= 0 && ctx.Err() == nil; i-- {
 		earlier := filepath.Join(tmp, strconv.Itoa(i))
 		if err := download(files.Earlier[i], earlier); err != nil {
 			files.Warnings = append(files.Warnings, "cannot download the files of an earlier attempt: "+err.Error())
 			files.Incomplete = true
 			continue
+		}
+		if err := removeReplacedPaths(earlier, files.Replaced, i); err != nil {
+			return err
 		}
 		if err := moveEntries(earlier, merged, false); err != nil {
 			return err
@@ -71,6 +77,25 @@ func mergeAttempts(ctx context.Context, files *pb.CollectFilesResponse, dest str
 		return err
 	}
 	return moveEntries(merged, dest, true)
+}
+
+// removeReplacedPaths deletes the files that a later attempt has replaced from the download of a version.
+// position is 0 for the oldest version.
+func removeReplacedPaths(dir string, replaced []*pb.ReplacedPath, position int) error {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	for _, r := range replaced {
+		if _, err := root.Lstat(r.Path); err != nil || position >= int(r.Versions) {
+			continue
+		}
+		if err := root.RemoveAll(r.Path); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // moveEntries moves the contents of the directory from into to. It replaces an existing file only if

@@ -1,6 +1,7 @@
 package laptop
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -149,4 +150,32 @@ func TestShellResumesDespiteItsUnfinishedSave(t *testing.T) {
 		"mkdir -p out; echo model >out/.tmp; mv out/.tmp out/step-1.pt; echo c >out/step-2.pt").checkOutput(0)
 	l.runCLI("wait", "box")
 	l.runCLI("shell", "--continue", "box", "--resume", "box", "--", "ls", "out").checkOutput(0, "step-1", "!step-2", "!stored no files")
+}
+
+func TestPullOmitsEarlierVersionOfOutput(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("job.yaml", `
+retries: 1
+outputs: [{path: model, artifact: model}]
+command: |
+  echo $LLMOS_EPOCH >result-$LLMOS_EPOCH
+  echo $LLMOS_EPOCH >model
+  test $LLMOS_EPOCH = 2
+`)
+	l.runCLI("run", "--wait", "job.yaml").checkOutput(0)
+	l.runCLI("pull", "job", "all").checkOutput(0)
+	l.runProgram("", "grep", "-r", ".", "all").checkOutput(0, "result-1:1", "result-2:2", "!model")
+	l.runCLI("pull", "--attempt", "1", "job", "first").checkOutput(0)
+	l.runProgram("", "grep", "-r", ".", "first").checkOutput(0, "model:1")
+}
+
+func TestRenamedCheckpointDirectoryInMemoryKeepsItsFiles(t *testing.T) {
+	l := startLaptop(t, 1)
+	const job = "{name: %s, checkpoint: {path: out, memory: 1s}, outputs: [{path: final, artifact: model}], command: 'echo text >out/notes.txt; mv out final; exit %d'}"
+	l.writeProjectFiles("fails.yaml", fmt.Sprintf(job, "fails", 1), "succeeds.yaml", fmt.Sprintf(job, "succeeds", 0))
+	l.runCLI("run", "--wait", "fails.yaml").checkOutput(1)
+	l.runCLI("pull", "fails", "files").checkOutput(0)
+	l.runCLI("run", "--wait", "succeeds.yaml").checkOutput(0)
+	l.runCLI("data", "pull", "model", "output").checkOutput(0)
+	l.runProgram("", "grep", "-r", ".", "files", "output").checkOutput(0, "files/final/notes.txt:text", "output/final/notes.txt:text")
 }
