@@ -118,7 +118,7 @@ func (h *leaseHolder) Close(finished bool) {
 	if h == nil {
 		return
 	}
-	h.listener.Close()
+	_ = h.listener.Close()
 	h.mu.Lock()
 	h.closed = true
 	for i := 0; finished && h.member != nil && i < finishMessageRepeats; i++ {
@@ -126,7 +126,7 @@ func (h *leaseHolder) Close(finished bool) {
 	}
 	if h.udp != nil {
 		h.timer.Stop()
-		h.udp.Close()
+		_ = h.udp.Close()
 	}
 	h.setAgentConn(nil)
 	h.mu.Unlock()
@@ -154,7 +154,7 @@ func (h *leaseHolder) acceptAgents() {
 // caller must hold h.mu.
 func (h *leaseHolder) setAgentConn(c net.Conn) {
 	if h.agent != nil {
-		h.agent.Close()
+		_ = h.agent.Close()
 		close(h.reports)
 	}
 	if h.agent, h.reports = c, nil; c == nil {

@@ -33,7 +33,7 @@ func TestMemberCannotImportFromClusterHostsExceptMirrors(t *testing.T) {
 	} {
 		resp, err := newDownloadClient(member).Get(address)
 		if err == nil {
-			resp.Body.Close()
+			_ = resp.Body.Close()
 		}
 		if isBlocked := errors.As(err, new(blockedAddrError)); isBlocked == isAllowed || isAllowed && err != nil {
 			t.Errorf("the request for %s returned %v, want allowed = %t", address, err, isAllowed)

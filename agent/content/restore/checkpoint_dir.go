@@ -104,7 +104,7 @@ func (r *treeRestore) addOnDemandFiles(spec *exec.Spec) error {
 	if err != nil {
 		return restoreError(a, err)
 	}
-	d.Root.Close()
+	_ = d.Root.Close()
 	d.Root = mounted
 	for name := range r.tree.onDemand { // a link in the job's code can hide a file of the mount
 		if _, err := d.Root.Lstat(path.Join(d.Path, name)); err != nil {

@@ -125,7 +125,7 @@ func WatchCheckpointDir(mgr *content.Manager, a *pb.Assignment) *checkpoint.Rena
 	}
 	watcher, err := checkpoint.WatchRenames(d.Root, d.Path)
 	if err != nil { // the saver tries again
-		d.Root.Close()
+		_ = d.Root.Close()
 		return nil
 	}
 	watcher.OwnRoot(d.Root)

@@ -115,7 +115,7 @@ func serveRank(prefix string) error {
 	}
 	go func() {
 		<-signals
-		listener.Close()
+		_ = listener.Close()
 	}()
 	var atSignal *rankRequest
 	for {
@@ -127,7 +127,7 @@ func serveRank(prefix string) error {
 			return err
 		}
 		request, err := serveRequest(conn)
-		conn.Close()
+		_ = conn.Close()
 		switch {
 		case err != nil:
 			return err
