@@ -16,10 +16,11 @@ import (
 )
 
 const (
-	// A decoded request may need BaseMemoryBytes, and MemoryPerByte for each byte of its encoding. An empty
-	// list entry has 2 bytes, and can become a struct of several hundred.
+	// BaseMemoryBytes is the memory that every decoded request may need. An empty list entry has 2 bytes, and
+	// can become a struct of several hundred.
 	BaseMemoryBytes = 32 << 20
-	MemoryPerByte   = 8
+	// MemoryPerByte is the additional memory that a request may need for each byte of its encoding.
+	MemoryPerByte = 8
 
 	// MaxCountedFields limits the lists, maps and nested messages of one message type.
 	MaxCountedFields = 64
