@@ -341,12 +341,27 @@ func (r *runner) saveHalf(s Step) {
 	if s.Option != "half" || r.Ranks == 1 || !isKnown || len(r.attempt.exited) > 0 {
 		return
 	}
+	if r.Each && !r.attempt.hasSaved && r.haveOtherRanksWritten(s.Rank) { // see differenceUnfinished
+		return
+	}
 	// llmos stores saves without a pause between them as one, and cannot date a deletion between them; see
 	// differenceLaterChanges.
 	if r.attempt.hasSavedAlone || r.attempt.editor >= 0 {
 		r.train(s)
 	}
 	r.oracle.forbid(r.saveShard(r.nextNumber(), s.Rank))
+}
+
+// haveOtherRanksWritten reports whether all other ranks have written into the checkpoint directory in this
+// attempt.
+func (r *runner) haveOtherRanksWritten(rank int) bool {
+	others := map[int]bool{}
+	for name, writer := range r.oracle.writers {
+		if writer != rank && isInCheckpointDir(name) {
+			others[writer] = true
+		}
+	}
+	return len(others) == r.Ranks-1
 }
 
 // prepareSignal returns what the ranks do at SIGTERM, and performs those operations on the oracle.
