@@ -21,6 +21,9 @@ func (s *State) RemovalLoss(n *pb.Node) *pb.RemovalLoss { return NewContentIndex
 func (x *ContentIndex) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
 	s := x.st
 	loss := LocalDataLoss(n)
+	listed := len(loss.UnstoredTaskIds)
+	loss.UnstoredTaskIds = slices.DeleteFunc(slices.Clone(loss.UnstoredTaskIds), s.awaitsOtherRanks)
+	loss.UnstoredTasks -= int32(listed - len(loss.UnstoredTaskIds))
 	loss.Tasks = s.LiveTaskCount(n.Id)
 	loss.Services = s.servicesOnNode(n.Id)
 	if n.State != pb.NodeState_NODE_STATE_LOST {
@@ -36,6 +39,20 @@ func (x *ContentIndex) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
 		}
 	}
 	return loss
+}
+
+// awaitsOtherRanks reports whether a task has succeeded with a stored part of a step that its running job can
+// still complete. A drain copies that part, so the task's own files need not keep the node.
+func (s *State) awaitsOtherRanks(taskID string) bool {
+	task := s.Task(taskID)
+	if !task.GetSavesStored() || task.UnstoredFiles {
+		return false
+	}
+	if job := s.Job(task.JobId); job.GetEpoch() != task.Epoch || IsJobFinished(job.State) {
+		return false
+	}
+	parts := PartialParts(s.SavedSteps(task.JobId), task.Epoch)
+	return slices.ContainsFunc(parts, func(part *pb.Checkpoint) bool { return part.Rank == task.Rank })
 }
 
 // LocalDataLoss returns the part of a node's RemovalLoss that its agent has reported.
