@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
 )
@@ -45,7 +46,7 @@ func (x *ContentIndex) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
 // still complete. A drain copies that part, so the task's own files need not keep the node.
 func (s *State) awaitsOtherRanks(taskID string) bool {
 	task := s.Task(taskID)
-	if !task.GetSavesStored() || task.UnstoredFiles {
+	if task.GetState() != pb.TaskState_TASK_STATE_SUCCEEDED || task.UnstoredFiles || !s.Supports(stateversion.UnstoredFiles) {
 		return false
 	}
 	if job := s.Job(task.JobId); job.GetEpoch() != task.Epoch || IsJobFinished(job.State) {
