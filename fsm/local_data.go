@@ -37,7 +37,7 @@ func (a *applier) checkNothingIsLost(n *pb.Node) *pb.Fault {
 	if !a.txn.Supports(stateversion.RemovalLoss) {
 		return nil
 	}
-	return state.LocalDataFault(a.txn, n)
+	return state.LocalDataFault(n)
 }
 
 // differsOnlyInLocalData reports whether two records of a node are equal apart from LocalData.

@@ -78,13 +78,8 @@ func LostPaths(dir string) []string {
 }
 
 // HasUnstoredFiles reports whether the retained task in dir had a call of RetainWorkdir or
-// MarkUnstoredFiles, or has succeeded with files that only a partial step includes.
+// MarkUnstoredFiles. The files of a partial step do not count, because a drain copies their part.
 func HasUnstoredFiles(dir string) bool {
-	if _, err := os.Stat(filepath.Join(dir, PendingSavesFile)); err == nil {
-		if exit, _ := ReadExit(dir); exit != nil && exit.State == Succeeded {
-			return true
-		}
-	}
 	if info, err := os.Stat(filepath.Join(dir, retainMarkerFile)); err == nil && info.Size() == 0 {
 		return true
 	}

@@ -139,7 +139,6 @@ func checkPoolHosts(c *invariantChecker) {
 
 // lastCopiesReader is implemented by State and Txn.
 type lastCopiesReader interface {
-	StepReader
 	LastCopies(nodeID string) *pb.ContentSummary
 }
 
@@ -147,5 +146,5 @@ type lastCopiesReader interface {
 // pool keeps the record of such a host, which may only be rebooting, but the host does not count toward
 // the pool's maximum. n may be nil.
 func IsKeptAfterDeparture(r lastCopiesReader, n *pb.Node) bool {
-	return n.GetDeparture() != nil && !isNodeReady(n) && (r.LastCopies(n.Id) != nil || LocalDataFault(r, n) != nil)
+	return n.GetDeparture() != nil && !isNodeReady(n) && (r.LastCopies(n.Id) != nil || LocalDataFault(n) != nil)
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
 )
@@ -21,7 +20,7 @@ func (s *State) RemovalLoss(n *pb.Node) *pb.RemovalLoss { return NewContentIndex
 // does not contain the servers' hosts, so the caller adds the result of ServersOnHost.
 func (x *ContentIndex) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
 	s := x.st
-	loss := LocalDataLoss(s, n)
+	loss := LocalDataLoss(n)
 	loss.Tasks = s.LiveTaskCount(n.Id)
 	loss.Services = s.servicesOnNode(n.Id)
 	if n.State != pb.NodeState_NODE_STATE_LOST {
@@ -39,35 +38,10 @@ func (x *ContentIndex) RemovalLoss(n *pb.Node) *pb.RemovalLoss {
 	return loss
 }
 
-// StepReader is the part of a State or Txn that LocalDataLoss reads.
-type StepReader interface {
-	Task(id string) *pb.Task
-	Job(id string) *pb.Job
-	SavedSteps(jobID string) []SavedStep
-	Supports(version uint32) bool
-}
-
-// awaitsOtherRanks reports whether a task has succeeded with a stored part of a step that its running job can
-// still complete. A drain copies that part, so the task's own files need not keep the node.
-func awaitsOtherRanks(s StepReader, taskID string) bool {
-	task := s.Task(taskID)
-	if task.GetState() != pb.TaskState_TASK_STATE_SUCCEEDED || task.UnstoredFiles || !s.Supports(stateversion.UnstoredFiles) {
-		return false
-	}
-	if job := s.Job(task.JobId); job.GetEpoch() != task.Epoch || IsJobFinished(job.State) {
-		return false
-	}
-	parts := PartialParts(s.SavedSteps(task.JobId), task.Epoch)
-	return slices.ContainsFunc(parts, func(part *pb.Checkpoint) bool { return part.Rank == task.Rank })
-}
-
 // LocalDataLoss returns the part of a node's RemovalLoss that its agent has reported.
-func LocalDataLoss(r StepReader, n *pb.Node) *pb.RemovalLoss {
+func LocalDataLoss(n *pb.Node) *pb.RemovalLoss {
 	data := n.LocalData
 	loss := &pb.RemovalLoss{Quarantined: data.GetQuarantined(), UnstoredTasks: data.GetUnstoredTasks(), UnstoredTaskIds: data.GetUnstoredTaskIds()}
-	listed := len(loss.UnstoredTaskIds)
-	loss.UnstoredTaskIds = slices.DeleteFunc(slices.Clone(loss.UnstoredTaskIds), func(id string) bool { return awaitsOtherRanks(r, id) })
-	loss.UnstoredTasks -= int32(listed - len(loss.UnstoredTaskIds))
 	loss.UnreplicatedLogs = data.GetUnreplicatedLogs()
 	if n.Drain != nil { // the count of an earlier drain applies until the agent counts again
 		loss.Logs = data.GetLogs()
@@ -177,8 +151,8 @@ func hostOfAddr(addr string) string { return addr[:max(strings.LastIndexByte(add
 
 // LocalDataFault returns the error that rejects the removal of a node because of its orphaned tasks
 // or its LocalData. It returns nil if neither prevents the removal.
-func LocalDataFault(r StepReader, n *pb.Node) *pb.Fault {
-	loss := LocalDataLoss(r, n)
+func LocalDataFault(n *pb.Node) *pb.Fault {
+	loss := LocalDataLoss(n)
 	if isNodeReady(n) {
 		loss.OrphanedTasks = int32(len(n.Strays))
 	}

@@ -37,7 +37,7 @@ func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeReque
 	// The state machine repeats this check when it applies the removal, because another copy can
 	// be lost in the meantime. Older state versions have only this check.
 	last := st.LastCopies(node.Id)
-	f := state.LocalDataFault(st, node)
+	f := state.LocalDataFault(node)
 	if last != nil {
 		f = state.LastCopiesFault(node, last)
 	}
