@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-
 	"llmos/fsm"
 	"llmos/fsm/access"
 	"llmos/proto/fault"
