@@ -114,11 +114,11 @@ func (c *historyCluster) restartAgentOf(rank int, whileDown func()) {
 func (c *historyCluster) CrashServers(rank int) jobhistory.View {
 	c.CrashAgent(rank)
 	node := c.tasks[rank].treeNode
-	node.readTimeout = 20 * time.Millisecond // the outage is longer than this timeout
+	node.setReadTimeout(20 * time.Millisecond) // the outage is longer than this timeout
 	c.unanswered.Store(2)
 	view := c.View(rank)
 	c.unanswered.Store(0)
-	node.readTimeout = time.Minute
+	node.setReadTimeout(time.Minute)
 	c.startPlanner()
 	return view
 }

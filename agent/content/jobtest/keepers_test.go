@@ -27,7 +27,6 @@ func newShardedJob(t *testing.T, onDemand bool, ranks int, spec *pb.CheckpointSp
 	j := shardedJob{newTreeCluster(t, dir), t}
 	t.Cleanup(j.close)
 	j.onDemand = onDemand
-	j.unreachable = map[string]bool{}
 	j.submitJob(ranks, spec, nil)
 	j.startAttempt()
 	return j
@@ -74,8 +73,8 @@ func (j shardedJob) wantNewest(step int64) {
 // refuseConnections makes all holders unreachable for a task.
 func refuseConnections(task *treeTask) {
 	task.manager.TrimSources(time.Now().Add(time.Hour)) // the task must read the manifests again
-	task.readTimeout = 50 * time.Millisecond
-	task.isCutOff = true
+	task.setReadTimeout(50 * time.Millisecond)
+	task.isCutOff.Store(true)
 }
 
 // The crash interrupts an overwrite of best.pt. The stored version must stay.
@@ -146,7 +145,7 @@ func TestOverwrittenDirectoryWithLostStaleShard(t *testing.T) {
 	write(2)
 	j.crash()
 	j.resumeWith(2, outSpec())
-	j.unreachable["n-2"] = true
+	j.setReachable("n-2", false)
 	for step := 3; step <= 8; step++ {
 		write(step)
 	}
@@ -426,10 +425,10 @@ func TestSaveAfterReadFailureIsNotUsed(t *testing.T) {
 func TestSavesAfterLostOlderSaves(t *testing.T) {
 	j := startShardedJob(t, true)
 	j.startAttempt()
-	j.unreachable["n-1"] = true
+	j.setReachable("n-1", false)
 	j.save(4, 0, 1, 2, 3)
 	j.save(5, 0, 1, 2, 3)
-	j.unreachable["n-1"] = false
+	j.setReachable("n-1", true)
 	j.save(6, 0, 1, 2, 3)
 	j.restart()
 	j.checkFiles(j.tasks[0].files.dir, shardsOf(4, 4, 5, 6))

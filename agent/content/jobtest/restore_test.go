@@ -246,7 +246,7 @@ func TestNodeWithoutSpaceOrMountRestoresTheLatestAndNamedSaves(t *testing.T) {
 func TestNewSaveIsStoredWithoutOlderSavesThatAreLost(t *testing.T) {
 	j := startShardedJob(t, true)
 	j.startAttempt()
-	j.unreachable["n-1"] = true
+	j.setReachable("n-1", false)
 	j.save(4, 0, 1, 2, 3)
 	if !slices.ContainsFunc(j.skipped, func(text string) bool { return strings.Contains(text, "later checkpoints omit those older saves") }) {
 		t.Errorf("the agents reported %q, want the lost saves", j.skipped)
@@ -286,8 +286,8 @@ func TestReadReturnsNoCorruptData(t *testing.T) {
 func TestReadFailsIfNoHolderAnswers(t *testing.T) {
 	j := startShardedJob(t, true)
 	j.startAttempt()
-	j.unreachable["n-1"] = true
-	j.tasks[0].readTimeout = 200 * time.Millisecond
+	j.setReachable("n-1", false)
+	j.tasks[0].setReadTimeout(200 * time.Millisecond)
 	restored := j.tasks[0].restored
 	file := j.findOnDemandFile(j.tasks[0], shardName(2, 1))
 	err := restored.ReadAt(t.Context(), file, 0, make([]byte, 8))

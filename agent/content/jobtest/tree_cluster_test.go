@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -95,7 +96,6 @@ type treeCluster struct {
 	dir          string
 	clock        *fakeClock
 	machine      *fsm.FSM
-	nodes        map[string]*treeNode
 	job          string
 	command      []string
 	workdir      string             // the directory that all ranks and attempts share; empty if each task has its own
@@ -103,19 +103,28 @@ type treeCluster struct {
 	configure    func(*nodeOptions) // changes each new node; may be nil
 	mounts       []ondemand.Mount
 	fetchedBytes atomic.Int64
-	unreachable  map[string]bool // by node ID
 	tasks        []*treeTask
 	skipped      []string
+
+	// The goroutines that serve the mounts read these maps. Only the test's goroutine changes them, so
+	// it reads them without the lock.
+	mu          sync.Mutex
+	nodes       map[string]*treeNode
+	unreachable map[string]bool // by node ID
 }
 
 // treeNode is a node of a treeCluster.
 type treeNode struct {
-	manager     *content.Manager
-	restorer    *restore.Restorer
-	results     *save.Results
-	readTimeout time.Duration
-	isCutOff    bool // the node cannot read chunks from other nodes
+	manager  *content.Manager
+	restorer *restore.Restorer
+	results  *save.Results
+
+	// The goroutines that serve the node's mounts read these fields.
+	readTimeout atomic.Int64 // a time.Duration
+	isCutOff    atomic.Bool  // the node cannot read chunks from other nodes
 }
+
+func (n *treeNode) setReadTimeout(d time.Duration) { n.readTimeout.Store(int64(d)) }
 
 // nodeOptions configures a new treeNode.
 type nodeOptions struct {
@@ -136,7 +145,7 @@ type treeTask struct {
 }
 
 func newTreeCluster(t testingT, dir string) *treeCluster {
-	c := &treeCluster{t: t, dir: dir, command: []string{"train"}, machine: fsm.New(), nodes: map[string]*treeNode{},
+	c := &treeCluster{t: t, dir: dir, command: []string{"train"}, machine: fsm.New(), nodes: map[string]*treeNode{}, unreachable: map[string]bool{},
 		clock: &fakeClock{now: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC), renamed: map[uint64]time.Time{}}}
 	c.mustApply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: fsm.StateVersion}}}})
 	return c
@@ -168,7 +177,8 @@ func (c *treeCluster) addNode() (nodeID string) {
 func (c *treeCluster) startNode(id string) *treeNode {
 	dir := filepath.Join(c.dir, id)
 	failOnError(c.t, os.MkdirAll(filepath.Join(dir, "tasks"), 0o755))
-	node := &treeNode{readTimeout: time.Minute}
+	node := &treeNode{}
+	node.setReadTimeout(time.Minute)
 	o := nodeOptions{node: node}
 	o.manager = content.ManagerOptions{
 		Dir:       filepath.Join(dir, "store"),
@@ -185,7 +195,7 @@ func (c *treeCluster) startNode(id string) *treeNode {
 		Dial: func(_ context.Context, source swarm.Source, ticket *pb.SignedTicket) (content.PeerConn, error) {
 			return c.dialPeer(node, source, ticket)
 		},
-		ReadTimeout: func() time.Duration { return node.readTimeout },
+		ReadTimeout: func() time.Duration { return time.Duration(node.readTimeout.Load()) },
 	}
 	if c.onDemand {
 		o.restorer = restore.Options{CanMount: true, Limits: &restore.Limits{}}
@@ -199,8 +209,30 @@ func (c *treeCluster) startNode(id string) *treeNode {
 	node.manager.Store.Reserve = 0
 	node.restorer = restore.New(node.manager, o.restorer)
 	node.results = save.NewResults(node.manager)
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.nodes[id] = node
 	return node
+}
+
+// managerOf returns the Manager of a node. Any goroutine can call it.
+func (c *treeCluster) managerOf(nodeID string) *content.Manager {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.nodes[nodeID].manager
+}
+
+// setReachable sets whether other nodes can read chunks from a node.
+func (c *treeCluster) setReachable(nodeID string, isReachable bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.unreachable[nodeID] = !isReachable
+}
+
+func (c *treeCluster) isUnreachable(nodeID string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.unreachable[nodeID]
 }
 
 // recordReport records a node's report, prunes, and passes the leading rank's steps on, as the
@@ -221,10 +253,10 @@ func (c *treeCluster) recordReport(node string, r *pb.CheckpointReport) {
 }
 
 func (c *treeCluster) fetchFromPeers(ctx context.Context, to *content.Manager, p content.FetchRequest) error {
-	if c.unreachable[p.FallbackSources[0].NodeId] {
+	if c.isUnreachable(p.FallbackSources[0].NodeId) {
 		return content.ErrNoSource
 	}
-	from, err := c.nodes[p.FallbackSources[0].NodeId].manager.Store.Open(p.Digest)
+	from, err := c.managerOf(p.FallbackSources[0].NodeId).Store.Open(p.Digest)
 	if err != nil {
 		return err
 	}
@@ -255,13 +287,13 @@ type storePeer struct {
 }
 
 func (p storePeer) Manifest(context.Context) (*chunk.Manifest, error) {
-	if p.reader.isCutOff {
+	if p.reader.isCutOff.Load() {
 		return nil, syscall.ECONNREFUSED
 	}
 	return p.Content.Manifest(), nil
 }
 func (p storePeer) ReadChunk(_ context.Context, m *chunk.Manifest, i int) ([]byte, error) {
-	if p.reader.isCutOff || p.cluster.unreachable[p.nodeID] {
+	if p.reader.isCutOff.Load() || p.cluster.isUnreachable(p.nodeID) {
 		return nil, syscall.ECONNREFUSED
 	}
 	p.cluster.fetchedBytes.Add(int64(m.Chunk(i).Size))
@@ -270,10 +302,10 @@ func (p storePeer) ReadChunk(_ context.Context, m *chunk.Manifest, i int) ([]byt
 
 // dialPeer accepts a ticket that is only a digest.
 func (c *treeCluster) dialPeer(reader *treeNode, source swarm.Source, ticket *pb.SignedTicket) (content.PeerConn, error) {
-	if reader.isCutOff {
+	if reader.isCutOff.Load() {
 		return nil, syscall.ECONNREFUSED
 	}
-	stored, err := c.nodes[source.NodeID].manager.Store.Open(chunk.Digest(ticket.Ticket))
+	stored, err := c.managerOf(source.NodeID).Store.Open(chunk.Digest(ticket.Ticket))
 	return storePeer{stored, c, source.NodeID, reader}, err
 }
 
