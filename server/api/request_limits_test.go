@@ -43,6 +43,18 @@ func callOnce(ctx context.Context, conn *grpc.ClientConn, method protoreflect.Me
 	return nil
 }
 
+// Exec accepts the first message and ends the session.
+func (*contentAgent) Exec(stream grpc.BidiStreamingServer[pb.ExecInput, pb.ExecOutput]) error {
+	_, err := stream.Recv()
+	return err
+}
+
+// Forward accepts the first message and ends the connection.
+func (*contentAgent) Forward(stream grpc.BidiStreamingServer[pb.ForwardInput, pb.ForwardOutput]) error {
+	_, err := stream.Recv()
+	return err
+}
+
 // plausibleRequest returns a request whose common fields name objects that exist.
 func plausibleRequest(desc protoreflect.MessageDescriptor) proto.Message {
 	m := requestfields.NewMessage(desc).ProtoReflect()
@@ -74,7 +86,9 @@ func TestEveryFieldAtAndBeyondItsLimit(t *testing.T) {
 		t.Run(string(method.Name()), func(t *testing.T) {
 			c := newTeamCluster(t)
 			c.startContentAgent()
-			c.startJob(c.mustSubmit("rita", teamJobSpec("train", "red")))
+			job := c.mustSubmit("rita", teamJobSpec("train", "red"))
+			c.placeJob(job.Id, "n-2") // the content agent's node
+			c.reportAllTaskStates(job.Id, "n-2", taskRunning)
 			var conn *grpc.ClientConn
 			for _, user := range []string{"vera", "rita", "olga", "nina", "admin"} {
 				conn = c.dialAsUser(user)
@@ -84,36 +98,39 @@ func TestEveryFieldAtAndBeyondItsLimit(t *testing.T) {
 			}
 			for _, limit := range requestfields.Limits(method.Input(), visited) {
 				if limit.Max < transport.MaxMessageBytes { // gRPC itself rejects a larger message
-					checkLimit(t, conn, method, limit)
+					request := plausibleRequest(method.Input())
+					checkAtLimit(t, conn, method, limit, request)
+					checkBeyondLimit(t, conn, method, limit, request)
 				}
 			}
 		})
 	}
 }
 
-func checkLimit(t *testing.T, conn *grpc.ClientConn, method protoreflect.MethodDescriptor, limit requestfields.Limit) {
-	request := plausibleRequest(method.Input())
+func checkBeyondLimit(t *testing.T, conn *grpc.ClientConn, method protoreflect.MethodDescriptor, limit requestfields.Limit, request proto.Message) {
 	limit.Fill(request, limit.Max+1)
 	err := callOnce(t.Context(), conn, method, request)
 	exceeds := fmt.Sprintf("; the limit is %d", limit.Max)
 	isRejected := fault.Kind(err) == pb.ErrorKind_ERROR_KIND_LIMIT && strings.Contains(err.Error(), exceeds)
-	if !isRejected && fault.Kind(err) != denied || isRejected && !strings.Contains(fault.From(err).Fault.Field, string(limit.Field().Name())) {
+	if !isRejected || !strings.Contains(fault.From(err).Fault.Field, string(limit.Field().Name())) {
 		t.Errorf("beyond the limit of %s, the call returned %.300v, want an error that names the field", limit, err)
 	}
 	if isRejected && len(err.Error()) > maxLimitErrorBytes {
 		t.Errorf("beyond the limit of %s, the error has %d bytes", limit, len(err.Error()))
 	}
+}
 
+func checkAtLimit(t *testing.T, conn *grpc.ClientConn, method protoreflect.MethodDescriptor, limit requestfields.Limit, request proto.Message) {
 	limit.Fill(request, limit.Max)
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	err = callOnce(t.Context(), conn, method, request)
+	err := callOnce(t.Context(), conn, method, request)
 	runtime.ReadMemStats(&after)
 	size := proto.Size(request)
 	if used := int(after.TotalAlloc - before.TotalAlloc); used > baseCallBytes+callBytesPerByte*size {
 		t.Errorf("at the limit of %s, a request of %d bytes allocated %d bytes", limit, size, used)
 	}
-	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_INTERNAL && !strings.Contains(err.Error(), "not implemented") {
+	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_INTERNAL {
 		t.Errorf("at the limit of %s, the call returned %.300v", limit, err)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -86,7 +87,8 @@ func NewMessage(desc protoreflect.MessageDescriptor) proto.Message {
 	return t.New().Interface()
 }
 
-// Fill gives the field in request the given length or count. It uses the first entry of each list on the path.
+// Fill sets the field to a text of size bytes, or adds entries until the field has size entries. It uses the
+// first entry of each list on the path.
 func (l Limit) Fill(request proto.Message, size int) {
 	m := request.ProtoReflect()
 	for _, field := range l.Path[:len(l.Path)-1] {
@@ -102,15 +104,22 @@ func (l Limit) Fill(request proto.Message, size int) {
 		}
 	}
 	field := l.Field()
-	m.Clear(field)
 	if !l.IsCount {
+		m.Clear(field)
 		// Slashes make the text a deep path or queue name.
 		addEntry(m, field, strings.Repeat("a/", size/2+1)[:size])
 		return
 	}
-	for i := range size {
-		addEntry(m, field, fmt.Sprint("a", i))
+	for i := countEntries(m, field); i < size; i++ {
+		addEntry(m, field, "a"+strconv.Itoa(i))
 	}
+}
+
+func countEntries(m protoreflect.Message, field protoreflect.FieldDescriptor) int {
+	if field.IsMap() {
+		return m.Get(field).Map().Len()
+	}
+	return m.Get(field).List().Len()
 }
 
 // addEntry sets a field, or adds an entry to it. The entry has the given text if it can have text.
