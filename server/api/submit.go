@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -76,7 +75,10 @@ func completeRoles(st *state.State, spec *pb.JobSpec) {
 // completeSpec authorizes the data and the jobs that a valid spec refers to, and sets the fields that
 // depend on the caller or on the nodes. It does the same for the jobs that are defined inside spec.
 func (s *clusterService) completeSpec(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) error {
-	if err := cmp.Or(s.authorizeSubmit(ctx, st, spec, update), checkFrameworkVersion(st, spec)); err != nil {
+	if err := s.authorizeSubmit(ctx, st, spec, update); err != nil {
+		return err
+	}
+	if err := checkFrameworkVersion(st, spec); err != nil {
 		return err
 	}
 	if err := setAccounts(ctx, st, spec, update); err != nil {
