@@ -78,7 +78,7 @@ func LostPaths(dir string) []string {
 }
 
 // HasUnstoredFiles reports whether the retained task in dir had a call of RetainWorkdir or
-// MarkUnstoredFiles. The files of a partial step do not count, because a drain copies their part.
+// MarkUnstoredFiles. The files of a partial step do not count.
 func HasUnstoredFiles(dir string) bool {
 	if info, err := os.Stat(filepath.Join(dir, retainMarkerFile)); err == nil && info.Size() == 0 {
 		return true
