@@ -3,6 +3,7 @@ package exec
 import (
 	"errors"
 	"os"
+	"path/filepath"
 	"syscall"
 
 	"llmos/agent/exec/sandbox"
@@ -28,6 +29,7 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 		allowNamespaces: mounts || spec.HiddenDir == "", nodeName: spec.NodeName}
 	if spec.isSandboxed() {
 		b.view.Hidden = append([]string{spec.HiddenDir}, spec.OtherHiddenDirs...)
+		b.view.TasksDir = filepath.Dir(dir)
 		b.needsDomain = !spec.InPIDNamespace && (sandbox.LandlockScopesSupported() || !mounts && sandbox.LandlockSupported())
 		if !mounts {
 			b.fallbackDir = spec.HiddenDir

@@ -207,6 +207,29 @@ func TestHostMountsReachRunningTasks(t *testing.T) {
 	}
 }
 
+func TestMountTableOmitsOtherTasks(t *testing.T) {
+	h := newSandboxHost(t)
+	mount := func(dir string) {
+		if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "mode=755"); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	}
+	mount(h.mkdir(h.data))
+	if err := unix.Mount("", h.data, "", unix.MS_SHARED, ""); err != nil {
+		t.Fatal(err)
+	}
+	dir, spec := h.pythonTaskSpec("train-1", "r0", true, `import signal; print("ready"); signal.pause()`)
+	mount(h.mkdir(dir, "own"))
+	mount(h.mkdir(filepath.Dir(dir), "earlier-1.e1.r0", "fuse"))
+	h.startTask(dir, spec)
+	mount(h.mkdir(filepath.Dir(dir), "later-1.e1.r0", "fuse"))
+	table := h.execInTask(dir, "cat", "/proc/self/mounts")
+	if !strings.Contains(table, dir+"/own") || strings.Contains(table, "earlier-1") || strings.Contains(table, "later-1") {
+		t.Errorf("the task has this mount table, want only its own mount below %s:\n%s", h.data, table)
+	}
+}
+
 func TestSharedTempDirCountsTowardDiskLimits(t *testing.T) {
 	h := newSandboxHost(t)
 	dir, spec := h.pythonTaskSpec("train-1", "r0", true, "")

@@ -24,6 +24,23 @@ func CheckNoMountsUnder(dir string) error {
 	return nil
 }
 
+// MountsUnder returns the mount points at or below dir in the mount namespace of this process.
+func MountsUnder(dir string) (points []string, err error) {
+	table, err := selfMounts.read()
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the mount table: %w", err)
+	}
+	if findMountUnder(table, dir) == "" {
+		return nil, nil
+	}
+	for line := range strings.Lines(table) {
+		if point := findMountUnder(line, dir); point != "" {
+			points = append(points, point)
+		}
+	}
+	return points, nil
+}
+
 const selfMountinfoPath = "/proc/self/mountinfo"
 
 // selfMounts caches the mount table of this process. Generating the table takes the kernel longer

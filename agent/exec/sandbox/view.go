@@ -24,6 +24,9 @@ type View struct {
 	Visible  []string          // paths that stay available below Hidden and Replaced; "" is ignored
 	Alias    Alias             // optional
 	Overlays []Overlay
+	// TasksDir is an optional directory below Hidden[0]. The mount table omits the mounts of its
+	// entries that are not visible, because their paths name other jobs.
+	TasksDir string
 	// User looks up the paths that root cannot reach, as on NFS with root_squash. It may be nil.
 	User *syscall.Credential
 }
@@ -146,7 +149,7 @@ func (v View) mounts() ([]viewMount, error) {
 // lastMountAbove returns the last mount at or above path, or the zero viewMount.
 func lastMountAbove(mounts []viewMount, path string) viewMount {
 	for _, m := range slices.Backward(mounts) {
-		if rest, ok := strings.CutPrefix(path, m.target); ok && (rest == "" || rest[0] == '/') {
+		if isWithin(path, m.target) {
 			return m
 		}
 	}
@@ -180,6 +183,10 @@ func unshareMounts() error {
 // implements v. The thread must be locked, and must not be in a Landlock domain that forbids
 // mounting. A view that does not restrict keeps the host's /proc and the thread's umask.
 func (v View) Enter() error {
+	taskMounts, err := v.listTaskMounts()
+	if err != nil {
+		return err
+	}
 	if err := unshareMounts(); err != nil {
 		return err
 	}
@@ -196,6 +203,9 @@ func (v View) Enter() error {
 	if err != nil {
 		return err
 	}
+	detachUnneededMounts(taskMounts, mounts)
+	stopPropagation := v.holdDataDir()
+	defer stopPropagation()
 	// Open all sources first, because the mounts conceal them.
 	sources := make([]int, 0, len(mounts))
 	defer func() {
@@ -226,6 +236,7 @@ func (v View) Enter() error {
 			return fmt.Errorf("mount %s: %w", m.target, err)
 		}
 	}
+	stopPropagation()
 	if err := mountPrivateProc(); err != nil {
 		return err
 	}
