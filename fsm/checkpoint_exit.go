@@ -64,7 +64,7 @@ func (m *treeMatcher) useLastParts(newest *pb.Checkpoint) {
 			continue
 		}
 		hasSave := hasPrimarySave(parts[0], newest)
-		if !hasSave && !isFinishedPart(parts[0]) && !parts[0].Tree.RestoredEntry {
+		if !hasSave && !state.IsFinishedPart(parts[0]) && !parts[0].Tree.RestoredEntry {
 			continue // no rank has finished the save of this shard
 		}
 		last := &pb.TreeMember{Rank: rank, Step: parts[0].Step, Revision: parts[0].Revision}
@@ -73,8 +73,8 @@ func (m *treeMatcher) useLastParts(newest *pb.Checkpoint) {
 	}
 }
 
-// notePartialSave records that the last files of a successful gang are only on their nodes, if no
-// usable step includes those files. The caller stores job.
+// notePartialSave records that no usable step includes the last files of a successful gang. The caller
+// stores job.
 func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
 	if job.Spec.GetCheckpoint() == nil || !a.txn.Supports(stateversion.UnstoredFiles) {
 		return nil
@@ -83,11 +83,11 @@ func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
 	var first *pb.Checkpoint
 	for _, part := range parts {
 		task := a.txn.Task(state.TaskID(job.Id, job.Epoch, part.Rank))
-		if task == nil || task.UnstoredFiles || hasWorkdir(job, task) {
+		if task == nil || task.PartialSave || hasWorkdir(job, task) {
 			continue
 		}
 		task = state.CopyTask(task)
-		task.UnstoredFiles = true
+		task.PartialSave = true
 		if f := a.txn.PutTask(task); f != nil {
 			return f
 		}
@@ -98,8 +98,7 @@ func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
 	if first == nil {
 		return nil
 	}
-	notice := fmt.Sprintf("the save %s is in no checkpoint, because not all ranks stored it; its files are only on their nodes, for up to %s; "+
-		"to download them, run: llmos pull --rank %d %s",
+	notice := fmt.Sprintf("the save %s is in no checkpoint, because not all ranks stored it; to download its files, run within %s: llmos pull --rank %d %s",
 		first.Name, humanize.Plural(int(taskconventions.WrittenFilesRetention.Hours()/24), "day"), first.Rank, job.Id)
 	if job.FilesNotice != "" {
 		notice += "; " + job.FilesNotice

@@ -104,7 +104,7 @@ func newTreeMatcher(txn *state.Txn, job *pb.Job, epoch uint64) *treeMatcher {
 	}
 	if m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST {
 		m.leader = txn.FirstFinishedRank(job.Id, epoch)
-	} else if slices.ContainsFunc(m.partsOf(0), isFinishedPart) {
+	} else if slices.ContainsFunc(m.partsOf(0), state.IsFinishedPart) {
 		m.leader = 0
 	}
 	resumed := txn.MainCheckpoint(job.Id, attempt.GetResume())
@@ -113,8 +113,6 @@ func newTreeMatcher(txn *state.Txn, job *pb.Job, epoch uint64) *treeMatcher {
 	}
 	return m
 }
-
-func isFinishedPart(c *pb.Checkpoint) bool { return c.Tree.State == pb.TreeState_TREE_STATE_FINISHED }
 
 func isLeadingPart(c *pb.Checkpoint) bool { return len(c.GetTree().GetMembers()) > 0 }
 
@@ -182,13 +180,13 @@ func (a *applier) storeTreePart(job *pb.Job, added *pb.Checkpoint) (savingRanks 
 // returns the newest leading part, or nil. isExact is false if a member keeps an outdated step.
 func (m *treeMatcher) updateRecoveryPoints(changed []int32, matchesAll bool) (newest *pb.Checkpoint, isExact bool) {
 	for _, c := range m.txn.LeadingParts(m.job.Id, m.epoch) {
-		if c.Rank != m.leader || !isFinishedPart(c) {
+		if c.Rank != m.leader || !state.IsFinishedPart(c) {
 			m.putMembers(c, nil)
 		}
 	}
 	isExact = true
 	for _, c := range slices.Backward(m.partsOf(m.leader)) {
-		if !isFinishedPart(c) {
+		if !state.IsFinishedPart(c) {
 			continue
 		}
 		var isUpToDate bool

@@ -193,6 +193,11 @@ func firstNewSave(tree *pb.CheckpointTree) *pb.TreeSave {
 	return nil
 }
 
+// IsFinishedPart reports whether a part is a tree whose save is finished.
+func IsFinishedPart(c *pb.Checkpoint) bool {
+	return c.Tree.GetState() == pb.TreeState_TREE_STATE_FINISHED
+}
+
 // PartialParts returns the parts of an attempt that are newer than the newest usable step, and that
 // this step does not include. steps must be sorted newest first.
 func PartialParts(steps []SavedStep, epoch uint64) (parts []*pb.Checkpoint) {
@@ -202,7 +207,7 @@ func PartialParts(steps []SavedStep, epoch uint64) (parts []*pb.Checkpoint) {
 			break
 		}
 		for _, part := range steps[i].Ranks {
-			hasNoNewFiles := part.Tree != nil && part.Tree.RestoredEntry && part.Tree.State != pb.TreeState_TREE_STATE_FINISHED
+			hasNoNewFiles := part.Tree.GetRestoredEntry() && !IsFinishedPart(part)
 			if !hasNoNewFiles && (usable == nil || usable.PartOfRank(part.Rank) != part) {
 				parts = append(parts, part)
 			}

@@ -197,16 +197,37 @@ func (x *ContentIndex) job(id string) *jobContent {
 
 // jobContent describes the checkpoints of one job.
 type jobContent struct {
-	job          *pb.Job
-	steps        []SavedStep
-	countsStores bool
-	// The results of resumableParts and incompleteParts by node ID; nil until needed.
-	resumableByNode  map[string][]storedContent
+	job                  *pb.Job
+	steps                []SavedStep
+	countsStores         bool
+	countsPartialResults bool
+	// The results of neededParts and incompleteParts by node ID; nil until needed.
+	neededByNode     map[string][]storedContent
 	incompleteByNode map[string][]storedContent
 }
 
 func newJobContent(r contentReader, id string) *jobContent {
-	return &jobContent{job: r.Job(id), steps: r.SavedSteps(id), countsStores: r.Supports(stateversion.RemovalLoss)}
+	return &jobContent{
+		job:                  r.Job(id),
+		steps:                r.SavedSteps(id),
+		countsStores:         r.Supports(stateversion.RemovalLoss),
+		countsPartialResults: r.Supports(stateversion.UnstoredFiles),
+	}
+}
+
+// neededParts returns the checkpoints that a removal must not lose: those from which the job can resume,
+// and the partial step that the files notice of a successful job names.
+func (j *jobContent) neededParts() []storedContent {
+	all := j.resumableParts()
+	if !j.countsPartialResults || j.job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED || j.job.FilesNotice == "" {
+		return all
+	}
+	for _, part := range PartialParts(j.steps, j.job.Epoch) {
+		if part.Fault == "" { // no node copies a rejected part
+			all = append(all, storedContent{part: part})
+		}
+	}
+	return all
 }
 
 // resumableParts returns the checkpoints from which the job can resume. A checkpoint that is only in
@@ -248,11 +269,11 @@ func (j *jobContent) incompleteParts() (all []storedContent) {
 	return all
 }
 
-func (j *jobContent) resumablePartsOn(nodeID string) []storedContent {
-	if j.resumableByNode == nil {
-		j.resumableByNode = groupByHolder(j.resumableParts())
+func (j *jobContent) neededPartsOn(nodeID string) []storedContent {
+	if j.neededByNode == nil {
+		j.neededByNode = groupByHolder(j.neededParts())
 	}
-	return j.resumableByNode[nodeID]
+	return j.neededByNode[nodeID]
 }
 
 func (j *jobContent) incompletePartsOn(nodeID string) []storedContent {

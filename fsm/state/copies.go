@@ -83,13 +83,13 @@ func jobsOfParts(parts iter.Seq[*pb.Checkpoint]) (ids []string) {
 	return ids
 }
 
-// neededContent returns a node's artifact versions, followed by its checkpoints from which jobs can resume.
+// neededContent returns a node's artifact versions, followed by its checkpoints that jobs need.
 func (x *ContentIndex) neededContent(nodeID string) (all []storedContent) {
 	for v := range x.st.NodeArtifacts(nodeID) {
 		all = append(all, versionContent(x.st, v))
 	}
 	for _, id := range jobsOfParts(x.st.NodeCheckpoints(nodeID)) {
-		all = append(all, x.job(id).resumablePartsOn(nodeID)...)
+		all = append(all, x.job(id).neededPartsOn(nodeID)...)
 	}
 	return all
 }
@@ -126,8 +126,8 @@ func (x *ContentIndex) ContentToCopy(nodeID string) *pb.ContentSummary {
 	return summarize(withoutOtherCopy(x.st, x.neededContent(nodeID), nodeID, IsNodeInService))
 }
 
-// HasNeededContent reports whether a node stores an artifact version, or a checkpoint from which a job
-// can resume, that is not in a store.
+// HasNeededContent reports whether a node stores an artifact version, or a checkpoint that a job
+// needs, that is not in a store.
 func (x *ContentIndex) HasNeededContent(nodeID string) bool {
 	return slices.ContainsFunc(x.neededContent(nodeID), func(c storedContent) bool { return !c.isStored })
 }
@@ -156,7 +156,7 @@ func (t *Txn) LastCopies(nodeID string) *pb.ContentSummary {
 		all = append(all, versionContent(t, v))
 	}
 	for _, id := range jobsOfParts(slices.Values(t.NodeCheckpoints(nodeID))) {
-		all = append(all, newJobContent(t, id).resumableParts()...)
+		all = append(all, newJobContent(t, id).neededParts()...)
 	}
 	return lastCopies(t, all, nodeID)
 }

@@ -657,6 +657,7 @@ func CopyTask(m *pb.Task) *pb.Task {
 		Unkept:        m.Unkept,
 		SavesStored:   m.SavesStored,
 		UnstoredFiles: m.UnstoredFiles,
+		PartialSave:   m.PartialSave,
 		ProgramFailed: m.ProgramFailed,
 	}
 }

@@ -158,5 +158,5 @@ const (
 	// contribute its last part to later steps.
 	RestoredSaves = 10
 	NodeAddresses = 10 // nodes report their IP addresses
-	UnstoredFiles = 10 // Task.unstored_files
+	UnstoredFiles = 10 // Task.unstored_files and partial_save; a removal counts the partial step of a successful job
 )

@@ -108,6 +108,7 @@ var methodPolicies = map[string]methodPolicy{
 	"/llmos.v1.AgentService/ReadContent":          {},
 	"/llmos.v1.AgentService/ProbeDirectory":       {},
 	"/llmos.v1.AgentService/StoreWrittenFiles":    {},
+	"/llmos.v1.AgentService/StoreSavedFiles":      {},
 	"/llmos.v1.AgentService/StatContent":          {},
 	"/llmos.v1.AgentService/ListQuarantine":       {},
 	"/llmos.v1.AgentService/FetchContent":         {},

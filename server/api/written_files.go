@@ -78,7 +78,7 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 		if err := c.addTask(ctx, task); err != nil {
 			failure = err
 			c.warnf("the files of attempt %d are missing: %s", compat.AttemptNumber(job, task.Epoch), fault.From(err).Fault.Message)
-			hadFiles := c.hasUnstoredFiles(task) || slices.ContainsFunc(c.stored, func(v *pb.ArtifactVersion) bool { return v.Epoch == task.Epoch })
+			hadFiles := c.hasUnstoredFiles(task) || c.storedVersion(task.Epoch) != nil
 			c.resp.Incomplete = c.resp.Incomplete || hadFiles || task == tasks[len(tasks)-1]
 		}
 	}
@@ -106,18 +106,12 @@ func (c *fileCollector) hasUnstoredFiles(task *pb.Task) bool {
 	}
 	for other := range c.st.Attempts(c.job.Id) {
 		for t := range c.st.JobTasks(c.job.Id, other.Epoch) {
-			if t.UnstoredFiles {
+			if t.UnstoredFiles || t.PartialSave {
 				return false
 			}
 		}
 	}
 	return true
-}
-
-// hasPartialSave reports whether a task has saved files that no usable step includes.
-func (c *fileCollector) hasPartialSave(task *pb.Task) bool {
-	parts := state.PartialParts(c.live.SavedSteps(c.job.Id), task.Epoch)
-	return slices.ContainsFunc(parts, func(part *pb.Checkpoint) bool { return part.Rank == task.Rank })
 }
 
 // findTask returns the rank's task in an attempt, or nil. The state keeps only the latest task records, so an
@@ -127,11 +121,22 @@ func (c *fileCollector) findTask(epoch uint64) *pb.Task {
 	if task := c.st.Task(id); task != nil {
 		return task
 	}
-	at := slices.IndexFunc(c.stored, func(v *pb.ArtifactVersion) bool { return v.Epoch == epoch })
-	if at < 0 {
+	version := c.storedVersion(epoch)
+	if version == nil {
 		return nil
 	}
-	return &pb.Task{Id: id, JobId: c.job.Id, Epoch: epoch, Rank: c.rank, StartedMs: c.stored[at].CreatedMs}
+	return &pb.Task{Id: id, JobId: c.job.Id, Epoch: epoch, Rank: c.rank, StartedMs: version.CreatedMs}
+}
+
+// storedVersion returns the newest version of an attempt's files, or nil. It prefers a version that a node
+// still has.
+func (c *fileCollector) storedVersion(epoch uint64) (found *pb.ArtifactVersion) {
+	for _, v := range c.stored {
+		if v.Epoch == epoch && (found == nil || len(v.NodeIds) > 0) {
+			found = v
+		}
+	}
+	return found
 }
 
 // markReplacedPaths records that a task's outputs and saves replace those paths in the files of the earlier
@@ -208,11 +213,9 @@ func (c *fileCollector) addNewestStored(ctx context.Context) error {
 // addTask adds the files of one task. The task's node has all of them, whereas the stored version
 // has a size limit.
 func (c *fileCollector) addTask(ctx context.Context, task *pb.Task) error {
-	var version *pb.ArtifactVersion
-	for _, v := range c.stored {
-		if v.Epoch == task.Epoch && len(v.NodeIds) > 0 {
-			version = v
-		}
+	version := c.storedVersion(task.Epoch)
+	if len(version.GetNodeIds()) == 0 {
+		version = nil
 	}
 	onNode, err := c.storeOnNode(ctx, task)
 	if n := onNode.GetOmittedFiles(); n > 0 {
@@ -226,13 +229,13 @@ func (c *fileCollector) addTask(ctx context.Context, task *pb.Task) error {
 	if isOnlyCopyGone && (err == nil || version != nil) {
 		c.omitf("the files of attempt %d that were only on its node are missing", attempt)
 	}
-	if err != nil && version != nil && !isOnlyCopyGone && c.hasPartialSave(task) {
-		c.omitf("the files of a partial save of attempt %d are missing, because they are only on its node", attempt)
-	}
-	switch digest := onNode.GetManifestSha256(); {
+	digest := onNode.GetManifestSha256()
+	hasSaves := len(digest) == 0 && c.addPartialSaves(ctx, task)
+	switch {
 	case len(digest) > 0 && !bytes.Equal(digest, version.GetManifestSha256()):
-		stat := onNode.Content
-		return c.publish(ctx, task.NodeId, &pb.ArtifactVersion{ManifestSha256: digest, ContentName: stat.GetName(), SizeBytes: stat.GetSizeBytes(), Files: stat.GetFiles()})
+		return c.publishFromNode(ctx, task.NodeId, onNode)
+	case version == nil && hasSaves && c.wroteOnlySaves(task):
+		return nil
 	case version == nil:
 		return err
 	}
@@ -262,6 +265,11 @@ func (c *fileCollector) addStored(ctx context.Context, v *pb.ArtifactVersion) er
 	}
 	holder := max(0, slices.IndexFunc(v.NodeIds, func(id string) bool { return c.live.Node(id).GetState() == pb.NodeState_NODE_STATE_READY }))
 	return c.publish(ctx, v.NodeIds[holder], &pb.ArtifactVersion{ManifestSha256: v.ManifestSha256, ContentName: v.ContentName, SizeBytes: v.SizeBytes, Files: v.Files})
+}
+
+func (c *fileCollector) publishFromNode(ctx context.Context, nodeID string, files *pb.StoreWrittenFilesResponse) error {
+	stat := files.GetContent()
+	return c.publish(ctx, nodeID, &pb.ArtifactVersion{ManifestSha256: files.GetManifestSha256(), ContentName: stat.GetName(), SizeBytes: stat.GetSizeBytes(), Files: stat.GetFiles()})
 }
 
 // publish records content on a node as a temporary version that is private to the caller.

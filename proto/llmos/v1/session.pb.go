@@ -4906,7 +4906,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x10AUTO_METRICS_ACT\x10\x032\xb3\x01\n" +
 	"\x0eSessionService\x12N\n" +
 	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12Q\n" +
-	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\xe8\x0f\n" +
+	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\xd2\x10\n" +
 	"\fAgentService\x12K\n" +
 	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12E\n" +
 	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12N\n" +
@@ -4916,7 +4916,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\vSendContent\x12\x1a.llmos.v1.SendContentInput\x1a\x1b.llmos.v1.SendContentOutput\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12T\n" +
 	"\vReadContent\x12\x1c.llmos.v1.ReadContentRequest\x1a\x15.llmos.v1.ContentPart\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12\\\n" +
 	"\x0eProbeDirectory\x12\x18.llmos.v1.DirectoryProbe\x1a .llmos.v1.ProbeDirectoryResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12l\n" +
-	"\x11StoreWrittenFiles\x12\".llmos.v1.StoreWrittenFilesRequest\x1a#.llmos.v1.StoreWrittenFilesResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12R\n" +
+	"\x11StoreWrittenFiles\x12\".llmos.v1.StoreWrittenFilesRequest\x1a#.llmos.v1.StoreWrittenFilesResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12h\n" +
+	"\x0fStoreSavedFiles\x12 .llmos.v1.StoreSavedFilesRequest\x1a#.llmos.v1.StoreWrittenFilesResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12R\n" +
 	"\vStatContent\x12\x1c.llmos.v1.StatContentRequest\x1a\x15.llmos.v1.ContentStat\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12c\n" +
 	"\x0eListQuarantine\x12\x1f.llmos.v1.ListQuarantineRequest\x1a .llmos.v1.ListQuarantineResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12X\n" +
 	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12W\n" +
@@ -5054,30 +5055,31 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*ReadContentRequest)(nil),        // 95: llmos.v1.ReadContentRequest
 	(*DirectoryProbe)(nil),            // 96: llmos.v1.DirectoryProbe
 	(*StoreWrittenFilesRequest)(nil),  // 97: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 98: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 99: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 100: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 101: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 102: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 103: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 104: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 105: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 106: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 107: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 108: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 109: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 110: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 111: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 112: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 113: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 114: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 115: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 116: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 117: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 118: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 119: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 120: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 121: llmos.v1.RunNodeHookResponse
+	(*StoreSavedFilesRequest)(nil),    // 98: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 99: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 100: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 101: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 102: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 103: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 104: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 105: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 106: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 107: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 108: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 109: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 110: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 111: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 112: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 113: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 114: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 115: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 116: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 117: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 118: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 119: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 120: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 121: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 122: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -5173,56 +5175,58 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	95,  // 90: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
 	96,  // 91: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
 	97,  // 92: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	98,  // 93: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	99,  // 94: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	100, // 95: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	101, // 96: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	102, // 97: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	103, // 98: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	104, // 99: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	41,  // 100: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	43,  // 101: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	45,  // 102: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	105, // 103: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	106, // 104: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	38,  // 105: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	23,  // 106: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	36,  // 107: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	51,  // 108: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	53,  // 109: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	54,  // 110: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	49,  // 111: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 112: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 113: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	48,  // 114: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	107, // 115: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	108, // 116: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	109, // 117: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	110, // 118: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	111, // 119: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	112, // 120: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	113, // 121: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	114, // 122: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	115, // 123: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	116, // 124: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	117, // 125: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	118, // 126: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	72,  // 127: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	119, // 128: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	42,  // 129: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	44,  // 130: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	46,  // 131: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	120, // 132: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	121, // 133: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	40,  // 134: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	24,  // 135: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	37,  // 136: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	52,  // 137: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	55,  // 138: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	55,  // 139: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	50,  // 140: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	112, // [112:141] is the sub-list for method output_type
-	83,  // [83:112] is the sub-list for method input_type
+	98,  // 93: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	99,  // 94: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	100, // 95: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	101, // 96: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	102, // 97: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	103, // 98: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	104, // 99: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	105, // 100: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	41,  // 101: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	43,  // 102: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	45,  // 103: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	106, // 104: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	107, // 105: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	38,  // 106: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	23,  // 107: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	36,  // 108: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	51,  // 109: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	53,  // 110: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	54,  // 111: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	49,  // 112: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 113: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 114: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	48,  // 115: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	108, // 116: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	109, // 117: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	110, // 118: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	111, // 119: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	112, // 120: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	113, // 121: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	114, // 122: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	114, // 123: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	115, // 124: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	116, // 125: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	117, // 126: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	118, // 127: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	119, // 128: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	72,  // 129: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	120, // 130: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	42,  // 131: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	44,  // 132: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	46,  // 133: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	121, // 134: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	122, // 135: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	40,  // 136: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	24,  // 137: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	37,  // 138: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	52,  // 139: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	55,  // 140: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	55,  // 141: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	50,  // 142: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	113, // [113:143] is the sub-list for method output_type
+	83,  // [83:113] is the sub-list for method input_type
 	83,  // [83:83] is the sub-list for extension type_name
 	83,  // [83:83] is the sub-list for extension extendee
 	0,   // [0:83] is the sub-list for field type_name

@@ -177,6 +177,7 @@ const (
 	AgentService_ReadContent_FullMethodName       = "/llmos.v1.AgentService/ReadContent"
 	AgentService_ProbeDirectory_FullMethodName    = "/llmos.v1.AgentService/ProbeDirectory"
 	AgentService_StoreWrittenFiles_FullMethodName = "/llmos.v1.AgentService/StoreWrittenFiles"
+	AgentService_StoreSavedFiles_FullMethodName   = "/llmos.v1.AgentService/StoreSavedFiles"
 	AgentService_StatContent_FullMethodName       = "/llmos.v1.AgentService/StatContent"
 	AgentService_ListQuarantine_FullMethodName    = "/llmos.v1.AgentService/ListQuarantine"
 	AgentService_FetchContent_FullMethodName      = "/llmos.v1.AgentService/FetchContent"
@@ -218,6 +219,9 @@ type AgentServiceClient interface {
 	// StoreWrittenFiles adds the files that a finished task wrote into its copy of uploaded code to the
 	// node's content store.
 	StoreWrittenFiles(ctx context.Context, in *StoreWrittenFilesRequest, opts ...grpc.CallOption) (*StoreWrittenFilesResponse, error)
+	// StoreSavedFiles adds the files of a checkpoint to the node's content store, at the path that
+	// they had in the task's working directory. Any node with a copy of the checkpoint can answer.
+	StoreSavedFiles(ctx context.Context, in *StoreSavedFilesRequest, opts ...grpc.CallOption) (*StoreWrittenFilesResponse, error)
 	// StatContent returns the name, size and file count of stored content.
 	StatContent(ctx context.Context, in *StatContentRequest, opts ...grpc.CallOption) (*ContentStat, error)
 	// ListQuarantine lists the content that the node keeps although the servers have no record of it.
@@ -360,6 +364,16 @@ func (c *agentServiceClient) StoreWrittenFiles(ctx context.Context, in *StoreWri
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StoreWrittenFilesResponse)
 	err := c.cc.Invoke(ctx, AgentService_StoreWrittenFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *agentServiceClient) StoreSavedFiles(ctx context.Context, in *StoreSavedFilesRequest, opts ...grpc.CallOption) (*StoreWrittenFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoreWrittenFilesResponse)
+	err := c.cc.Invoke(ctx, AgentService_StoreSavedFiles_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -558,6 +572,9 @@ type AgentServiceServer interface {
 	// StoreWrittenFiles adds the files that a finished task wrote into its copy of uploaded code to the
 	// node's content store.
 	StoreWrittenFiles(context.Context, *StoreWrittenFilesRequest) (*StoreWrittenFilesResponse, error)
+	// StoreSavedFiles adds the files of a checkpoint to the node's content store, at the path that
+	// they had in the task's working directory. Any node with a copy of the checkpoint can answer.
+	StoreSavedFiles(context.Context, *StoreSavedFilesRequest) (*StoreWrittenFilesResponse, error)
 	// StatContent returns the name, size and file count of stored content.
 	StatContent(context.Context, *StatContentRequest) (*ContentStat, error)
 	// ListQuarantine lists the content that the node keeps although the servers have no record of it.
@@ -622,6 +639,9 @@ func (UnimplementedAgentServiceServer) ProbeDirectory(context.Context, *Director
 }
 func (UnimplementedAgentServiceServer) StoreWrittenFiles(context.Context, *StoreWrittenFilesRequest) (*StoreWrittenFilesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method StoreWrittenFiles not implemented")
+}
+func (UnimplementedAgentServiceServer) StoreSavedFiles(context.Context, *StoreSavedFilesRequest) (*StoreWrittenFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StoreSavedFiles not implemented")
 }
 func (UnimplementedAgentServiceServer) StatContent(context.Context, *StatContentRequest) (*ContentStat, error) {
 	return nil, status.Error(codes.Unimplemented, "method StatContent not implemented")
@@ -782,6 +802,24 @@ func _AgentService_StoreWrittenFiles_Handler(srv interface{}, ctx context.Contex
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AgentServiceServer).StoreWrittenFiles(ctx, req.(*StoreWrittenFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AgentService_StoreSavedFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StoreSavedFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).StoreSavedFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_StoreSavedFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).StoreSavedFiles(ctx, req.(*StoreSavedFilesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1060,6 +1098,10 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "StoreWrittenFiles",
 			Handler:    _AgentService_StoreWrittenFiles_Handler,
+		},
+		{
+			MethodName: "StoreSavedFiles",
+			Handler:    _AgentService_StoreSavedFiles_Handler,
 		},
 		{
 			MethodName: "StatContent",

@@ -602,6 +602,66 @@ func (x *StoreWrittenFilesRequest) GetLive() bool {
 	return false
 }
 
+type StoreSavedFilesRequest struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	ManifestSha256 []byte                 `protobuf:"bytes,1,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"` // Identifies the checkpoint.
+	CheckpointPath string                 `protobuf:"bytes,2,opt,name=checkpoint_path,json=checkpointPath,proto3" json:"checkpoint_path,omitempty"` // The job's checkpoint.path.
+	Tree           bool                   `protobuf:"varint,3,opt,name=tree,proto3" json:"tree,omitempty"`                                          // The content is the whole checkpoint directory, and not one of its entries.
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *StoreSavedFilesRequest) Reset() {
+	*x = StoreSavedFilesRequest{}
+	mi := &file_llmos_v1_workdir_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreSavedFilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreSavedFilesRequest) ProtoMessage() {}
+
+func (x *StoreSavedFilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_workdir_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreSavedFilesRequest.ProtoReflect.Descriptor instead.
+func (*StoreSavedFilesRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_workdir_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *StoreSavedFilesRequest) GetManifestSha256() []byte {
+	if x != nil {
+		return x.ManifestSha256
+	}
+	return nil
+}
+
+func (x *StoreSavedFilesRequest) GetCheckpointPath() string {
+	if x != nil {
+		return x.CheckpointPath
+	}
+	return ""
+}
+
+func (x *StoreSavedFilesRequest) GetTree() bool {
+	if x != nil {
+		return x.Tree
+	}
+	return false
+}
+
 type StoreWrittenFilesResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	ManifestSha256 []byte                 `protobuf:"bytes,1,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"` // Empty if the task wrote no files.
@@ -615,7 +675,7 @@ type StoreWrittenFilesResponse struct {
 
 func (x *StoreWrittenFilesResponse) Reset() {
 	*x = StoreWrittenFilesResponse{}
-	mi := &file_llmos_v1_workdir_proto_msgTypes[8]
+	mi := &file_llmos_v1_workdir_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -627,7 +687,7 @@ func (x *StoreWrittenFilesResponse) String() string {
 func (*StoreWrittenFilesResponse) ProtoMessage() {}
 
 func (x *StoreWrittenFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_workdir_proto_msgTypes[8]
+	mi := &file_llmos_v1_workdir_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -640,7 +700,7 @@ func (x *StoreWrittenFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreWrittenFilesResponse.ProtoReflect.Descriptor instead.
 func (*StoreWrittenFilesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_workdir_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_workdir_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StoreWrittenFilesResponse) GetManifestSha256() []byte {
@@ -715,7 +775,11 @@ const file_llmos_v1_workdir_proto_rawDesc = "" +
 	"\bversions\x18\x02 \x01(\x05R\bversions\"O\n" +
 	"\x18StoreWrittenFilesRequest\x12\x1e\n" +
 	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x13\n" +
-	"\x04live\x18\xb8\x12 \x01(\bR\x04live\"\xbb\x01\n" +
+	"\x04live\x18\xb8\x12 \x01(\bR\x04live\"\x8d\x01\n" +
+	"\x16StoreSavedFilesRequest\x12.\n" +
+	"\x0fmanifest_sha256\x18\x01 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12/\n" +
+	"\x0fcheckpoint_path\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x0echeckpointPath\x12\x12\n" +
+	"\x04tree\x18\x03 \x01(\bR\x04tree\"\xbb\x01\n" +
 	"\x19StoreWrittenFilesResponse\x12'\n" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12/\n" +
 	"\acontent\x18\x02 \x01(\v2\x15.llmos.v1.ContentStatR\acontent\x12$\n" +
@@ -740,7 +804,7 @@ func file_llmos_v1_workdir_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_workdir_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_workdir_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_llmos_v1_workdir_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_llmos_v1_workdir_proto_goTypes = []any{
 	(DirectorySharing)(0),             // 0: llmos.v1.DirectorySharing
 	(*DirectoryProbe)(nil),            // 1: llmos.v1.DirectoryProbe
@@ -751,20 +815,21 @@ var file_llmos_v1_workdir_proto_goTypes = []any{
 	(*CollectFilesResponse)(nil),      // 6: llmos.v1.CollectFilesResponse
 	(*ReplacedPath)(nil),              // 7: llmos.v1.ReplacedPath
 	(*StoreWrittenFilesRequest)(nil),  // 8: llmos.v1.StoreWrittenFilesRequest
-	(*StoreWrittenFilesResponse)(nil), // 9: llmos.v1.StoreWrittenFilesResponse
-	(*Expr)(nil),                      // 10: llmos.v1.Expr
-	(*ArtifactRef)(nil),               // 11: llmos.v1.ArtifactRef
-	(*ContentStat)(nil),               // 12: llmos.v1.ContentStat
+	(*StoreSavedFilesRequest)(nil),    // 9: llmos.v1.StoreSavedFilesRequest
+	(*StoreWrittenFilesResponse)(nil), // 10: llmos.v1.StoreWrittenFilesResponse
+	(*Expr)(nil),                      // 11: llmos.v1.Expr
+	(*ArtifactRef)(nil),               // 12: llmos.v1.ArtifactRef
+	(*ContentStat)(nil),               // 13: llmos.v1.ContentStat
 }
 var file_llmos_v1_workdir_proto_depIdxs = []int32{
 	0,  // 0: llmos.v1.ProbeDirectoryResponse.sharing:type_name -> llmos.v1.DirectorySharing
-	10, // 1: llmos.v1.InspectWorkdirRequest.where:type_name -> llmos.v1.Expr
+	11, // 1: llmos.v1.InspectWorkdirRequest.where:type_name -> llmos.v1.Expr
 	1,  // 2: llmos.v1.InspectWorkdirRequest.probe:type_name -> llmos.v1.DirectoryProbe
 	0,  // 3: llmos.v1.InspectWorkdirResponse.sharing:type_name -> llmos.v1.DirectorySharing
-	11, // 4: llmos.v1.CollectFilesResponse.artifact:type_name -> llmos.v1.ArtifactRef
-	11, // 5: llmos.v1.CollectFilesResponse.earlier:type_name -> llmos.v1.ArtifactRef
+	12, // 4: llmos.v1.CollectFilesResponse.artifact:type_name -> llmos.v1.ArtifactRef
+	12, // 5: llmos.v1.CollectFilesResponse.earlier:type_name -> llmos.v1.ArtifactRef
 	7,  // 6: llmos.v1.CollectFilesResponse.replaced:type_name -> llmos.v1.ReplacedPath
-	12, // 7: llmos.v1.StoreWrittenFilesResponse.content:type_name -> llmos.v1.ContentStat
+	13, // 7: llmos.v1.StoreWrittenFilesResponse.content:type_name -> llmos.v1.ContentStat
 	8,  // [8:8] is the sub-list for method output_type
 	8,  // [8:8] is the sub-list for method input_type
 	8,  // [8:8] is the sub-list for extension type_name
@@ -786,7 +851,7 @@ func file_llmos_v1_workdir_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_workdir_proto_rawDesc), len(file_llmos_v1_workdir_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

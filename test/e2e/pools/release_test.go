@@ -1,6 +1,7 @@
 package pools
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -44,6 +45,40 @@ func TestUnstoredFilesKeepTheirHostUntilForced(t *testing.T) {
 	c.MustRun("nodes", "rm", host, "--force")
 	c.waitForHosts(0, "")
 }
+
+func TestPartialSaveSurvivesItsHost(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct{ checkpoint, dir, want string }{
+		"tree":         {"{path: out, ranks: each, copies: 1}", "out", "out/step-2/state"},
+		"single entry": {"{ranks: each, copies: 1}", "$LLMOS_CHECKPOINT_DIR", "checkpoints/step-2/state"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := start(t, 1)
+			c.setPool("--max", "2")
+			c.write("train.yaml", fmt.Sprintf(partialGang, tc.checkpoint, tc.dir))
+			c.MustRun("run", "--wait", filepath.Join(c.commands, "train.yaml"))
+			c.WaitForOutput("is in no checkpoint", "why", "train")
+			c.waitForHosts(0, "")
+			pulled := filepath.Join(t.TempDir(), "pulled")
+			c.MustRun("pull", "--rank", "1", "train", pulled)
+			if text, err := os.ReadFile(filepath.Join(pulled, tc.want)); string(text) != "2 of 1\n" {
+				t.Errorf("%s has %q (error: %v), want the shard of rank 1", tc.want, text, err)
+			}
+		})
+	}
+}
+
+// partialGang is a job in which only rank 1 saves step 2.
+const partialGang = `name: train
+count: 2
+resources: {gpus: 1}
+checkpoint: %s
+command: |
+  d=%s
+  save() { mkdir -p $d/.new; echo "$1 of $RANK" >$d/.new/state; mv $d/.new $d/step-$1; }
+  save 1
+  [ $RANK = 0 ] || save 2
+`
 
 func TestInterruptedSaveDoesNotKeepItsHost(t *testing.T) {
 	t.Parallel()

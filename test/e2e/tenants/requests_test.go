@@ -86,7 +86,7 @@ var deniedRPCs = strings.Fields(`
 	AgentService.ReadLogs AgentService.Exec AgentService.Forward AgentService.SignalTask AgentService.SendContent AgentService.ReadContent
 	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored AgentService.ExtractWeights
 	AgentService.StatContent AgentService.ListQuarantine AgentService.FetchContent AgentService.Probe AgentService.DivideGPU AgentService.RepairNode
-	AgentService.TestNode AgentService.RunNodeHook AgentService.KeepLogs AgentService.Summon AgentService.ProbeDirectory AgentService.StoreWrittenFiles
+	AgentService.TestNode AgentService.RunNodeHook AgentService.KeepLogs AgentService.Summon AgentService.ProbeDirectory AgentService.StoreWrittenFiles AgentService.StoreSavedFiles
 	AgentService.GetGangList
 `)
 
