@@ -237,7 +237,7 @@ func describeSandbox(cfg Config, f exec.SandboxFeatures) *pb.NodeSandbox {
 func nodeFromConfig(cfg Config, h *dataDir, addr string) *pb.Node {
 	return &pb.Node{Id: h.id.MemberID, Host: h.location.Host, Folder: h.location.FileID, Name: cfg.Name, Addr: addr, BootId: procfs.BootID(), Version: cfg.Version,
 		PortMin: int32(cfg.PortMin), PortMax: int32(cfg.PortMax), Labels: maps.Clone(cfg.Labels), LogStore: cfg.LogStore != "", Folders: cfg.MountDirs, NoSharedFolder: cfg.SharedDir == "",
-		TaskUser: taskenv.Site{TaskUser: cfg.TaskUser}.DefaultUserName(), Addresses: serverconn.ListHostAddresses()}
+		TaskUser: taskenv.Site{TaskUser: cfg.TaskUser}.DefaultUserName(), Addresses: transport.HostAddresses()}
 }
 
 // newTaskSite returns the settings shared by all tasks on this node.

@@ -3,6 +3,7 @@ package server_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -11,6 +12,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/cluster"
 	"llmos/test/harness/wait"
+	"llmos/transport"
 )
 
 func submitJob(t *testing.T, c *cluster.Cluster, name, request string) (jobID string) {
@@ -110,6 +112,18 @@ func TestFollowerErrorsIdentifyLeader(t *testing.T) {
 		if _, err := s.ConsistentState(c.Context()); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_LEADER {
 			t.Errorf("ConsistentState() on a follower returned %v, want a NOT_LEADER error", err)
 		}
+	}
+}
+
+func TestEveryServerKnowsTheAddressesOfAllServers(t *testing.T) {
+	c := cluster.Start(t, 3)
+	c.Leader()
+	// The servers share a host, so each of its addresses appears once for each server.
+	want := slices.Sorted(slices.Values(slices.Repeat(append(transport.HostAddresses(), "127.0.0.1"), len(c.Servers))))
+	for _, s := range c.Servers {
+		wait.For(t, fmt.Sprint("the hosts ", want), func() bool {
+			return slices.Equal(slices.Sorted(slices.Values(s.ServerHosts(c.Context()))), want)
+		})
 	}
 }
 

@@ -67,6 +67,7 @@ type Server struct {
 	stopGateway     func()           // drains and stops the gateway
 	samples         metrics.NodeSampleCache
 	backups         *backup.Scheduler
+	peerAddresses   sync.Map // the last ServerStatus.addresses of each other server, by ID
 	invariants      invariantChecker
 	audit           *audit.Log
 

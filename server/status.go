@@ -24,7 +24,9 @@ func (s *Server) ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatu
 	out := &pb.ClusterStatus{ClusterId: s.ClusterID(), ServerId: s.ServerID(), Version: s.cfg.Version,
 		Term: s.raft.Term(), CommitIndex: s.raft.CommitIndex(), AppliedIndex: st.Index(),
 		StateHash: hash[:], StateIndex: st.Index()}
-	if by, known := transport.PeerIdentity(ctx); !local || !known || by.Role != pb.MemberRole_MEMBER_ROLE_SERVER { // skip the check for server probes, which arrive every second
+	by, known := transport.PeerIdentity(ctx)
+	isProbe := local && known && by.Role == pb.MemberRole_MEMBER_ROLE_SERVER
+	if !isProbe { // skip the check for server probes, which arrive every second
 		out.InvariantFault = s.invariants.Check(st)
 	}
 	end := s.raft.LastLogPosition()
@@ -44,6 +46,11 @@ func (s *Server) ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatu
 		}
 	}
 	out.Servers = s.Servers()
+	for _, v := range out.Servers {
+		if isProbe && v.Id == s.ServerID() {
+			v.Addresses = transport.HostAddresses()
+		}
+	}
 	for _, j := range s.reverseConns.UnreachableJoiners(time.Now()) {
 		if !slices.ContainsFunc(out.Servers, func(v *pb.ServerStatus) bool { return v.Id == j.ID }) {
 			out.Servers = append(out.Servers, &pb.ServerStatus{Id: j.ID, Addr: j.Addr, Unreached: j.Reason})

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"llmos/agent/nodestatus"
-	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
@@ -92,7 +91,7 @@ func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string, behindN
 	if m.TaskNetwork != "" && host == "" {
 		m.Log.Warn("this host has no address in the --task-network range; tasks use the agent's address instead", "network", m.TaskNetwork)
 	}
-	if addresses := ListHostAddresses(); !slices.Equal(addresses, node.GetAddresses()) {
+	if addresses := transport.HostAddresses(); !slices.Equal(addresses, node.GetAddresses()) {
 		m.Node.Update(func(n *pb.Node) { n.Addresses = addresses })
 	}
 	if node.GetUnreached() == reason && node.GetRanksHost() == host && node.GetBehindNat() == behindNAT {
@@ -105,19 +104,6 @@ func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string, behindN
 		m.Log.Info("servers can connect to this agent again", "addr", node.GetAddr())
 	}
 	m.Node.Update(func(n *pb.Node) { n.Unreached, n.RanksHost, n.BehindNat = reason, host, behindNAT })
-}
-
-// ListHostAddresses returns Node.addresses.
-func ListHostAddresses() (addresses []string) {
-	all, _ := net.InterfaceAddrs() // without addresses, the servers use the agent's address
-	for _, a := range all {
-		if own, err := netip.ParsePrefix(a.String()); err == nil && own.Addr().IsGlobalUnicast() {
-			addresses = append(addresses, own.Addr().String())
-		}
-	}
-	slices.Sort(addresses)
-	addresses = slices.Compact(addresses)
-	return addresses[:min(len(addresses), limits.NodeAddresses)]
 }
 
 // localAddrInNetwork returns this host's address in network, which is an interface name, an address

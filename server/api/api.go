@@ -56,6 +56,8 @@ type Backend interface {
 	ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatus
 	// Servers returns the servers as in ClusterStatus. Only the leader has the hosts of other servers.
 	Servers() []*pb.ServerStatus
+	// ServerHosts returns the names and IP addresses of the hosts of all servers.
+	ServerHosts(ctx context.Context) []string
 	// FinishUpgrade raises the state version to the highest version that every server supports. It
 	// works only on the leader.
 	FinishUpgrade(ctx context.Context, user string) (*pb.Upgrade, error)

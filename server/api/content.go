@@ -76,7 +76,7 @@ func (s *clusterService) FetchContent(req *pb.FetchContentRequest, caller grpc.S
 	req = proto.CloneOf(req) // the audit log records the caller's request without the following lists
 	req.ClusterHosts = nil
 	if req.Outside {
-		req.ClusterHosts = listClusterHosts(st, s.b.Servers())
+		req.ClusterHosts = listClusterHosts(st, s.b.ServerHosts(ctx))
 	}
 	req.Uploader = describeUploader(ctx, st, node.Id, nil)
 	req.UploaderId = req.Uploader.Id

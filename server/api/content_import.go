@@ -80,18 +80,12 @@ func verifyImportSource(ctx context.Context, agent pb.AgentServiceClient, req *p
 
 // listClusterHosts returns FetchContentRequest.cluster_hosts. A node that reports its addresses is not listed
 // by name, which saves the importing node a lookup.
-func listClusterHosts(st *state.State, servers []*pb.ServerStatus) (hosts []string) {
-	hostOf := func(addr string) string {
-		host, _, _ := net.SplitHostPort(addr)
-		return host
-	}
-	for _, server := range servers {
-		hosts = append(hosts, hostOf(server.Addr))
-	}
+func listClusterHosts(st *state.State, serverHosts []string) []string {
+	hosts := slices.Clone(serverHosts)
 	for n := range st.Nodes() {
 		hosts = append(hosts, n.Addresses...)
 		hosts = append(hosts, n.RanksHost)
-		if host := hostOf(n.Addr); len(n.Addresses) == 0 || n.BehindNat || net.ParseIP(host) != nil {
+		if host, _, _ := net.SplitHostPort(n.Addr); len(n.Addresses) == 0 || n.BehindNat || net.ParseIP(host) != nil {
 			hosts = append(hosts, host)
 		}
 	}

@@ -54,6 +54,8 @@ type fakeCluster struct {
 
 // fakeBackend is one server of the fake cluster. It implements Backend.
 type fakeBackend struct {
+	departures departures
+
 	r     *fakeCluster
 	id    string
 	addr  string
@@ -114,7 +116,8 @@ func (r *fakeCluster) startServer(id string) *fakeBackend {
 	b.addr = port.Addr().String()
 	b.gate = newAuthInterceptor(b, r.log)
 	b.gate.leaderTimeout, b.gate.onUnregisteredUser = 500*time.Millisecond, nil
-	b.grpc = transport.NewGRPCServer(grpc.ChainUnaryInterceptor(b.gate.interceptUnary), grpc.ChainStreamInterceptor(b.gate.interceptStream))
+	b.grpc = transport.NewGRPCServer(grpc.ChainUnaryInterceptor(b.gate.interceptUnary, b.departures.interceptUnary),
+		grpc.ChainStreamInterceptor(b.gate.interceptStream, b.departures.interceptStream))
 	registerServices(b.grpc, &clusterService{b: b, log: r.log, whatIfTimeout: testTimeout})
 	pb.RegisterSessionServiceServer(b.grpc, pb.UnimplementedSessionServiceServer{})
 	pb.RegisterRecoveryServiceServer(b.grpc, pb.UnimplementedRecoveryServiceServer{})
@@ -348,6 +351,8 @@ func (b *fakeBackend) RemoveServer(_ context.Context, req *pb.RemoveServerReques
 }
 
 func (b *fakeBackend) Servers() []*pb.ServerStatus { return nil }
+
+func (b *fakeBackend) ServerHosts(context.Context) []string { return nil }
 
 func (b *fakeBackend) ClusterStatus(context.Context, bool) *pb.ClusterStatus {
 	id, addr, _ := b.Leader()

@@ -2,11 +2,7 @@ package api
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io"
-	"runtime"
-	"strings"
+	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -16,32 +12,9 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/requestfields"
+	"llmos/test/harness/wait"
 	"llmos/transport"
 )
-
-// A call allocates at most this much, in the client and the server together.
-const (
-	baseCallBytes      = 64 << 20
-	callBytesPerByte   = 100
-	maxLimitErrorBytes = 1000
-)
-
-// callOnce sends one request, and returns the error of the first response.
-func callOnce(ctx context.Context, conn *grpc.ClientConn, method protoreflect.MethodDescriptor, request proto.Message) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	name := fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name())
-	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, name)
-	if err != nil {
-		return err
-	}
-	_ = stream.SendMsg(request) // RecvMsg returns the cause
-	_ = stream.CloseSend()
-	if err := stream.RecvMsg(requestfields.NewMessage(method.Output())); !errors.Is(err, io.EOF) {
-		return fault.Crossed(err, false)
-	}
-	return nil
-}
 
 // Exec accepts the first message and ends the session.
 func (*contentAgent) Exec(stream grpc.BidiStreamingServer[pb.ExecInput, pb.ExecOutput]) error {
@@ -72,8 +45,9 @@ func plausibleRequest(desc protoreflect.MessageDescriptor) proto.Message {
 	return m.Interface()
 }
 
-// TestEveryFieldAtAndBeyondItsLimit sends each request as the least privileged user who may send it.
-func TestEveryFieldAtAndBeyondItsLimit(t *testing.T) {
+// forEachLimit calls check for each limit of each request, with a connection of the least privileged user
+// who may send the request. Package server tests the other services, and the values beyond the limits.
+func forEachLimit(t *testing.T, check func(t *testing.T, c *teamCluster, call requestfields.Call, limit requestfields.Limit)) {
 	if testing.Short() {
 		t.Skip("sends several hundred large requests")
 	}
@@ -89,48 +63,84 @@ func TestEveryFieldAtAndBeyondItsLimit(t *testing.T) {
 			job := c.mustSubmit("rita", teamJobSpec("train", "red"))
 			c.placeJob(job.Id, "n-2") // the content agent's node
 			c.reportAllTaskStates(job.Id, "n-2", taskRunning)
-			var conn *grpc.ClientConn
+			call := requestfields.Call{Method: method, Request: plausibleRequest(method.Input())}
 			for _, user := range []string{"vera", "rita", "olga", "nina", "admin"} {
-				conn = c.dialAsUser(user)
-				if fault.Kind(callOnce(t.Context(), conn, method, plausibleRequest(method.Input()))) != denied {
+				call.Conn = c.dialAsUser(user)
+				if fault.Kind(call.Send(t.Context())) != denied {
 					break
 				}
 			}
 			for _, limit := range requestfields.Limits(method.Input(), visited) {
 				if limit.Max < transport.MaxMessageBytes { // gRPC itself rejects a larger message
-					request := plausibleRequest(method.Input())
-					checkAtLimit(t, conn, method, limit, request)
-					checkBeyondLimit(t, conn, method, limit, request)
+					call.Request = plausibleRequest(method.Input())
+					check(t, c, call, limit)
 				}
 			}
 		})
 	}
 }
 
-func checkBeyondLimit(t *testing.T, conn *grpc.ClientConn, method protoreflect.MethodDescriptor, limit requestfields.Limit, request proto.Message) {
-	limit.Fill(request, limit.Max+1)
-	err := callOnce(t.Context(), conn, method, request)
-	exceeds := fmt.Sprintf("; the limit is %d", limit.Max)
-	isRejected := fault.Kind(err) == pb.ErrorKind_ERROR_KIND_LIMIT && strings.Contains(err.Error(), exceeds)
-	if !isRejected || !strings.Contains(fault.From(err).Fault.Field, string(limit.Field().Name())) {
-		t.Errorf("beyond the limit of %s, the call returned %.300v, want an error that names the field", limit, err)
-	}
-	if isRejected && len(err.Error()) > maxLimitErrorBytes {
-		t.Errorf("beyond the limit of %s, the error has %d bytes", limit, len(err.Error()))
-	}
+func TestEveryFieldAtItsLimit(t *testing.T) {
+	forEachLimit(t, func(t *testing.T, _ *teamCluster, call requestfields.Call, limit requestfields.Limit) {
+		call.CheckAtLimit(t, limit)
+	})
 }
 
-func checkAtLimit(t *testing.T, conn *grpc.ClientConn, method protoreflect.MethodDescriptor, limit requestfields.Limit, request proto.Message) {
-	limit.Fill(request, limit.Max)
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	err := callOnce(t.Context(), conn, method, request)
-	runtime.ReadMemStats(&after)
-	size := proto.Size(request)
-	if used := int(after.TotalAlloc - before.TotalAlloc); used > baseCallBytes+callBytesPerByte*size {
-		t.Errorf("at the limit of %s, a request of %d bytes allocated %d bytes", limit, size, used)
+// TestEveryHandlerStopsWhenItsCallerLeaves cancels each call after the server has received the request.
+func TestEveryHandlerStopsWhenItsCallerLeaves(t *testing.T) {
+	forEachLimit(t, func(t *testing.T, c *teamCluster, call requestfields.Call, limit requestfields.Limit) {
+		limit.Fill(call.Request, limit.Max)
+		ctx, leave := context.WithCancel(t.Context())
+		defer leave()
+		d := &departure{leave: leave, returned: make(chan struct{}, 1)}
+		c.backend.departures.next.Store(d)
+		_ = call.Send(ctx) // the call is canceled, unless an interceptor rejects it
+		if c.backend.departures.next.Swap(nil) == nil {
+			wait.Receive(t, "the handler to return at the limit of "+limit.String(), d.returned, nil)
+		}
+	})
+}
+
+// departure makes a caller leave just before its handler starts to work.
+type departure struct {
+	leave    context.CancelFunc
+	returned chan struct{}
+}
+
+func (d *departure) finish() { d.returned <- struct{}{} }
+
+func (d *departure) await(ctx context.Context) {
+	d.leave()
+	<-ctx.Done()
+}
+
+// departures intercepts the calls of a fake server.
+type departures struct {
+	next atomic.Pointer[departure] // applies to the next call
+}
+
+func (ds *departures) interceptUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if d := ds.next.Swap(nil); d != nil {
+		defer d.finish()
+		d.await(ctx)
 	}
-	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_INTERNAL {
-		t.Errorf("at the limit of %s, the call returned %.300v", limit, err)
+	return handler(ctx, req)
+}
+
+func (ds *departures) interceptStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if d := ds.next.Swap(nil); d != nil {
+		defer d.finish()
+		stream = departingStream{stream, d}
 	}
+	return handler(srv, stream)
+}
+
+type departingStream struct {
+	grpc.ServerStream
+	departure *departure
+}
+
+func (s departingStream) RecvMsg(m any) error {
+	defer s.departure.await(s.Context())
+	return s.ServerStream.RecvMsg(m)
 }

@@ -6230,8 +6230,10 @@ type ServerStatus struct {
 	// and reports its settings.
 	Security *ServerSecurity `protobuf:"bytes,1200,opt,name=security,proto3" json:"security,omitempty"`
 	// Hostname and boot ID of the server's machine. Empty if the server has not reported them.
-	Host          string `protobuf:"bytes,2100,opt,name=host,proto3" json:"host,omitempty"`
-	BootId        string `protobuf:"bytes,2101,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
+	Host   string `protobuf:"bytes,2100,opt,name=host,proto3" json:"host,omitempty"`
+	BootId string `protobuf:"bytes,2101,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
+	// The IP addresses of the responding server's host. Set only in a response to another server.
+	Addresses     []string `protobuf:"bytes,2800,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6362,6 +6364,13 @@ func (x *ServerStatus) GetBootId() string {
 		return x.BootId
 	}
 	return ""
+}
+
+func (x *ServerStatus) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
 }
 
 // ClusterStatus is the status of the cluster as seen by the responding server.
@@ -7781,7 +7790,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x10checkpoints_lost\x18\x04 \x01(\x03R\x0fcheckpointsLost\"@\n" +
 	"\x10GetStatusRequest\x12\x14\n" +
 	"\x05local\x18\x01 \x01(\bR\x05local\x12\x16\n" +
-	"\x06events\x18n \x01(\bR\x06events\"\xa7\x03\n" +
+	"\x06events\x18n \x01(\bR\x06events\"\xc6\x03\n" +
 	"\fServerStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -7797,7 +7806,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\x125\n" +
 	"\bsecurity\x18\xb0\t \x01(\v2\x18.llmos.v1.ServerSecurityR\bsecurity\x12\x13\n" +
 	"\x04host\x18\xb4\x10 \x01(\tR\x04host\x12\x18\n" +
-	"\aboot_id\x18\xb5\x10 \x01(\tR\x06bootId\"\xba\r\n" +
+	"\aboot_id\x18\xb5\x10 \x01(\tR\x06bootId\x12\x1d\n" +
+	"\taddresses\x18\xf0\x15 \x03(\tR\taddresses\"\xba\r\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
