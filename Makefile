@@ -179,7 +179,7 @@ lint-go:
 	GOGC=400 GOMEMLIMIT=3GiB test/lint/golangci $(CACHE)
 
 # These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
-BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/faults/chaos %/test/e2e/tenants %/test/crossbuild %/test/gpu %/test/e2e/laptop %/test/e2e/sbatch %/test/e2e/pools %/test/e2e/checkpoints
+BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/faults/chaos %/test/e2e/tenants %/test/crossbuild %/test/gpu %/test/e2e/laptop %/test/e2e/sbatch %/test/e2e/pools %/test/e2e/checkpoints %/test/e2e/networks
 BLACK_BOX += %/test/faults/copies %/test/e2e/notify %/test/e2e/serve %/test/upgrade %/test/e2e/usage
 
 # A pure package starts no goroutines (test/purity_test.go). If its tests start none either, it cannot have a data race.

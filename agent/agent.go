@@ -195,6 +195,7 @@ func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
 	work.Go(func() { c.logs.Run(ctx) })
 	work.Go(func() { c.linkMonitor.Run(ctx) })
 	work.Go(func() { c.site.RunMaintenance(ctx) })
+	work.Go(func() { c.taskNetwork.run(ctx) })
 	work.Go(func() { c.reachability.Run(ctx, c.dataDir.dialServer, c.server.Serve) })
 	work.Go(func() { c.watchDeviceInventory(ctx) })
 	work.Go(func() { runPeriodically(ctx, imageGCInterval, func(time.Time) { c.driver.PruneImages() }) })

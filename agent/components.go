@@ -33,6 +33,7 @@ import (
 	"llmos/agent/taskapi"
 	"llmos/agent/taskenv"
 	"llmos/agent/taskfs"
+	"llmos/agent/tasknet"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -60,6 +61,7 @@ type components struct {
 	sessions          *sessionManager
 	departure         *departureMonitor
 	localData         *localDataMonitor
+	taskNetwork       *taskNetworkReporter
 	reachability      *serverconn.ReachabilityMonitor
 	discovery         *serverDiscovery
 	server            *transport.GRPCServer
@@ -93,6 +95,9 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	engine := nodestatus.NewRuntimeMonitor(ctx, cfg.RuntimeSocket, devices.Record, cfg.Log)
 	site := newTaskSite(cfg, data, devices.Record)
 	site.Caches, site.ShortLinkDir, site.ProcessDirs = caches, taskenv.MakeShortLinkDir(), &taskenv.ProcessDirIndex{}
+	host, _, _ := net.SplitHostPort(addr)
+	network := &tasknet.Monitor{Config: tasknet.Config{AgentHost: host, TaskNetwork: cfg.TaskNetwork, TaskEnv: cfg.TaskEnv}}
+	site.Network = network.Host
 	site.CanMountWorkdir = taskenv.ProbeWorkdirMount(site.ShortLinkDir)
 	site.MIGCapabilityFiles = func(id string) ([]string, error) { return nvidia.MIGCapabilityFiles(probers, id) }
 	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, TransferIPs: cfg.TransferIPs, MemoryDir: cfg.MemoryDir,
@@ -122,8 +127,8 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		n.CheckpointTrees, n.Sandbox = true, sandbox
 		n.RestoreSupport = restorer.RestoreSupport()
 	})
-	host, _, _ := net.SplitHostPort(addr)
 	addrBook := newServerAddrBook(cfg, data, gossipNode)
+	network.Config.Servers = addrBook.candidates
 	sup := newSupervisor(supervisorOptions{
 		eventQueue: events, site: site, driver: driver, journal: j, outbox: outbox, content: contentManager, restorer: restorer, results: results,
 		endedTasks: endedTasks, logs: logs, idleTracker: idleTracker, devices: devices,
@@ -170,6 +175,8 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		log: cfg.Log, orders: make(chan *pb.LogHandover, 1)}
 	sessionManager.onLogHandover = p.localData.setOrder
 	p.localData.refresh()
+	p.taskNetwork = newTaskNetworkReporter(cfg, devices.Record, network)
+	p.taskNetwork.refresh()
 	return p, nil
 }
 

@@ -6,7 +6,9 @@ import (
 
 	"llmos/agent/hostcheck"
 	"llmos/agent/mountwatch"
+	"llmos/agent/tasknet"
 	"llmos/proto/fault"
+	"llmos/transport/advertise"
 )
 
 // CheckHost checks whether this host can run an agent with cfg and returns the findings. It runs a
@@ -22,6 +24,11 @@ func CheckHost(ctx context.Context, cfg Config) []hostcheck.Finding {
 		}
 	}
 	facts := hostcheck.LocalHost().CollectFacts(ctx, s)
+	network := tasknet.Config{AgentHost: advertise.DetectHost(cfg.Advertise, cfg.Listen, cfg.Join), TaskNetwork: cfg.TaskNetwork, TaskEnv: cfg.TaskEnv}
+	network.Servers = func() []string { return cfg.Join }
+	if host, err := tasknet.ReadHost(ctx, network); err == nil {
+		facts.Network = &host
+	}
 	switch {
 	case s.ConfigError != "", facts.DataDir.UnwritableDir != "":
 	case mountwatch.IsBlocked(cfg.SharedDir):

@@ -76,6 +76,7 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if !a.txn.Supports(stateversion.NodeAddresses) || len(next.Addresses) > limits.NodeAddresses || slices.ContainsFunc(next.Addresses, isNotIP) {
 		next.Addresses = nil
 	}
+	next.TaskNetwork = a.taskNetworkAtStateVersion(n.TaskNetwork)
 	if next.TaskPlatform = truncateText(next.TaskPlatform); !a.txn.Supports(stateversion.UploadedCode) {
 		next.TaskPlatform = ""
 	}

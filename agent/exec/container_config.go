@@ -196,6 +196,9 @@ func containerMounts(dir string, spec Spec) []docker.Mount {
 	if spec.HasStableWorkdir {
 		mounts = append(mounts, docker.BindMount(HomeDir(dir), StableWorkdir, false))
 	}
+	if spec.HasStableNCCLConf {
+		mounts = append(mounts, docker.BindMount(NCCLConf(dir), StableNCCLConf, true))
+	}
 	for _, dir := range append([]string{spec.CacheDir, spec.JobDir, spec.MemoryTierDir}, spec.SharedDirs...) {
 		if dir != "" && !slices.ContainsFunc(spec.Mounts, func(m Mount) bool { return m.Target == dir }) {
 			mounts = append(mounts, docker.BindMount(dir, dir, false))

@@ -188,7 +188,7 @@ func (s *shim) handleExec(c *net.UnixConn) {
 // private /tmp, in its environment, or behind a link to StableWorkdir. Only the fork thread can see those
 // directories.
 func (s *shim) prepareExecLaunch(spec Spec) (l launchConfig, startErr *startError) {
-	if spec.Isolation.Tag == 0 && !spec.HasStableWorkdir && spec.Environment.Dir == "" || spec.ApptainerPath != "" {
+	if spec.Isolation.Tag == 0 && !spec.hasStablePaths() && spec.Environment.Dir == "" || spec.ApptainerPath != "" {
 		return newLaunchConfig(s.dir, spec, s.fileAccess(), false)
 	}
 	startErr = newStartError(ExitCannotStart, "%v", ErrNoTask)

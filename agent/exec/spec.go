@@ -158,7 +158,8 @@ type Spec struct {
 
 	HasCode bool `json:"code,omitempty"` // HomeDir contains uploaded code, so it overrides an image's working directory
 
-	HasStableWorkdir bool `json:"stable_workdir,omitempty"` // HomeDir is also mounted at StableWorkdir; requires an empty Workdir
+	HasStableWorkdir  bool `json:"stable_workdir,omitempty"`   // HomeDir is also mounted at StableWorkdir; requires an empty Workdir
+	HasStableNCCLConf bool `json:"stable_nccl_conf,omitempty"` // NCCLConf is also mounted at StableNCCLConf
 
 	Environment EnvironmentMount `json:"environment,omitzero"`
 	// Directories with links to stored files. An overlay on each directory receives the task's changes.

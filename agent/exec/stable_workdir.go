@@ -19,7 +19,15 @@ const (
 	StableTaskDir = "/run/llmos/task"
 	// StableWorkdir is the path at which a task with Spec.HasStableWorkdir finds its HomeDir.
 	StableWorkdir = StableTaskDir + "/work"
+	// StableNCCLConf is the path at which a task with Spec.HasStableNCCLConf finds its NCCLConf.
+	StableNCCLConf = StableTaskDir + "/nccl.conf"
 )
+
+// NCCLConf returns the path of the NCCL configuration file of the task in dir.
+func NCCLConf(dir string) string { return filepath.Join(dir, filepath.Base(StableNCCLConf)) }
+
+// hasStablePaths reports whether the task finds some of its files below StableTaskDir.
+func (spec Spec) hasStablePaths() bool { return spec.HasStableWorkdir || spec.HasStableNCCLConf }
 
 // CanMountStableWorkdir reports whether this host can give StableWorkdir to a task that runs without
 // a container. The parent of StableTaskDir must exist, and only root may be able to write to it.

@@ -41,7 +41,7 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 			b.view.Replaced["/dev/fuse"] = os.DevNull
 		}
 	}
-	if spec.HasStableWorkdir && spec.ApptainerPath == "" { // Apptainer mounts the directory itself
+	if spec.hasStablePaths() && spec.ApptainerPath == "" { // Apptainer mounts the directory itself
 		b.view.Alias = sandbox.Alias{Source: dir, Target: StableTaskDir}
 	}
 	b.view.User = spec.Account.Credential()

@@ -42,6 +42,7 @@ func (h Host) readInfiniBand(user User, switchManagers []string) InfiniBandFacts
 			continue // NCCL ignores the adapter
 		}
 		ib.Active += active
+		ib.ActiveAdapters = append(ib.ActiveAdapters, name)
 		if address := info["PCI_SLOT_NAME"]; address != "" {
 			ib.Addresses = append(ib.Addresses, address)
 		}

@@ -3,11 +3,14 @@ package hostcheck
 import (
 	"io/fs"
 	"slices"
+
+	"llmos/agent/tasknet"
 )
 
 // Facts is the information collected from a host. Anything absent or unreadable has its zero value.
 type Facts struct {
-	Trial *Trial // set by the caller of CollectFacts; nil if no task was run
+	Trial   *Trial        // set by the caller of CollectFacts; nil if no task was run
+	Network *tasknet.Host // set by the caller of CollectFacts; may be nil
 
 	NVIDIA     NVIDIAFacts
 	AMD        AMDFacts
@@ -79,6 +82,7 @@ type InfiniBandFacts struct {
 	OFIPlugin bool // NCCL's libfabric plugin, which EFA needs, is installed
 
 	// These fields cover only the adapters that have an active port.
+	ActiveAdapters    []string // names
 	Addresses         []string // PCI addresses
 	WithoutProvider   []string // adapters for which libibverbs has no provider
 	WithoutDeviceFile []string // adapters that have no file in /dev/infiniband

@@ -76,6 +76,7 @@ func Evaluate(s AgentSettings, r Facts) []Finding {
 	f.checkIsolation(s, r)
 	f.checkSystemSettings(s, r)
 	f.checkPorts(s, r)
+	f.checkTaskNetwork(r.Network)
 	f.checkTrial(r)
 	slices.SortStableFunc(f, func(a, b Finding) int { return cmp.Compare(a.Severity.rank(), b.Severity.rank()) })
 	return f

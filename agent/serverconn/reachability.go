@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"net"
-	"net/netip"
 	"slices"
 	"strconv"
 	"sync"
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"llmos/agent/nodestatus"
+	"llmos/agent/tasknet"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
@@ -88,9 +88,6 @@ func isBehindNAT(ctx context.Context, node *pb.Node, listenPort int) bool {
 
 func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string, behindNAT bool) {
 	host := localAddrInNetwork(m.TaskNetwork)
-	if m.TaskNetwork != "" && host == "" {
-		m.Log.Warn("this host has no address in the --task-network range; tasks use the agent's address instead", "network", m.TaskNetwork)
-	}
 	if addresses := transport.HostAddresses(); !slices.Equal(addresses, node.GetAddresses()) {
 		m.Node.Update(func(n *pb.Node) { n.Addresses = addresses })
 	}
@@ -106,28 +103,14 @@ func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string, behindN
 	m.Node.Update(func(n *pb.Node) { n.Unreached, n.RanksHost, n.BehindNat = reason, host, behindNAT })
 }
 
-// localAddrInNetwork returns this host's address in network, which is an interface name, an address
-// or a prefix. It returns "" if there is none.
+// localAddrInNetwork returns this host's address in network, or "" if there is none.
 func localAddrInNetwork(network string) string {
 	if network == "" {
 		return ""
 	}
-	wanted, err := netip.ParsePrefix(network)
-	if a, aerr := netip.ParseAddr(network); aerr == nil {
-		wanted, err = netip.PrefixFrom(a, a.BitLen()), nil
-	}
-	ifaces, _ := net.Interfaces()
-	for _, iface := range ifaces {
-		if err != nil && iface.Name != network {
-			continue
-		}
-		addrs, _ := iface.Addrs()
-		for _, a := range addrs {
-			own, perr := netip.ParsePrefix(a.String())
-			if perr == nil && !own.Addr().IsLinkLocalUnicast() && (err != nil || wanted.Contains(own.Addr())) {
-				return own.Addr().String()
-			}
-		}
+	all, _ := tasknet.ReadAddresses() // without addresses, tasks use the agent's address
+	if own, found := tasknet.AddressIn(all, network); found {
+		return own.IP().String()
 	}
 	return ""
 }

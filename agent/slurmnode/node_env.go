@@ -32,7 +32,9 @@ func isNodeVariable(name string) bool {
 // WithoutNodeVariables returns the part of a process's environment that is valid on other nodes and
 // in other jobs.
 func WithoutNodeVariables(env slurm.Env) slurm.Env {
-	portable := env.Without(isNodeVariable)
+	portable := env.Without(func(name string) bool {
+		return isNodeVariable(name) || taskconventions.HasNodeValue(env[taskconventions.EnvNodeVariables], name, env[name])
+	})
 	if links := env[EnvLinks]; links != "" && portable["PATH"] != "" {
 		portable["PATH"] = strings.Join(slices.DeleteFunc(filepath.SplitList(env["PATH"]), func(dir string) bool { return dir == links }), ":")
 	}

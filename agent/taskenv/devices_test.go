@@ -25,7 +25,7 @@ func newSiteWithGPUs(t *testing.T) (Site, *pb.Node) {
 			&pb.Device{Id: fmt.Sprint("amd-", i), Vendor: vendorAMD, Index: i, BusId: fmt.Sprint("a", i), Path: fmt.Sprint("/dev/dri/renderD", 128+i), NumaNode: i},
 			&pb.Device{Id: fmt.Sprint("intel-", i), Vendor: vendorIntel, Index: i, BusId: fmt.Sprint("i", i), Path: fmt.Sprint("/dev/dri/renderD", 160+i), NumaNode: i})
 	}
-	return Site{TasksDir: t.TempDir(), Node: func() *pb.Node { return node },
+	return Site{TasksDir: t.TempDir(), Node: func() *pb.Node { return node }, Network: loopbackNetwork,
 		Device: func(id string) *pb.Device { return append(findDevices(node, []string{id}), nil)[0] }}, node
 }
 
@@ -169,32 +169,5 @@ func TestTaskIsPinnedToCPUsNearGPUs(t *testing.T) {
 		if got := fmt.Sprint(spec.CPUs); got != c.want {
 			t.Errorf("%s: the task is pinned to the CPUs %s, want %s", c.name, got, c.want)
 		}
-	}
-}
-
-// TestNCCLAndGlooInterfaceMatchesNodeAddress checks that ranks use the network interface that has
-// the node's address, unless the job or the node's environment specifies another interface.
-func TestNCCLAndGlooInterfaceMatchesNodeAddress(t *testing.T) {
-	s, node := newSiteWithGPUs(t)
-	a := shellTask(t, firstAttemptTaskID, "")
-	names := func() string {
-		env := s.buildEnv(a, 1)
-		return processsetup.Getenv(env, "GLOO_SOCKET_IFNAME") + " " + processsetup.Getenv(env, "NCCL_SOCKET_IFNAME")
-	}
-	if got := names(); got != " " {
-		t.Errorf("the Gloo and NCCL interfaces of a single task are %q, want both unset", got)
-	}
-	a.Attempt.WorldSize = 2
-	if got := names(); got != "lo =lo" {
-		t.Errorf("the Gloo and NCCL interfaces of a rank are %q, want \"lo =lo\"", got)
-	}
-	node.Addr = "192.0.2.1:7000" // No network interface of this host has this address.
-	if got := names(); got != " " {
-		t.Errorf("the Gloo and NCCL interfaces behind NAT are %q, want both unset", got)
-	}
-	t.Setenv("NCCL_SOCKET_IFNAME", "ib0")
-	a.Role.Env = map[string]string{"GLOO_SOCKET_IFNAME": "eth7"}
-	if got := names(); got != "eth7 ib0" {
-		t.Errorf("the Gloo and NCCL interfaces that the job and the node set are %q, want \"eth7 ib0\"", got)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"llmos/agent/exec"
+	"llmos/agent/tasknet"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -36,8 +37,9 @@ type Site struct {
 	MIGCapabilityFiles func(id string) ([]string, error)
 	// Reports whether the node has a device from vendor; may be nil.
 	HasVendor func(vendor string) bool
-	Node      func() *pb.Node // returns the current node record; may be nil
-	Sysfs     string          // sysfs mount point; defaults to /sys
+	Node      func() *pb.Node     // returns the current node record; may be nil
+	Network   func() tasknet.Host // describes the node's network; may be nil
+	Sysfs     string              // sysfs mount point; defaults to /sys
 
 	Env    []string     // NAME=VALUE entries for every task; a job can override them
 	Mounts []exec.Mount // read-only mounts for every container
@@ -62,6 +64,10 @@ type Site struct {
 // is inherited from the agent. The role may override any variable except the LLMOS_ variables and
 // the MPS limits. localWorld is the number of the attempt's tasks on this node.
 func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
+	return s.buildEnvOnNetwork(a, s.readTaskNetwork(a), localWorld)
+}
+
+func (s Site) buildEnvOnNetwork(a *pb.Assignment, network taskNetwork, localWorld int) []string {
 	task, allocation, dir := a.GetTask(), a.GetAllocation(), s.TaskDir(a.GetTask().GetId())
 	env, seen := map[string]string{}, s.visibleDeviceEnv(allocation.GetDevices())
 	order := []string{}
@@ -74,10 +80,20 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 	s.setBaseEnv(a, set)
 	group := rankGroupOf(a, localWorld)
 	port := s.setRankEnv(a, group, set)
-	s.setNetworkInterfaceEnv(a, set)
-	s.setTransportEnv(a, localWorld, set)
+	var fromNode []string
+	setFromNode := func(name, value string) {
+		if _, isOverridden := a.GetRole().GetEnv()[name]; !isOverridden && !slices.Contains(fromNode, name) {
+			fromNode = append(fromNode, name)
+		}
+		set(name, value)
+	}
+	s.setNetworkEnv(a, network, setFromNode)
+	s.setTransportEnv(a, network, localWorld, setFromNode)
 	setThreadCountEnv(a, localWorld, set)
-	s.setNodeEnv(set)
+	s.setNodeEnv(setFromNode)
+	if needsNCCLConf(a, network, localWorld) {
+		setFromNode(taskconventions.EnvNCCLConfFile, s.ncclConfPath(a))
+	}
 	for _, v := range seen.variables {
 		set(v.name, v.value)
 	}
@@ -123,6 +139,7 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 	}
 	s.setPythonPathEnv(a, set)
 	s.setMPSEnv(a, set)
+	set(taskconventions.EnvNodeVariables, taskconventions.FormatNodeVariables(fromNode, func(name string) string { return env[name] }))
 	out := make([]string, len(order))
 	for i, name := range order {
 		out[i] = name + "=" + env[name]

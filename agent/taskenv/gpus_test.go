@@ -82,7 +82,7 @@ func newGPUHost(t *testing.T, kind string) *gpuHost {
 	h.engine = startFakeRuntime(t, h.machine.GPUs)
 	alone := NewSoloPortAllocator(filepath.Join(t.TempDir(), "ports"), t.TempDir(), 0, 0)
 	t.Cleanup(alone.releaseAllLocks)
-	h.site = Site{NodeID: "n-gputest", NodeName: "n1", TasksDir: t.TempDir(), Executable: "/usr/bin/llmos", SoloPorts: alone, RuntimeSocket: h.engine.socket, Host: "127.0.0.1",
+	h.site = Site{NodeID: "n-gputest", NodeName: "n1", TasksDir: t.TempDir(), Executable: "/usr/bin/llmos", SoloPorts: alone, RuntimeSocket: h.engine.socket, Host: "127.0.0.1", Network: loopbackNetwork,
 		Node: func() *pb.Node { return h.node }, HasVendor: func(v string) bool { return v == h.machine.Vendor },
 		Device: func(id string) *pb.Device { return append(findDevices(h.node, []string{id}), nil)[0] }}
 	h.driver = exec.NewDriver(exec.DriverConfig{Self: self, Args: []string{"shim"}, NodeID: "n-gputest", WarmShims: 1, Log: slog.New(slog.DiscardHandler)})

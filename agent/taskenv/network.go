@@ -2,70 +2,86 @@ package taskenv
 
 import (
 	"cmp"
-	"context"
-	"net"
-	"os"
-	"time"
+	"crypto/sha256"
+	"net/netip"
 
+	"llmos/agent/tasknet"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/rankaddr"
+	"llmos/proto/taskconventions"
 )
 
-// interfaceLookupTimeout limits the DNS lookup of this node's address.
-const interfaceLookupTimeout = time.Second
+// This file gives every task the network settings of its node. See "Network interface" in DESIGN.md.
 
-// vllmHostEnvVar names the address that a vLLM process advertises to its other processes.
-const vllmHostEnvVar = "VLLM_HOST_IP"
+// taskNetwork holds the inputs of a task's network settings.
+type taskNetwork struct {
+	host     tasknet.Host
+	job      tasknet.Settings // the job's env, and the file that its NCCL_CONF_FILE names
+	userConf string           // the text of the user's ~/.nccl.conf, or of the node's NCCL_CONF_FILE
+	user     tasknet.Settings // the parsed userConf
+}
 
-// setNetworkInterfaceEnv selects the interface for Gloo and NCCL, and the address for vLLM: the
-// ones at which other ranks reach this node. By default, Gloo uses the hostname's address, which is
-// 127.0.1.1 on Debian (pytorch/gloo#223), NCCL uses the first interface that it finds, and vLLM
-// uses the address of the default route. Values in the agent's own environment take precedence.
-func (s Site) setNetworkInterfaceEnv(a *pb.Assignment, set func(name, value string)) {
-	if s.Node == nil || a.GetAttempt().GetWorldSize() < 2 {
-		return
+func (s Site) readTaskNetwork(a *pb.Assignment) taskNetwork {
+	n := taskNetwork{job: a.GetRole().GetEnv()}
+	if s.Network != nil {
+		n.host = s.Network()
 	}
-	var gloo, nccl, vllm string
-	if name, ip := interfaceForHost(rankaddr.Host(s.Node())); name != "" {
-		// NCCL matches name prefixes unless the value starts with "=".
-		gloo, nccl, vllm = name, "="+name, ip.String()
+	if !usesGPUs(a) || RunsInContainer(a) { // only the image has a container's files
+		return n
 	}
-	for _, v := range []envVar{{"GLOO_SOCKET_IFNAME", gloo}, {"NCCL_SOCKET_IFNAME", nccl}, {vllmHostEnvVar, vllm}} {
-		if value := cmp.Or(os.Getenv(v.name), v.value); value != "" {
-			set(v.name, value)
+	path, isJobFile := n.job[taskconventions.EnvNCCLConfFile]
+	if !isJobFile {
+		path = n.host.Flags[taskconventions.EnvNCCLConfFile]
+	}
+	text := s.readUserConf(a, path)
+	if path == "" || !isJobFile {
+		n.userConf, n.user = text, tasknet.ParseConf(text)
+		return n
+	}
+	n.job = tasknet.ParseConf(text)
+	for name, value := range a.GetRole().GetEnv() {
+		n.job[name] = value
+	}
+	return n
+}
+
+func usesGPUs(a *pb.Assignment) bool { return len(a.GetAllocation().GetDevices()) > 0 }
+
+// configured returns the value that the job, the node or a configuration file gives to a variable, or "".
+func (n taskNetwork) configured(name string) string {
+	return cmp.Or(n.job[name], n.host.Flags[name], n.user[name], n.host.Conf[name])
+}
+
+// setNetworkEnv selects the interface for Gloo and NCCL, and the address for vLLM. By default, Gloo uses
+// the hostname's address, which is 127.0.1.1 on Debian (pytorch/gloo#223), NCCL uses every interface that
+// it finds, and vLLM uses the address of the default route.
+func (s Site) setNetworkEnv(a *pb.Assignment, n taskNetwork, set func(name, value string)) {
+	c := n.host.Choose(n.job, n.user)
+	vllm := n.host.Flags[taskconventions.EnvVLLMHost]
+	if vllm == "" && c.IP.IsValid() {
+		vllm = c.IP.String()
+	}
+	variables := []envVar{
+		{taskconventions.EnvGlooInterface, cmp.Or(n.host.Flags[taskconventions.EnvGlooInterface], c.GlooInterface)},
+		{taskconventions.EnvNCCLInterface, c.NCCLInterface},
+		{taskconventions.EnvNCCLFamily, c.NCCLFamily},
+		{taskconventions.EnvVLLMHost, vllm},
+	}
+	if usesGPUs(a) {
+		status := cmp.Or(n.configured(taskconventions.EnvNCCLStatusAddr), statusAddr(s.attemptDirName(a)))
+		variables = append(variables, envVar{taskconventions.EnvNCCLStatusAddr, status})
+	}
+	for _, v := range variables {
+		if v.value != "" {
+			set(v.name, v.value)
 		}
 	}
 }
 
-// interfaceForHost returns the name of the local interface that has host's address, and that
-// address. The name is "" if there is no such interface, for example behind NAT.
-func interfaceForHost(host string) (string, net.IP) {
-	if host == "" {
-		return "", nil
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), interfaceLookupTimeout)
-	defer cancel()
-	wanted, err := net.DefaultResolver.LookupIPAddr(ctx, host)
-	if err != nil {
-		return "", nil
-	}
-	interfaces, err := net.Interfaces()
-	if err != nil {
-		return "", nil
-	}
-	for _, i := range interfaces {
-		addrs, err := i.Addrs()
-		if err != nil {
-			continue
-		}
-		for _, a := range addrs {
-			own, isNet := a.(*net.IPNet)
-			for _, w := range wanted {
-				if isNet && own.IP.Equal(w.IP) {
-					return i.Name, own.IP
-				}
-			}
-		}
-	}
-	return "", nil
+// statusAddr returns the address of NCCL's status service (RAS) for an attempt. Each attempt gets its own
+// loopback address, so the value needs no free port, and is right on every node.
+func statusAddr(attempt string) string {
+	sum := sha256.Sum256([]byte(attempt))
+	// The address avoids 127.0.0.0/16, which has the host's own services, and the broadcast address.
+	ip := netip.AddrFrom4([4]byte{127, 1 + sum[0]%254, sum[1], sum[2]})
+	return netip.AddrPortFrom(ip, taskconventions.NCCLPort).String()
 }

@@ -61,6 +61,18 @@ func ExpandEnvReferences(spec *exec.Spec) {
 			spec.Env[i] = name + "=" + taskconventions.ExpandEnv(value, lookup)
 		}
 	}
+	updateNodeVariables(spec.Env)
+}
+
+// updateNodeVariables makes the checksums in the list of the node's variables match their values in env.
+func updateNodeVariables(env []string) {
+	const prefix = taskconventions.EnvNodeVariables + "="
+	for i, v := range env {
+		if list, isList := strings.CutPrefix(v, prefix); isList {
+			names := taskconventions.NodeVariableNames(list)
+			env[i] = prefix + taskconventions.FormatNodeVariables(names, func(name string) string { return processsetup.Getenv(env, name) })
+		}
+	}
 }
 
 // writeAttemptKey writes the attempt key to a read-only file in the task directory and returns the
@@ -123,9 +135,10 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 		saveDir, _ = RelPathWithin(s.Workdir(a), path)
 	}
 	res := role.GetResources()
+	network := s.readTaskNetwork(a)
 	spec := exec.Spec{
 		CheckpointDir: saveDir, CreateCheckpointDir: UsesPrivateCheckpointDir(a), WaitForRelease: a.GetHold(), SharedDirs: s.mpsSharedDirs(a),
-		TaskID: a.GetTask().GetId(), NodeName: s.NodeName, Command: s.buildCommand(a), Env: s.buildEnv(a, localWorld),
+		TaskID: a.GetTask().GetId(), NodeName: s.NodeName, Command: s.buildCommand(a), Env: s.buildEnvOnNetwork(a, network, localWorld),
 		Workdir: role.GetWorkdir(), User: s.RunAsUser(a), OwnedPaths: owned, StopSignal: role.GetStopSignal(), GraceMS: role.GetGraceMs(),
 		MemoryBytes: a.GetAllocation().GetMemoryBytes(), CPUMilli: a.GetAllocation().GetCpuMilli(), LogMaxBytes: role.GetLogMaxBytes(),
 		DiskBytes: res.GetDiskBytes(), PIDLimit: int(res.GetPids()), JobDir: s.sharedJobDir(a),
@@ -133,6 +146,9 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 		CacheDir: attachedCacheDir(dir), ShortDir: s.shortPathIfLinked(dir), RecordDir: record, Leased: a.GetLease() != pb.LeaseMode_LEASE_MODE_UNSPECIFIED || a.GetSpareOf() != "",
 	}
 	spec.PythonDir = pythonDir
+	if err := s.writeNCCLConf(a, network, localWorld, &spec); err != nil {
+		return spec, err
+	}
 	// Reused processes would carry the metrics of one task into the next.
 	spec.ReadsTrainerOutput = a.GetAutoMetrics() != pb.AutoMetrics_AUTO_METRICS_UNSPECIFIED && record == ""
 	if RunsInContainer(a) {

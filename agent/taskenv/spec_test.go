@@ -34,8 +34,10 @@ MASTER_PORT=20000
 PET_MASTER_PORT=20000
 LLMOS_LOCAL_RANK=1
 LLMOS_LOCAL_WORLD_SIZE=2
+NCCL_RAS_ADDR=127.208.73.122:28028
 UCX_TLS=^posix,cma
 OMP_NUM_THREADS=1
+NCCL_CONF_FILE=/data/tasks/t-1.e2.r3/nccl.conf
 CUDA_DEVICE_ORDER=PCI_BUS_ID
 CUDA_VISIBLE_DEVICES=GPU-a,GPU-b
 LLMOS_JOB_ID=t-1
@@ -57,7 +59,8 @@ LLMOS_PORT_HTTP=20001
 LLMOS_PORT_MY_DEBUG=20002
 A=1
 B=2
-PYTHONPATH=/data/tasks/t-1.e2.r3/python`
+PYTHONPATH=/data/tasks/t-1.e2.r3/python
+LLMOS_NODE_VARIABLES=NCCL_RAS_ADDR:1bxzdfj,UCX_TLS:1kqahmm,NCCL_CONF_FILE:1yvasjr`
 	if got := strings.Join(s.buildEnv(a, 2), "\n"); got != want {
 		t.Errorf("buildEnv() =\n%s\nwant\n%s", got, want)
 	}

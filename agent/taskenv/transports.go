@@ -1,6 +1,7 @@
 package taskenv
 
 import (
+	"cmp"
 	"net"
 
 	pb "llmos/proto/llmos/v1"
@@ -17,15 +18,18 @@ const (
 )
 
 // setTransportEnv sets the defaults for NCCL and UCX.
-func (s Site) setTransportEnv(a *pb.Assignment, localWorld int, set func(name, value string)) {
+func (s Site) setTransportEnv(a *pb.Assignment, n taskNetwork, localWorld int, set func(name, value string)) {
 	if !mayCopyEnvBetweenHosts(a, localWorld) {
-		// Tasks share a sandbox if they share an attempt directory.
-		hostID := taskconventions.NCCLHostID(s.NodeID, s.attemptDirName(a))
-		set(taskconventions.EnvNCCLHostID, hostID)
+		set(taskconventions.EnvNCCLHostID, s.ncclHostID(a, n))
 	}
 	if transports := s.ucxTransports(a); transports != "" {
 		set("UCX_TLS", transports)
 	}
+}
+
+// ncclHostID returns an ID that tasks share if they share a sandbox, unless the ID is configured.
+func (s Site) ncclHostID(a *pb.Assignment, n taskNetwork) string {
+	return cmp.Or(n.configured(taskconventions.EnvNCCLHostID), taskconventions.NCCLHostID(s.NodeID, s.attemptDirName(a)))
 }
 
 // mayCopyEnvBetweenHosts reports whether the job's own launcher may copy the environment of one
@@ -36,6 +40,11 @@ func mayCopyEnvBetweenHosts(a *pb.Assignment, localWorld int) bool {
 	if ownsServices && !usesRay(a) && !a.GetSlurm() {
 		return false
 	}
+	return spansHosts(a, localWorld)
+}
+
+// spansHosts reports whether the task's attempt has a task on another host.
+func spansHosts(a *pb.Assignment, localWorld int) bool {
 	attempt := a.GetAttempt()
 	if localWorld >= int(attempt.GetWorldSize()) {
 		return false

@@ -28,6 +28,7 @@ var envVarSources = map[string]string{
 	"HIP_VISIBLE_DEVICES":                        "AMD, HIP, Environment variables: it counts what ROCR_VISIBLE_DEVICES leaves; ray-project/ray, accelerators/amd_gpu.py wants it",
 	"GLOO_SOCKET_IFNAME":                         "PyTorch, torch.distributed, Choosing the network interface to use; pytorch/gloo#223",
 	"NCCL_SOCKET_IFNAME":                         "NVIDIA, NCCL, Environment Variables: a name after = is taken whole",
+	"NCCL_RAS_ADDR":                              "NCCL, src/ras/client_support.cc: rasClientInitSocket",
 	"NCCL_HOSTID":                                "NCCL, src/misc/utils.cc: getHostHash",
 	"UCX_TLS":                                    "UCX, ucx_info -f",
 	"VLLM_HOST_IP":                               "vLLM, vllm/utils/network_utils.py: get_ip",
@@ -49,6 +50,7 @@ func (tb envTable) addTaskEnv(kind, job string, env []string, tasks string) {
 		name, value, _ := strings.Cut(entry, "=")
 		found[name] = strings.NewReplacer(tasks, "TASKS", "process-", "", "container-", "").Replace(value)
 	}
+	found["LLMOS_NODE_VARIABLES"] = "LIST" // too wide for the table
 	if strings.HasPrefix(job, "1 x") { // A single task gets a port that varies between runs.
 		found["MASTER_PORT"], found["PET_MASTER_PORT"] = "OWN", "OWN"
 	}

@@ -453,6 +453,7 @@ func CopyNode(m *pb.Node) *pb.Node {
 		HookFailures:    m.HookFailures,
 		HasTaskHooks:    m.HasTaskHooks,
 		Addresses:       m.Addresses,
+		TaskNetwork:     m.TaskNetwork,
 	}
 }
 

@@ -157,6 +157,7 @@ const (
 	// RestoredSaves matches the saves that ranks have restored, and lets a rank that has succeeded
 	// contribute its last part to later steps.
 	RestoredSaves = 10
+	TaskNetwork   = 10 // Node.task_network
 	NodeAddresses = 10 // nodes report their IP addresses
 	UnstoredFiles = 10 // Task.unstored_files and partial_save; a removal counts the partial step of a successful job
 )

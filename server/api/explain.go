@@ -62,6 +62,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		jobreport.ExplainIdleGPUs(st, job, s.nowMS(st), x)
 		s.explainOwnedServices(st, job, x)
 		jobreport.ExplainBlockedTask(st, progress, x)
+		jobreport.ExplainNetwork(st, job, x)
 	}
 	if req.GetLogs() {
 		s.explainFailures(ctx, st, job, x)

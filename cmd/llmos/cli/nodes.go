@@ -97,6 +97,9 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse, isNamed bool) {
 		} else if n.GetNode().GetBehindNat() && len(nodes.Nodes) == 1 {
 			a.printf("%s: behind NAT: gateways reach the node's replicas through the agent. Multi-node jobs need the node's task ports to be forwarded\n", n.Node.Name)
 		}
+		if network := n.GetNode().GetTaskNetwork(); network.GetProblem() != "" {
+			a.printf("%s: %s; %s\n", n.Node.Name, sanitizeLine(network.Problem), sanitizeLine(network.Remedy))
+		}
 		for _, trouble := range health.DescribeDeviceProblems(n.GetNode()) {
 			a.printf("%s\n", sanitizeLine(trouble))
 		}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -74,7 +75,10 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 		a.printf("%s\n", sanitizeLine(refused.Message))
 	}
 	a.showCheckpointProtection(e.CheckpointProtection)
-	for _, warning := range e.CheckpointWarnings {
+	for _, network := range e.Network {
+		a.printf("network %s\n", sanitizeLine(network))
+	}
+	for _, warning := range slices.Concat(e.CheckpointWarnings, e.NetworkWarnings) {
 		a.printf("warning: %s\n", sanitizeLine(warning))
 	}
 	if !verbose {

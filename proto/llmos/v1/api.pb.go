@@ -1760,9 +1760,13 @@ type Explanation struct {
 	// The causes of failure, most frequent first. Set only if the request has logs.
 	Failures []*FailureGroup `protobuf:"bytes,1601,rep,name=failures,proto3" json:"failures,omitempty"`
 	// For a running job: the state of each service that the job owns.
-	Services      []*Explanation `protobuf:"bytes,1700,rep,name=services,proto3" json:"services,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Services []*Explanation `protobuf:"bytes,1700,rep,name=services,proto3" json:"services,omitempty"`
+	// For a job on several nodes: the interfaces and RDMA devices of its nodes, one sentence for each group.
+	Network []string `protobuf:"bytes,2800,rep,name=network,proto3" json:"network,omitempty"`
+	// Why the job's traffic between nodes may be slow or may hang, one sentence each.
+	NetworkWarnings []string `protobuf:"bytes,2801,rep,name=network_warnings,json=networkWarnings,proto3" json:"network_warnings,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Explanation) Reset() {
@@ -1896,6 +1900,20 @@ func (x *Explanation) GetFailures() []*FailureGroup {
 func (x *Explanation) GetServices() []*Explanation {
 	if x != nil {
 		return x.Services
+	}
+	return nil
+}
+
+func (x *Explanation) GetNetwork() []string {
+	if x != nil {
+		return x.Network
+	}
+	return nil
+}
+
+func (x *Explanation) GetNetworkWarnings() []string {
+	if x != nil {
+		return x.NetworkWarnings
 	}
 	return nil
 }
@@ -7438,7 +7456,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04jobs\x18\x01 \x03(\v2\x19.llmos.v1.StopJobResponseR\x04jobs\"F\n" +
 	"\x11ExplainJobRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x13\n" +
-	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xf2\x04\n" +
+	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xb9\x05\n" +
 	"\vExplanation\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -7455,7 +7473,9 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15checkpoint_protection\x18\xb4\x10 \x01(\v2\x1e.llmos.v1.CheckpointProtectionR\x14checkpointProtection\x12,\n" +
 	"\aproblem\x18\xc0\f \x01(\v2\x11.llmos.v1.ProblemR\aproblem\x123\n" +
 	"\bfailures\x18\xc1\f \x03(\v2\x16.llmos.v1.FailureGroupR\bfailures\x122\n" +
-	"\bservices\x18\xa4\r \x03(\v2\x15.llmos.v1.ExplanationR\bservices\"\xb2\x01\n" +
+	"\bservices\x18\xa4\r \x03(\v2\x15.llmos.v1.ExplanationR\bservices\x12\x19\n" +
+	"\anetwork\x18\xf0\x15 \x03(\tR\anetwork\x12*\n" +
+	"\x10network_warnings\x18\xf1\x15 \x03(\tR\x0fnetworkWarnings\"\xb2\x01\n" +
 	"\fFailureGroup\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x18\n" +

@@ -6013,7 +6013,9 @@ type Node struct {
 	HookFailures []*HookFailure `protobuf:"bytes,1913,rep,name=hook_failures,json=hookFailures,proto3" json:"hook_failures,omitempty"`
 	HasTaskHooks bool           `protobuf:"varint,1914,opt,name=has_task_hooks,json=hasTaskHooks,proto3" json:"has_task_hooks,omitempty"` // Whether the agent has a prolog or an epilog.
 	// The host's IP addresses, sorted, except for loopback and link-local addresses.
-	Addresses     []string `protobuf:"bytes,2200,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Addresses []string `protobuf:"bytes,2200,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// Unset if the agent does not report it.
+	TaskNetwork   *TaskNetwork `protobuf:"bytes,2800,opt,name=task_network,json=taskNetwork,proto3" json:"task_network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6447,6 +6449,168 @@ func (x *Node) GetAddresses() []string {
 	return nil
 }
 
+func (x *Node) GetTaskNetwork() *TaskNetwork {
+	if x != nil {
+		return x.TaskNetwork
+	}
+	return nil
+}
+
+// TaskNetwork describes the network that NCCL uses on a node, unless a job sets another one.
+type TaskNetwork struct {
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Interfaces         []*TaskInterface       `protobuf:"bytes,1,rep,name=interfaces,proto3" json:"interfaces,omitempty"` // NCCL connects through the first.
+	Source             string                 `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`         // The setting that selects the interfaces, such as "--task-network".
+	Problem            string                 `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`       // Why NCCL does not use the chosen network. Empty if it does.
+	Remedy             string                 `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	RdmaDevices        []string               `protobuf:"bytes,5,rep,name=rdma_devices,json=rdmaDevices,proto3" json:"rdma_devices,omitempty"`                        // The adapters with an active port.
+	RdmaProblem        string                 `protobuf:"bytes,6,opt,name=rdma_problem,json=rdmaProblem,proto3" json:"rdma_problem,omitempty"`                        // Why tasks cannot use an adapter.
+	RdmaLibraryProblem string                 `protobuf:"bytes,7,opt,name=rdma_library_problem,json=rdmaLibraryProblem,proto3" json:"rdma_library_problem,omitempty"` // Why tasks without an image cannot use an adapter.
+	// The node's values of NCCL_IB_DISABLE, NCCL_IB_HCA and NCCL_NET.
+	RdmaSettings  map[string]string `protobuf:"bytes,8,rep,name=rdma_settings,json=rdmaSettings,proto3" json:"rdma_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TaskNetwork) Reset() {
+	*x = TaskNetwork{}
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TaskNetwork) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TaskNetwork) ProtoMessage() {}
+
+func (x *TaskNetwork) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TaskNetwork.ProtoReflect.Descriptor instead.
+func (*TaskNetwork) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *TaskNetwork) GetInterfaces() []*TaskInterface {
+	if x != nil {
+		return x.Interfaces
+	}
+	return nil
+}
+
+func (x *TaskNetwork) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *TaskNetwork) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *TaskNetwork) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *TaskNetwork) GetRdmaDevices() []string {
+	if x != nil {
+		return x.RdmaDevices
+	}
+	return nil
+}
+
+func (x *TaskNetwork) GetRdmaProblem() string {
+	if x != nil {
+		return x.RdmaProblem
+	}
+	return ""
+}
+
+func (x *TaskNetwork) GetRdmaLibraryProblem() string {
+	if x != nil {
+		return x.RdmaLibraryProblem
+	}
+	return ""
+}
+
+func (x *TaskNetwork) GetRdmaSettings() map[string]string {
+	if x != nil {
+		return x.RdmaSettings
+	}
+	return nil
+}
+
+// TaskInterface is a network interface, and the address on which NCCL listens there.
+type TaskInterface struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TaskInterface) Reset() {
+	*x = TaskInterface{}
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TaskInterface) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TaskInterface) ProtoMessage() {}
+
+func (x *TaskInterface) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TaskInterface.ProtoReflect.Descriptor instead.
+func (*TaskInterface) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *TaskInterface) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TaskInterface) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
 // NodeSandbox describes what a node enforces between attempts that run as the same Unix user. It does
 // not apply to tasks that run as root.
 type NodeSandbox struct {
@@ -6465,7 +6629,7 @@ type NodeSandbox struct {
 
 func (x *NodeSandbox) Reset() {
 	*x = NodeSandbox{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6477,7 +6641,7 @@ func (x *NodeSandbox) String() string {
 func (*NodeSandbox) ProtoMessage() {}
 
 func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6490,7 +6654,7 @@ func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
 func (*NodeSandbox) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NodeSandbox) GetFiles() bool {
@@ -6560,7 +6724,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6572,7 +6736,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6585,7 +6749,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -6615,7 +6779,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6627,7 +6791,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6640,7 +6804,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -6671,7 +6835,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6683,7 +6847,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6696,7 +6860,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -6740,7 +6904,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6752,7 +6916,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6765,7 +6929,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -6830,7 +6994,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6842,7 +7006,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6855,7 +7019,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -6899,7 +7063,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6911,7 +7075,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6924,7 +7088,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -6964,7 +7128,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6976,7 +7140,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6989,7 +7153,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -7070,7 +7234,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7082,7 +7246,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7095,7 +7259,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -7165,7 +7329,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7177,7 +7341,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7190,7 +7354,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -7296,7 +7460,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7308,7 +7472,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7321,7 +7485,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -7374,7 +7538,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7386,7 +7550,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7399,7 +7563,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -7550,7 +7714,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7562,7 +7726,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7575,7 +7739,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Queue) GetName() string {
@@ -7731,7 +7895,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7743,7 +7907,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7756,7 +7920,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -7791,7 +7955,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7803,7 +7967,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7816,7 +7980,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -7876,7 +8040,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7888,7 +8052,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7901,7 +8065,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -8028,7 +8192,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8040,7 +8204,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8053,7 +8217,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Reservation) GetName() string {
@@ -8190,7 +8354,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8202,7 +8366,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8215,7 +8379,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -8360,7 +8524,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8372,7 +8536,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8385,7 +8549,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *JoinToken) GetId() string {
@@ -8500,7 +8664,7 @@ type NodePresets struct {
 
 func (x *NodePresets) Reset() {
 	*x = NodePresets{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8512,7 +8676,7 @@ func (x *NodePresets) String() string {
 func (*NodePresets) ProtoMessage() {}
 
 func (x *NodePresets) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8525,7 +8689,7 @@ func (x *NodePresets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
 func (*NodePresets) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *NodePresets) GetLabels() map[string]string {
@@ -8564,7 +8728,7 @@ type Enrollment struct {
 
 func (x *Enrollment) Reset() {
 	*x = Enrollment{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8576,7 +8740,7 @@ func (x *Enrollment) String() string {
 func (*Enrollment) ProtoMessage() {}
 
 func (x *Enrollment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8589,7 +8753,7 @@ func (x *Enrollment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
 func (*Enrollment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Enrollment) GetNodeId() string {
@@ -8665,7 +8829,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8677,7 +8841,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8690,7 +8854,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -8792,7 +8956,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8804,7 +8968,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8817,7 +8981,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -8963,7 +9127,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8975,7 +9139,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8988,7 +9152,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -9072,7 +9236,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9084,7 +9248,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9097,7 +9261,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -9229,7 +9393,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9241,7 +9405,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9254,7 +9418,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -9345,7 +9509,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9357,7 +9521,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9370,7 +9534,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -9408,7 +9572,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9420,7 +9584,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9433,7 +9597,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -9506,7 +9670,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9518,7 +9682,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9531,7 +9695,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -9574,7 +9738,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9586,7 +9750,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9599,7 +9763,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -9641,7 +9805,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9653,7 +9817,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9666,7 +9830,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -9736,7 +9900,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[68]
+	mi := &file_llmos_v1_types_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9748,7 +9912,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[68]
+	mi := &file_llmos_v1_types_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9761,7 +9925,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -9792,7 +9956,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[69]
+	mi := &file_llmos_v1_types_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9804,7 +9968,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[69]
+	mi := &file_llmos_v1_types_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9817,7 +9981,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -10344,7 +10508,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12/\n" +
 	"\rnvlink_domain\x18\x12 \x01(\tB\n" +
-	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\x8a\x14\n" +
+	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\xcb\x14\n" +
 	"\x04Node\x12\x15\n" +
 	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1a\n" +
 	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1a\n" +
@@ -10427,10 +10591,31 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\xc0\xf3\x18\t\x88\x99\x19\x80\xb5\x18R\fhookFailures\x12+\n" +
 	"\x0ehas_task_hooks\x18\xfa\x0e \x01(\bB\x04\xc0\xf3\x18\tR\fhasTaskHooks\x12/\n" +
 	"\taddresses\x18\x98\x11 \x03(\tB\x10\xc0\xf3\x18\n" +
-	"\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\taddresses\x1a9\n" +
+	"\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\taddresses\x12?\n" +
+	"\ftask_network\x18\xf0\x15 \x01(\v2\x15.llmos.v1.TaskNetworkB\x04\xc0\xf3\x18\n" +
+	"R\vtaskNetwork\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfe\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdc\x03\n" +
+	"\vTaskNetwork\x12>\n" +
+	"\n" +
+	"interfaces\x18\x01 \x03(\v2\x17.llmos.v1.TaskInterfaceB\x05\x88\x99\x19\x80 R\n" +
+	"interfaces\x12\x1d\n" +
+	"\x06source\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x06source\x12 \n" +
+	"\aproblem\x18\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\aproblem\x12\x1d\n" +
+	"\x06remedy\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x06remedy\x12-\n" +
+	"\frdma_devices\x18\x05 \x03(\tB\n" +
+	"\x80\x99\x19\x80 \x88\x99\x19\x80 R\vrdmaDevices\x12)\n" +
+	"\frdma_problem\x18\x06 \x01(\tB\x06\x80\x99\x19\x80\x80@R\vrdmaProblem\x128\n" +
+	"\x14rdma_library_problem\x18\a \x01(\tB\x06\x80\x99\x19\x80\x80@R\x12rdmaLibraryProblem\x12X\n" +
+	"\rrdma_settings\x18\b \x03(\v2'.llmos.v1.TaskNetwork.RdmaSettingsEntryB\n" +
+	"\x80\x99\x19\x80\x80@\x88\x99\x19@R\frdmaSettings\x1a?\n" +
+	"\x11RdmaSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
+	"\rTaskInterface\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1f\n" +
+	"\aaddress\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\aaddress\"\xfe\x01\n" +
 	"\vNodeSandbox\x12\x14\n" +
 	"\x05files\x18\x01 \x01(\bR\x05files\x12\x1c\n" +
 	"\tprocesses\x18\x02 \x01(\bR\tprocesses\x12\x18\n" +
@@ -10949,7 +11134,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -11011,81 +11196,84 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*Task)(nil),               // 57: llmos.v1.Task
 	(*Device)(nil),             // 58: llmos.v1.Device
 	(*Node)(nil),               // 59: llmos.v1.Node
-	(*NodeSandbox)(nil),        // 60: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 61: llmos.v1.Departure
-	(*Stray)(nil),              // 62: llmos.v1.Stray
-	(*HostFolder)(nil),         // 63: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 64: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 65: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 66: llmos.v1.HugePages
-	(*Drain)(nil),              // 67: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 68: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 69: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 70: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 71: llmos.v1.Allocation
-	(*Queue)(nil),              // 72: llmos.v1.Queue
-	(*LogBounds)(nil),          // 73: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 74: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 75: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 76: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 77: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 78: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 79: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 80: llmos.v1.Enrollment
-	(*Event)(nil),              // 81: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 82: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 83: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 84: llmos.v1.Progress
-	(*Sample)(nil),             // 85: llmos.v1.Sample
-	(*Rate)(nil),               // 86: llmos.v1.Rate
-	(*NodeSample)(nil),         // 87: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 88: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 89: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 90: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 91: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 92: llmos.v1.XIDAction
-	nil,                        // 93: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 94: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 95: llmos.v1.Node.LabelsEntry
-	nil,                        // 96: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 97: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 98: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 99: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 100: llmos.v1.JobNotify
-	(*SlurmSpec)(nil),          // 101: llmos.v1.SlurmSpec
-	(*InputSpec)(nil),          // 102: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 103: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 104: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 105: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 106: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 107: llmos.v1.MetricSummary
-	(*SlurmStep)(nil),          // 108: llmos.v1.SlurmStep
-	(*ElementNotice)(nil),      // 109: llmos.v1.ElementNotice
-	(*HookDrain)(nil),          // 110: llmos.v1.HookDrain
-	(*SlurmChange)(nil),        // 111: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 112: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 113: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 114: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 115: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 116: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 117: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 118: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 119: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 120: llmos.v1.HookFailure
-	(*LocalData)(nil),          // 121: llmos.v1.LocalData
-	(*ChargedGpuMeter)(nil),    // 122: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 123: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 124: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 125: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 126: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 127: llmos.v1.GpuMeter
-	(Doing)(0),                 // 128: llmos.v1.Doing
+	(*TaskNetwork)(nil),        // 60: llmos.v1.TaskNetwork
+	(*TaskInterface)(nil),      // 61: llmos.v1.TaskInterface
+	(*NodeSandbox)(nil),        // 62: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 63: llmos.v1.Departure
+	(*Stray)(nil),              // 64: llmos.v1.Stray
+	(*HostFolder)(nil),         // 65: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 66: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 67: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 68: llmos.v1.HugePages
+	(*Drain)(nil),              // 69: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 70: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 71: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 72: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 73: llmos.v1.Allocation
+	(*Queue)(nil),              // 74: llmos.v1.Queue
+	(*LogBounds)(nil),          // 75: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 76: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 77: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 78: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 79: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 80: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 81: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 82: llmos.v1.Enrollment
+	(*Event)(nil),              // 83: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 84: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 85: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 86: llmos.v1.Progress
+	(*Sample)(nil),             // 87: llmos.v1.Sample
+	(*Rate)(nil),               // 88: llmos.v1.Rate
+	(*NodeSample)(nil),         // 89: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 90: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 91: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 92: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 93: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 94: llmos.v1.XIDAction
+	nil,                        // 95: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 96: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 97: llmos.v1.Node.LabelsEntry
+	nil,                        // 98: llmos.v1.TaskNetwork.RdmaSettingsEntry
+	nil,                        // 99: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 100: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 101: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 102: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 103: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 104: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 105: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 106: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 107: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 108: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 109: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 110: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 111: llmos.v1.SlurmStep
+	(*ElementNotice)(nil),      // 112: llmos.v1.ElementNotice
+	(*HookDrain)(nil),          // 113: llmos.v1.HookDrain
+	(*SlurmChange)(nil),        // 114: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 115: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 116: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 117: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 118: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 119: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 120: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 121: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 122: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 123: llmos.v1.HookFailure
+	(*LocalData)(nil),          // 124: llmos.v1.LocalData
+	(*ChargedGpuMeter)(nil),    // 125: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 126: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 127: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 128: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 129: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 130: llmos.v1.GpuMeter
+	(Doing)(0),                 // 131: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	37,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	93,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	95,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	29,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	30,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	32,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -11093,15 +11281,15 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	26,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	27,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	98,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	101, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	99,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	100, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	102, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	103, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
 	24,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
 	24,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
 	28,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
-	101, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	104, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
 	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
@@ -11114,10 +11302,10 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	34,  // 29: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	36,  // 30: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	34,  // 31: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	94,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	96,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
 	40,  // 33: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	102, // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	103, // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	105, // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	106, // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	39,  // 36: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	38,  // 37: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	6,   // 38: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
@@ -11126,91 +11314,94 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	52,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
 	51,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
 	47,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	104, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	107, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	25,  // 45: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	105, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	106, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	108, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	109, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
 	55,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	107, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	108, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	110, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	111, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
 	43,  // 51: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
 	42,  // 52: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
 	40,  // 53: llmos.v1.Job.allocated:type_name -> llmos.v1.Resources
-	109, // 54: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
-	110, // 55: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
+	112, // 54: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
+	113, // 55: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
 	44,  // 56: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
 	46,  // 57: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	111, // 58: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	114, // 58: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
 	29,  // 59: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
 	24,  // 60: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	112, // 61: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	113, // 62: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	114, // 63: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	115, // 64: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	116, // 65: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	115, // 61: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	116, // 62: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	117, // 63: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	118, // 64: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	119, // 65: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
 	48,  // 66: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
-	117, // 67: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	118, // 68: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	120, // 67: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	121, // 68: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
 	12,  // 69: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
 	53,  // 70: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	70,  // 71: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	72,  // 71: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
 	13,  // 72: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
 	15,  // 73: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
 	50,  // 74: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
 	55,  // 75: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	119, // 76: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	122, // 76: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
 	14,  // 77: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
 	17,  // 78: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
 	16,  // 79: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
 	18,  // 80: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
 	19,  // 81: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
 	58,  // 82: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	95,  // 83: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	67,  // 84: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	65,  // 85: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	66,  // 86: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	64,  // 87: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	63,  // 88: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	62,  // 89: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	61,  // 90: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	97,  // 83: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	69,  // 84: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	67,  // 85: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	68,  // 86: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	66,  // 87: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	65,  // 88: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	64,  // 89: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	63,  // 90: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
 	11,  // 91: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	60,  // 92: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	120, // 93: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	121, // 94: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	120, // 95: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
-	68,  // 96: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	70,  // 97: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	122, // 98: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	74,  // 99: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	73,  // 100: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	123, // 101: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	20,  // 102: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	124, // 103: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	125, // 104: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	21,  // 105: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	34,  // 106: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	22,  // 107: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	79,  // 108: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	96,  // 109: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	79,  // 110: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	126, // 111: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	97,  // 112: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	85,  // 113: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	107, // 114: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	127, // 115: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	86,  // 116: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	86,  // 117: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	128, // 118: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	66,  // 119: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	89,  // 120: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	90,  // 121: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	88,  // 122: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	92,  // 123: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	124, // [124:124] is the sub-list for method output_type
-	124, // [124:124] is the sub-list for method input_type
-	124, // [124:124] is the sub-list for extension type_name
-	124, // [124:124] is the sub-list for extension extendee
-	0,   // [0:124] is the sub-list for field type_name
+	62,  // 92: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	123, // 93: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	124, // 94: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	123, // 95: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
+	60,  // 96: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
+	61,  // 97: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
+	98,  // 98: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
+	70,  // 99: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	72,  // 100: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	125, // 101: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	76,  // 102: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	75,  // 103: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	126, // 104: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	20,  // 105: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	127, // 106: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	128, // 107: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	21,  // 108: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	34,  // 109: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	22,  // 110: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	81,  // 111: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	99,  // 112: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	81,  // 113: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	129, // 114: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	100, // 115: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	87,  // 116: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	110, // 117: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	130, // 118: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	88,  // 119: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	88,  // 120: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	131, // 121: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	68,  // 122: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	91,  // 123: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	92,  // 124: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	90,  // 125: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	94,  // 126: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	127, // [127:127] is the sub-list for method output_type
+	127, // [127:127] is the sub-list for method input_type
+	127, // [127:127] is the sub-list for extension type_name
+	127, // [127:127] is the sub-list for extension extendee
+	0,   // [0:127] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -11247,7 +11438,7 @@ func file_llmos_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      23,
-			NumMessages:   75,
+			NumMessages:   78,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
