@@ -51,7 +51,7 @@ func (tb envTable) addTaskEnv(kind, job string, env []string, tasks string) {
 		found[name] = strings.NewReplacer(tasks, "TASKS", "process-", "", "container-", "").Replace(value)
 	}
 	found["LLMOS_NODE_VARIABLES"] = "LIST" // too wide for the table
-	if strings.HasPrefix(job, "1 x") { // A single task gets a port that varies between runs.
+	if strings.HasPrefix(job, "1 x") {     // A single task gets a port that varies between runs.
 		found["MASTER_PORT"], found["PET_MASTER_PORT"] = "OWN", "OWN"
 	}
 	if tb[kind] == nil {
