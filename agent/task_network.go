@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -12,11 +13,12 @@ import (
 	"llmos/agent/tasknet"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/transport"
 )
 
-const taskNetworkInterval = 30 * time.Second
+const taskNetworkInterval = 10 * time.Second
 
-// taskNetworkReporter maintains Node.task_network.
+// taskNetworkReporter maintains Node.task_network and Node.addresses.
 type taskNetworkReporter struct {
 	node     *nodestatus.NodeRecord
 	network  *tasknet.Monitor
@@ -36,6 +38,9 @@ func (r *taskNetworkReporter) run(ctx context.Context) {
 }
 
 func (r *taskNetworkReporter) refresh() {
+	if addresses := transport.HostAddresses(); !slices.Equal(addresses, r.node.Current().GetAddresses()) {
+		r.node.Update(func(n *pb.Node) { n.Addresses = addresses })
+	}
 	host := r.network.Host()
 	choice := host.Choose(nil, nil)
 	report := &pb.TaskNetwork{Source: choice.Source, Problem: choice.Problem, Remedy: choice.Remedy}

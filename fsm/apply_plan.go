@@ -153,6 +153,9 @@ func (a *applier) placeTasks(job *pb.Job, g *pb.GangPlacement, counts []int32, w
 				Rank: rank, NodeId: nodeID, Desired: pb.TaskDesired_TASK_DESIRED_RUN,
 				State: pb.TaskState_TASK_STATE_ASSIGNED, AssignedMs: a.txn.TimeMS(), LocalRank: local[nodeID],
 				LogKeepers: keepers[nodeID]}
+			if role.User == "" && a.txn.Supports(stateversion.TaskDefaultUser) {
+				task.DefaultUser = a.txn.Node(nodeID).GetTaskUser()
+			}
 			allocation, f := a.buildAllocation(job, task, role, p, rank == 0 && world > 1)
 			if f != nil {
 				return f

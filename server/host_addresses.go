@@ -6,11 +6,22 @@ import (
 	"sync"
 	"time"
 
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 )
 
 // peerAddressTimeout limits the wait for another server's addresses.
 const peerAddressTimeout = 2 * time.Second
+
+// peerAddressInterval is how often a server learns the addresses of the others.
+const peerAddressInterval = time.Minute
+
+// trackPeerAddresses keeps the addresses of the other servers, for the time when they do not respond.
+func (s *Server) trackPeerAddresses(ctx context.Context) {
+	for ctxtime.Sleep(ctx, peerAddressInterval) == nil {
+		s.ServerHosts(ctx)
+	}
+}
 
 // ServerHosts returns the names and IP addresses of the hosts of all servers. For a server that does not
 // respond, it returns the addresses from the last response, and the server's Raft address.

@@ -224,7 +224,7 @@ func (s *Server) startServices(context.Context) error {
 	})
 	webListener := s.port.Listener(transport.ProtoHTTP)
 	s.goBackground(func() { web.Serve(ctx, webListener, services, s, s.log) })
-	for _, run := range []func(context.Context){s.monitorLeadership, s.members.run, s.members.joinGossipLoop, s.pollVotersAfterRestart, s.watchAddress, s.watchGeneration, s.signalReadyOnLeader} {
+	for _, run := range []func(context.Context){s.monitorLeadership, s.members.run, s.members.joinGossipLoop, s.pollVotersAfterRestart, s.watchAddress, s.watchGeneration, s.trackPeerAddresses, s.signalReadyOnLeader} {
 		s.goBackground(func() { run(ctx) })
 	}
 	s.startBackups(ctx)

@@ -199,7 +199,7 @@ func (h *hubImport) describeError(file string, err error) error {
 	}
 	f, what := fault.From(err).Fault, h.repo.String()
 	if file != "" && f.Kind != pb.ErrorKind_ERROR_KIND_DENIED {
-		what = fmt.Sprintf("file %q of %s", file, what)
+		what = fmt.Sprintf("file %.300q of %s", file, what)
 	}
 	return fault.New(f.Kind, "cannot import %s: %s", what, f.Message).Hint("%s", f.Hint)
 }
@@ -278,7 +278,7 @@ func (h *hubImport) listFiles(ctx context.Context, commit, dir string, recursive
 			return tooLarge
 		case f.Type != "file":
 			return nil
-		case !isSafeHubPath(f.Path) || f.Size < 0:
+		case f.textBytes() > maxHubEntryBytes || !isSafeHubPath(f.Path) || f.Size < 0:
 			return invalidArgumentError("the hub lists a file with the unsafe path %.200q or an invalid size", f.Path).Hint("use another revision or hub")
 		}
 		files = append(files, f)

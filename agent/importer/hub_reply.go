@@ -11,6 +11,7 @@ import (
 
 const (
 	maxHubValueBytes = 1 << 20 // one entry of a listing, or one string
+	maxHubEntryBytes = 8 << 10 // the path and the checksums of a file; Linux allows paths of 4,096 bytes
 	maxHubReplyDepth = 100
 	// maxListingBytes limits the names and checksums that an import keeps from all pages of a listing.
 	maxListingBytes = 256 << 20

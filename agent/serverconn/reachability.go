@@ -88,9 +88,6 @@ func isBehindNAT(ctx context.Context, node *pb.Node, listenPort int) bool {
 
 func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string, behindNAT bool) {
 	host := localAddrInNetwork(m.TaskNetwork)
-	if addresses := transport.HostAddresses(); !slices.Equal(addresses, node.GetAddresses()) {
-		m.Node.Update(func(n *pb.Node) { n.Addresses = addresses })
-	}
 	if node.GetUnreached() == reason && node.GetRanksHost() == host && node.GetBehindNat() == behindNAT {
 		return
 	}

@@ -659,6 +659,7 @@ func CopyTask(m *pb.Task) *pb.Task {
 		SavesStored:   m.SavesStored,
 		UnstoredFiles: m.UnstoredFiles,
 		PartialSave:   m.PartialSave,
+		DefaultUser:   m.DefaultUser,
 		ProgramFailed: m.ProgramFailed,
 	}
 }

@@ -156,8 +156,9 @@ const (
 	LateRejections = 10 // the rejected checkpoint of an earlier attempt is recorded as an event
 	// RestoredSaves matches the saves that ranks have restored, and lets a rank that has succeeded
 	// contribute its last part to later steps.
-	RestoredSaves = 10
-	TaskNetwork   = 10 // Node.task_network
-	NodeAddresses = 10 // nodes report their IP addresses
-	UnstoredFiles = 10 // Task.unstored_files and partial_save; a removal counts the partial step of a successful job
+	RestoredSaves   = 10
+	TaskDefaultUser = 10 // Task.default_user
+	TaskNetwork     = 10 // Node.task_network
+	NodeAddresses   = 10 // nodes report their IP addresses
+	UnstoredFiles   = 10 // Task.unstored_files and partial_save; a removal counts the partial step of a successful job
 )

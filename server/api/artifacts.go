@@ -89,6 +89,9 @@ func (s *clusterService) ChangeArtifact(ctx context.Context, req *pb.ChangeArtif
 	if err == nil && change.Scope != nil {
 		err = auth.AuthorizeArtifactScope(ctx, queue, change.Scope.Queue)
 	}
+	if err == nil {
+		err = s.authorizeWrittenFiles(ctx, s.b.LocalState(), change.GetArtifact().GetName())
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -103,6 +106,9 @@ func (s *clusterService) ChangeArtifact(ctx context.Context, req *pb.ChangeArtif
 // RemoveArtifact removes one version of an artifact, or the whole artifact.
 func (s *clusterService) RemoveArtifact(ctx context.Context, req *pb.RemoveArtifactRequest) (*pb.RemoveArtifactResponse, error) {
 	queue, err := auth.AuthorizeArtifactChange(ctx, s.b.LocalState(), req.GetArtifact(), req.GetAsQueue())
+	if err == nil {
+		err = s.authorizeWrittenFiles(ctx, s.b.LocalState(), req.GetArtifact().GetName())
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -72,18 +72,12 @@ func (s *clusterService) findJobForFiles(ctx context.Context, live *state.State,
 	if err != nil {
 		return nil, nil, err
 	}
-	checked := map[[2]string]bool{} // by role and by the node's default user, on which the answer depends
-	for attempt := range st.Attempts(job.Id) {
-		task := st.Task(state.TaskID(job.Id, attempt.Epoch, rank))
-		if task == nil {
-			continue
-		}
+	isOwner := job.User == callerUserID(ctx) && auth.FromContext(ctx).TaskID() == ""
+	checked := map[[3]string]bool{} // by role and by default user, on which the answer depends
+	for _, task := range tasksToAuthorize(st, job, rank) {
 		node := live.Node(task.NodeId)
-		if node == nil && job.User == callerUserID(ctx) && auth.FromContext(ctx).TaskID() == "" {
-			continue // the default user of a removed node is unknown, and the owner was allowed to use it
-		}
-		key := [2]string{task.Role, node.GetTaskUser()}
-		if checked[key] {
+		key := [3]string{task.Role, task.DefaultUser, node.GetTaskUser()}
+		if checked[key] || node == nil && task.DefaultUser == "" && isOwner { // the owner was allowed to use the unknown account
 			continue
 		}
 		checked[key] = true
@@ -92,6 +86,31 @@ func (s *clusterService) findJobForFiles(ctx context.Context, live *state.State,
 		}
 	}
 	return st, job, nil
+}
+
+// tasksToAuthorize returns the tasks of a rank. The state keeps only the latest task records, whereas the
+// files of all attempts stay. If an attempt lacks the rank's record, the result therefore has the job's other
+// tasks too, and a task without a node for each role that has no record.
+func tasksToAuthorize(st *state.State, job *pb.Job, rank int32) (tasks []*pb.Task) {
+	isComplete := true
+	for attempt := range st.Attempts(job.Id) {
+		task := st.Task(state.TaskID(job.Id, attempt.Epoch, rank))
+		isComplete = isComplete && task != nil
+		tasks = append(tasks, task)
+	}
+	if isComplete && uint64(len(tasks)) >= job.Epoch {
+		return tasks
+	}
+	tasks = nil
+	for attempt := range st.Attempts(job.Id) {
+		tasks = slices.AppendSeq(tasks, st.JobTasks(job.Id, attempt.Epoch))
+	}
+	for _, role := range job.Spec.Roles {
+		if !slices.ContainsFunc(tasks, func(t *pb.Task) bool { return t.Role == role.Name }) {
+			tasks = append(tasks, &pb.Task{JobId: job.Id, Role: role.Name})
+		}
+	}
+	return tasks
 }
 
 // authorizeWrittenFiles returns an error if an artifact has the written files of a task that the caller may

@@ -113,3 +113,27 @@ func TestFilesOfAttemptsWithoutTaskRecordsAreCollected(t *testing.T) {
 		t.Errorf("CollectFiles() = %v, %v; want the complete files of %d attempts", files, err, attempts)
 	}
 }
+
+func TestFilesStayPrivateAfterTheirTaskRecordsAreGone(t *testing.T) {
+	c := newTeamCluster(t)
+	c.startContentAgent()
+	c.setAccount("ralf", "ralf")
+	id := c.mustSubmit("ralf", teamJobSpec("private", "red")).Id
+	c.startJob(c.f.State().Job(id))
+	artifact := c.storeWrittenFiles(c.f.State().Job(id))
+	// No attempt has a record of rank 1, as after an elastic job has shrunk and restarted many times.
+	_, err := c.clusterClient("olga").CollectFiles(c.ctx, &pb.CollectFilesRequest{JobId: id, Rank: 1, StoredOnly: true})
+	c.wantError(err, denied, "Unix account")
+	_, err = c.clusterClient("olga").RemoveArtifact(c.ctx, &pb.RemoveArtifactRequest{Artifact: &pb.ArtifactRef{Name: artifact}, All: true, AsQueue: "red"})
+	c.wantError(err, denied, "Unix account")
+}
+
+func TestRemovalOfANodeDoesNotChangeWhoMayReadItsFiles(t *testing.T) {
+	c := newTeamCluster(t)
+	job := c.mustSubmit("rita", teamJobSpec("plain", "red"))
+	c.startJob(job)
+	c.reportTaskState(job.Id, "n-1", 0, taskFailed, 1)
+	c.mustApply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-1", State: pb.NodeState_NODE_STATE_SILENT}}})
+	c.mustApply(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: "n-1"}}})
+	c.mustSucceed(c.clusterClient("olga").CollectFiles(c.ctx, &pb.CollectFilesRequest{JobId: job.Id, StoredOnly: true}))
+}

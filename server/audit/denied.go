@@ -8,7 +8,7 @@ import (
 )
 
 // denialKey identifies the denied calls that share one audit line.
-type denialKey struct{ actor, role, address, method, object, authFailure string }
+type denialKey struct{ actor, role, address, method, object, outcome, authFailure string }
 
 // denialCounter accumulates denied calls between two writes, so that a rejected client cannot fill
 // the disk. Identical denials share one line. The denials beyond maxKeysPerAddress share one line
@@ -39,6 +39,7 @@ func (l *Log) RecordDenied(line *Line) {
 
 // writeDenials writes and resets the accumulated counts.
 func (l *Log) writeDenials() {
+	l.failures.reset()
 	l.writeLines(&l.calls, l.denials.drain())
 	l.writeLines(&l.auth, l.authFailures.drain())
 }
@@ -46,7 +47,7 @@ func (l *Log) writeDenials() {
 func (c *denialCounter) add(line *Line) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	key := denialKey{line.Actor, line.Role, line.Address, line.Method, line.Object, line.AuthFailure}
+	key := denialKey{line.Actor, line.Role, line.Address, line.Method, line.Object, line.Outcome, line.AuthFailure}
 	summarize := func(address, object string) {
 		key = denialKey{address: address, object: object}
 		line = &Line{Time: line.Time, Server: line.Server, Address: address, Object: object, Outcome: line.Outcome, AuthFailure: line.AuthFailure}

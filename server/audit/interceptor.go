@@ -72,6 +72,9 @@ func (i *callInterceptor) interceptUnary(ctx context.Context, req any, info *grp
 	if x, ok := resp.(*pb.Explanation); ok && len(x.GetFailures()) > 0 && !auth.IsForwarded(ctx) {
 		i.recordLogExcerpt(ctx, info.FullMethod, x.JobId)
 	}
+	if err == nil && !auth.IsForwarded(ctx) {
+		i.recordWrittenFileInputs(ctx, info.FullMethod, req, resp)
+	}
 	return resp, err
 }
 
@@ -106,6 +109,10 @@ func (i *callInterceptor) recordCall(ctx context.Context, method string, req any
 		}
 		i.log.RecordDenied(l)
 	case auditedMethods[method] && !isLocalRequest(req), loginMethods[method] && l.Role == roleName(pb.MemberRole_MEMBER_ROLE_USER):
+		if err != nil {
+			i.log.recordFailure(l, req)
+			return
+		}
 		l.SetRequest(req)
 		i.log.RecordCall(l)
 	}

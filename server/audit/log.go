@@ -61,6 +61,7 @@ type Log struct {
 	queueGap *Gap // missing changes whose gap line is not queued yet
 
 	denials, authFailures *denialCounter
+	failures              failureCounter
 
 	stop, done chan struct{}
 	closeOnce  sync.Once

@@ -1,13 +1,17 @@
 package audit
 
 import (
+	"cmp"
+	"context"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/metadata"
 
 	"llmos/proto/compat"
+	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/proto/taskconventions"
 	"llmos/server/jobspec"
 )
@@ -81,4 +85,48 @@ func (s *pullStream) record(req *pb.ReadContentRequest) {
 		l.Queue = st.Artifact(v.Artifact).GetQueue()
 	}
 	s.w.log.RecordCall(l)
+}
+
+// recordWrittenFileInputs records a line under each job whose written files a submitted job gets as an
+// input. The nodes fetch such files from each other, so no ReadContent call shows the access.
+func (i *callInterceptor) recordWrittenFileInputs(ctx context.Context, method string, req, resp any) {
+	var submitted []*pb.SubmitJobRequest
+	switch req := req.(type) {
+	case *pb.SubmitJobRequest:
+		submitted = append(submitted, req)
+	case *pb.SubmitJobsRequest:
+		submitted = req.Jobs
+	case *pb.SubmitForTaskRequest: // a request with a job file has no spec
+		job := i.server.LocalState().Job(resp.(*pb.SubmitForTaskResponse).GetJobId())
+		submitted = append(submitted, &pb.SubmitJobRequest{Spec: cmp.Or(job.GetSpec(), req.Spec)})
+	}
+	var recorded map[string]bool
+	for _, job := range submitted {
+		for _, role := range subjobs.Roles(job.GetSpec()) {
+			for _, in := range role.Inputs {
+				name := in.GetArtifact().GetName()
+				if !taskconventions.IsWrittenFilesArtifact(name) || recorded[name] {
+					continue
+				}
+				if recorded == nil {
+					recorded = map[string]bool{}
+				}
+				recorded[name] = true
+				i.recordWrittenFileInput(ctx, method, in.Artifact)
+			}
+		}
+	}
+}
+
+func (i *callInterceptor) recordWrittenFileInput(ctx context.Context, method string, ref *pb.ArtifactRef) {
+	st := i.server.LocalState()
+	job, _, found := taskconventions.ParseWrittenFilesSource(st.FindArtifactVersion(ref).GetSource())
+	if !found {
+		return
+	}
+	l := i.newCallLine(ctx, method)
+	l.Job, l.Queue = job, st.Artifact(ref.Name).GetQueue()
+	l.Object = jobspec.FormatArtifact(ref) + " as an input"
+	l.Outcome = outcomeName(fault.Kind(nil))
+	i.log.RecordCall(l)
 }

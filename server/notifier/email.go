@@ -78,7 +78,7 @@ func (s *Sender) sendEmail(ctx context.Context, server *pb.SMTPServer, to string
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })
 	defer stop()
 	local := conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr()
-	client, err := s.startSMTPSession(conn, server.Address, smtpClientName(hostName, local))
+	client, err := s.startSMTPSession(&limitedConn{Conn: conn}, server.Address, smtpClientName(hostName, local))
 	if err != nil {
 		return err
 	}
@@ -98,6 +98,24 @@ func (s *Sender) sendEmail(ctx context.Context, server *pb.SMTPServer, to string
 	}
 	_ = client.Quit() // the server has accepted the mail
 	return nil
+}
+
+// maxSMTPReplyBytes limits all replies of one SMTP session, including the TLS handshake.
+const maxSMTPReplyBytes = 256 << 10
+
+// limitedConn fails after maxSMTPReplyBytes, because package smtp buffers a reply of any size.
+type limitedConn struct {
+	net.Conn
+	read int
+}
+
+func (c *limitedConn) Read(p []byte) (int, error) {
+	if c.read > maxSMTPReplyBytes {
+		return 0, errors.New("the replies of the SMTP server are too long")
+	}
+	n, err := c.Conn.Read(p)
+	c.read += n
+	return n, err
 }
 
 // startSMTPSession greets the server, and encrypts the connection if the server supports TLS.

@@ -129,6 +129,29 @@ func TestEmailLogsInOnlyAfterVerifiedSTARTTLS(t *testing.T) {
 	}
 }
 
+func TestEndlessSMTPGreetingIsRejected(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = listener.Close() }()
+	go func() {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		defer func() { _ = conn.Close() }()
+		for err == nil {
+			_, err = conn.Write([]byte("220-" + strings.Repeat("a", 1000) + "\r\n"))
+		}
+	}()
+	sender := &Sender{hostName: func(context.Context) string { return "head" }}
+	err = sender.sendEmail(t.Context(), &pb.SMTPServer{Address: listener.Addr().String()}, "ann@example.com", Message{})
+	if err == nil || !strings.Contains(err.Error(), "the response was invalid") {
+		t.Errorf("sendEmail() = %.200v, want an error about the response", err)
+	}
+}
+
 func TestEmailSendsNoPasswordInClearTextToRemoteServer(t *testing.T) {
 	address, verbs := startSMTPServer(t, nil)
 	client, err := smtp.Dial(address)

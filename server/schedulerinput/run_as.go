@@ -72,7 +72,7 @@ func (p RunAsPolicy) AuthorizeExec(st *state.State, job *pb.Job, task *pb.Task) 
 			account = r.User
 		}
 	}
-	if account == "" && defaultsToRoot(st.Node(task.NodeId)) {
+	if account == "" && mayDefaultToRoot(st.Node(task.NodeId), task) {
 		account = state.RootAccount
 	}
 	if account == "" || p.User.CanManageNodes() || p.Allows(account) {
@@ -80,6 +80,14 @@ func (p RunAsPolicy) AuthorizeExec(st *state.State, job *pb.Job, task *pb.Task) 
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot access the task, because you are not allowed to use its Unix account %s: %s", fault.Quoted(account), p.DenialReason(account)).
 		Hint("ask a cluster operator, who can access any task")
+}
+
+// mayDefaultToRoot reports whether a task without a user may have run as root. n is nil for a removed node.
+func mayDefaultToRoot(n *pb.Node, task *pb.Task) bool {
+	if task.DefaultUser == "" {
+		return defaultsToRoot(n)
+	}
+	return state.IsSameAccount(task.DefaultUser, state.RootAccount) || n != nil && defaultsToRoot(n)
 }
 
 // nodeConstraints returns the node constraints that the policy requires for a job.

@@ -37,7 +37,8 @@ func (ah *apiHandler) resolveInputs(ctx context.Context, a *apiRequest, report j
 			return err
 		}
 	}
-	if err := resolver.CheckBeforeImport(ctx, spec, imports); err != nil {
+	how := jobinput.Submission{HasRequestID: a.Header.Get("Idempotency-Key") != "" || a.URL.Query().Has("request_id")}
+	if err := resolver.CheckBeforeImport(ctx, spec, imports, how); err != nil {
 		return err
 	}
 	if err := resolver.Resolve(ctx, spec, imports); err != nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"mime"
 	"net/http"
@@ -172,6 +173,8 @@ var (
 	unknownFieldPattern = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`unknown field "([^"]*)"`) })
 )
 
+const maxParseErrorRunes = 400
+
 // unmarshalBody decodes a JSON body into m. An empty body is a valid empty request.
 func unmarshalBody(body []byte, m proto.Message) error {
 	if len(bytes.TrimSpace(body)) == 0 {
@@ -188,8 +191,9 @@ func unmarshalBody(body []byte, m proto.Message) error {
 	if err == nil {
 		return nil
 	}
-	f := invalidf("cannot parse the request body: %s", err.Error())
-	if found := protojsonErrorPattern().FindStringSubmatch(err.Error()); found != nil {
+	cause := fmt.Sprintf("%.*s", maxParseErrorRunes, err.Error()) // the parser quotes the whole value
+	f := invalidf("cannot parse the request body: %s", cause)
+	if found := protojsonErrorPattern().FindStringSubmatch(cause); found != nil {
 		line, _ := strconv.Atoi(found[1]) // 0 if the error has no position
 		f = invalidf("cannot parse the request body: %s", found[2]).At("", line)
 	}
@@ -197,7 +201,7 @@ func unmarshalBody(body []byte, m proto.Message) error {
 		return invalidf("cannot parse the request body").Hint(`send {"queue": "QUEUE", "value": "VALUE"}, with the value encoded in base64`)
 	}
 	f.Hint("send JSON that matches the %s schema in %s/openapi.json, or send a job file with Content-Type: %s", m.ProtoReflect().Descriptor().Name(), apiPrefix, contentTypeYAML)
-	if name := unknownFieldPattern().FindStringSubmatch(err.Error()); name != nil {
+	if name := unknownFieldPattern().FindStringSubmatch(cause); name != nil {
 		f.Fault.Field = name[1]
 	}
 	return f

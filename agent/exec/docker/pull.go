@@ -90,6 +90,12 @@ func (c *Client) sendWithAuth(ctx context.Context, auth, method, path string, qu
 	return c.do(r)
 }
 
+// Limits of the progress stream of a pull, which repeats text from the registry.
+const (
+	maxPullMessageBytes = 64 << 10
+	maxPullLayers       = 1000
+)
+
 // layerProgress is the state of one layer of a pull.
 type layerProgress struct {
 	PullProgress
@@ -99,20 +105,24 @@ type layerProgress struct {
 // readPullProgress reads the JSON message stream of a pull, and passes the combined progress of all
 // layers to onProgress. An error message in the stream is returned as an *APIError.
 func readPullProgress(resp io.Reader, watchdog *PullWatchdog, onProgress func(PullProgress)) error {
-	lines, layers, last := json.NewDecoder(resp), map[string]layerProgress{}, PullProgress{}
+	limited := &io.LimitedReader{R: resp}
+	lines, layers, last := json.NewDecoder(limited), map[string]layerProgress{}, PullProgress{}
 	for {
 		var line struct {
 			ID, Status, Error string
 			ProgressDetail    struct{ Current, Total int64 }
 		}
+		limited.N = maxPullMessageBytes
 		err := lines.Decode(&line)
 		switch {
+		case err != nil && limited.N == 0, len(layers) > maxPullLayers:
+			return &APIError{Status: http.StatusOK, Message: "the runtime's report of the pull is too large"}
 		case errors.Is(err, io.EOF):
 			return nil
 		case err != nil:
 			return markUnreachable(err)
 		case line.Error != "":
-			return &APIError{Status: http.StatusOK, Message: line.Error}
+			return &APIError{Status: http.StatusOK, Message: fmt.Sprintf("%.2000s", line.Error)}
 		}
 		before, known := layers[line.ID]
 		var layer layerProgress

@@ -157,7 +157,10 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 		return err
 	}
 	defer s.close()
-	if err := a.newJobPreparer(s, &r.spec, r.conn.timeout).PrepareJobs(cmd.Context(), b.specs...); err != nil {
+	p := a.newJobPreparer(s, &r.spec, r.conn.timeout)
+	p.HasRequestID = r.requestID != ""
+	p.LocateError = b.addErrorLocation
+	if err := p.PrepareJobs(cmd.Context(), b.specs...); err != nil {
 		return err
 	}
 	if s.taskSocket != "" {

@@ -139,7 +139,9 @@ func (a *app) runServe(cmd *cobra.Command, o *serveFlags, args []string) error {
 		return err
 	}
 	defer s.close()
-	if err := a.newJobPreparer(s, &o.spec, o.conn.timeout).PrepareJobs(cmd.Context(), spec); err != nil {
+	p := a.newJobPreparer(s, &o.spec, o.conn.timeout)
+	p.LocateError = b.addErrorLocation
+	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 		return err
 	}
 	return a.deployServiceRevision(cmd.Context(), s, o, b, shown)

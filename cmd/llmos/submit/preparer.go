@@ -23,6 +23,10 @@ type Preparer struct {
 	ListsAllFiles bool
 	// WaitForBuilds makes each job ready to start, instead of dependent on a build job.
 	WaitForBuilds bool
+	// HasRequestID is true if the user has chosen the request ID, so the jobs may exist already.
+	HasRequestID bool
+	// LocateError adds the file and the line to the rejection of the job at an index. It may be nil.
+	LocateError func(err error, index int) error
 
 	// Notes describes the decisions of PrepareJobs.
 	Notes []string

@@ -20,6 +20,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
+	"llmos/server/jobinput"
 	"llmos/server/jobspec"
 )
 
@@ -32,13 +33,28 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 	p.inspected, p.projects = map[string]*pb.InspectWorkdirResponse{}, map[string]*localProject{}
 	p.sharedGitStates = map[string]gitState{}
 	p.roles = map[*pb.RoleSpec]preparedRole{}
-	for _, spec := range specs {
+	for i, spec := range specs {
 		spec.Queue = cmp.Or(spec.Queue, p.Cluster.ContextQueue())
+		if err := p.checkBeforeImport(ctx, spec, len(specs) > 1); err != nil && p.LocateError != nil {
+			return p.LocateError(err, i)
+		} else if err != nil {
+			return err
+		}
 		if err := p.prepareRun(ctx, spec); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (p *Preparer) checkBeforeImport(ctx context.Context, spec *pb.JobSpec, inPipeline bool) error {
+	if len(p.Sources.Imports) == 0 {
+		return nil
+	}
+	if slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
+		p.ResolveQueue(ctx, spec)
+	}
+	return p.InputResolver().CheckBeforeImport(ctx, spec, p.Sources.Imports, jobinput.Submission{InPipeline: inPipeline, HasRequestID: p.HasRequestID})
 }
 
 // prepareRun prepares a job and then the jobs that are defined inside it. An inner job cannot depend on
@@ -47,11 +63,6 @@ func (p *Preparer) prepareRun(ctx context.Context, spec *pb.JobSpec) error {
 	defer func(wait bool) { p.WaitForBuilds = wait }(p.WaitForBuilds)
 	for _, role := range subjobs.Roles(spec) {
 		p.WaitForBuilds = p.WaitForBuilds || p.Sources.Projects[role].InheritsEnvironment(role)
-	}
-	if len(p.Sources.Imports) > 0 {
-		if err := p.InputResolver().CheckBeforeImport(ctx, spec, p.Sources.Imports); err != nil {
-			return err
-		}
 	}
 	if err := p.prepareJob(ctx, spec, false); err != nil {
 		return err

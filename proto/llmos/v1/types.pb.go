@@ -5516,6 +5516,8 @@ type Task struct {
 	UnstoredFiles bool `protobuf:"varint,2801,opt,name=unstored_files,json=unstoredFiles,proto3" json:"unstored_files,omitempty"`
 	// The job has succeeded, and only a partial step has some files that the task saved.
 	PartialSave bool `protobuf:"varint,2802,opt,name=partial_save,json=partialSave,proto3" json:"partial_save,omitempty"`
+	// Node.task_user when the task was placed. Empty if the role names a user.
+	DefaultUser string `protobuf:"bytes,2803,opt,name=default_user,json=defaultUser,proto3" json:"default_user,omitempty"`
 	// The task's program ended with a nonzero status. If false, a nonzero exit_code was set by llmos,
 	// or was reported by an agent of an earlier release.
 	ProgramFailed bool `protobuf:"varint,950,opt,name=program_failed,json=programFailed,proto3" json:"program_failed,omitempty"`
@@ -5712,6 +5714,13 @@ func (x *Task) GetPartialSave() bool {
 		return x.PartialSave
 	}
 	return false
+}
+
+func (x *Task) GetDefaultUser() string {
+	if x != nil {
+		return x.DefaultUser
+	}
+	return ""
 }
 
 func (x *Task) GetProgramFailed() bool {
@@ -10453,7 +10462,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12$\n" +
 	"\treference\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\treference\x12\x18\n" +
 	"\alookups\x18\x03 \x01(\x05R\alookups\x12\x10\n" +
-	"\x03own\x18\x04 \x01(\bR\x03own\"\xe6\x05\n" +
+	"\x03own\x18\x04 \x01(\bR\x03own\"\x90\x06\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x14\n" +
@@ -10485,7 +10494,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0eunstored_files\x18\xf1\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
 	"R\runstoredFiles\x12(\n" +
 	"\fpartial_save\x18\xf2\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
-	"R\vpartialSave\x12,\n" +
+	"R\vpartialSave\x12(\n" +
+	"\fdefault_user\x18\xf3\x15 \x01(\tB\x04\xc0\xf3\x18\n" +
+	"R\vdefaultUser\x12,\n" +
 	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\"\xe0\x04\n" +
 	"\x06Device\x12\x15\n" +
 	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1a\n" +

@@ -23,10 +23,16 @@ func TestRejectedImportsSendNoRequest(t *testing.T) {
 	t.Setenv(importsource.MirrorsEnv, mirror.URL)
 	c := startSlurmCluster(t)
 	rita := c.users["rita"]
+	c.submitJob(rita, c.shellJobSpec("taken", "red", "sleep 600"))
 	job := "run --queue red --workdir / --input hf://acme/tiny -e HF_ENDPOINT=" + mirror.URL
 	for command, want := range map[string]string{
 		"data push --from " + other.URL + "/rows.txt red/rows": "127.0.0.1",
 		job + " --reservation absent -- true":                  "absent",
+		job + " --user root -- true":                           "root",
+		job + " --gpus 64 -- true":                             "64 GPUs",
+		job + " --after absent -- true":                        "to wait for",
+		job + " --input red/absent -- true":                    "red/absent",
+		job + " --name taken -- true":                          "already used",
 		job + " --secret KEY=missing -- true":                  "missing",
 	} {
 		out, err := c.runCLI(rita, strings.Fields(command)...)

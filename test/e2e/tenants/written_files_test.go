@@ -22,6 +22,8 @@ func TestMemberCannotReadOrReplaceWrittenFilesOfTeammate(t *testing.T) {
 	if got, _ := os.ReadFile(filepath.Join(dir, "files", "notes")); string(got) != "private\n" {
 		t.Fatalf("the owner downloaded %q, want the job's file", got)
 	}
+	c.mustRunCLI(olga, "run", "--queue", "red", "--workdir", "/", "--input", "notes="+name, "--", "true")
+	c.WaitForOutput("as an input", "audit", "--job", id, "-o", "json")
 	for _, args := range [][]string{
 		{"pull", id, t.TempDir()},
 		{"data", "pull", name, t.TempDir()},
