@@ -212,7 +212,7 @@ var programVariables = []envRow{
 	{"HOME", "all", "The base of the default directories for credentials and data."},
 	{"PATH VIRTUAL_ENV CONDA_PREFIX", "CLI", "The CLI detects your active Python environment from these variables and activates that environment in the job's tasks."},
 	{"PYTHONPATH", "Python SDK", "`llmos.submit` and `llmos.map` pass your `PYTHONPATH` to the remote function."},
-	{"OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE", "Python SDK", "If `mpirun` starts several ranks inside a job's only task, the SDK reads the rank and the world size from these variables."},
+	{"OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE", "Python SDK", "If `mpirun` starts several ranks inside a job's only task, the SDK reads the global and local ranks and sizes from these variables."},
 	{"GIT_CONFIG_GLOBAL GIT_CONFIG_SYSTEM GIT_CONFIG_NOSYSTEM", "CLI", "As for git, these variables select the configuration that names your [global ignore file](../jobs/code.md#choose-the-files)."},
 	{"NO_COLOR", "CLI", "Any non-empty value disables colored output."},
 	{"TERM", "CLI", "The value `dumb` disables colored output."},
@@ -246,7 +246,7 @@ var undocumentedNames = strings.Fields(strings.Join([]string{
 	"SLURM_GPU_BIND SLURM_LABELIO SLURM_NPROCS SLURM_NTASKS SLURM_STDOUTMODE SLURM_TRES_BIND SLURM_TRES_PER_TASK SRUN_CPUS_PER_TASK SRUN_OUTPUT",
 	// Variables that one llmos process passes to another.
 	"LLMOS_PORT_SLURM LLMOS_SLURM_BIN LLMOS_SLURM_JOB LLMOS_SLURM_LOGIN",
-	"LLMOS_RAY_NODE LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
+	"LLMOS_RAY_NODE LLMOS_MPI_STATE LLMOS_MPI_OUT GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
 	// The name of a secret, and GGUF quantizations.
 	"HF_TOKEN Q4_K_M Q8_0",
 	// Inference engines read these variables; see docs/serving/engines.md.

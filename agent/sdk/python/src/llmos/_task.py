@@ -67,13 +67,15 @@ class Task:
         """
         shared = env.get("LLMOS_JOB_DIR", "")
         world, rank = _int_from_env(env, "WORLD_SIZE", 1), _int_from_env(env, "RANK", 0)
+        # LOCAL_RANK counts the processes of one task, and there may be other tasks on the node.
+        local, processes = _int_from_env(env, "LOCAL_RANK", 0), _int_from_env(env, "LOCAL_WORLD_SIZE", 1)
         if world == 1:  # mpirun can start several ranks in one task, and sets its own variables
             world, rank = _int_from_env(env, "OMPI_COMM_WORLD_SIZE", world), _int_from_env(env, "OMPI_COMM_WORLD_RANK", rank)
+            local = _int_from_env(env, "OMPI_COMM_WORLD_LOCAL_RANK", local)
+            processes = _int_from_env(env, "OMPI_COMM_WORLD_LOCAL_SIZE", processes)
         if rank < 0 or rank >= world:
             raise ValueError(f"invalid RANK {rank} for WORLD_SIZE {world}: must be from 0 to WORLD_SIZE - 1")
         port = _int_from_env(env, "MASTER_PORT", 0)
-        # LOCAL_RANK counts the processes of one task, and there may be other tasks on the node.
-        local, processes = _int_from_env(env, "LOCAL_RANK", 0), _int_from_env(env, "LOCAL_WORLD_SIZE", 1)
         return cls(
             job_id=env.get("LLMOS_JOB_ID", ""),
             job_name=env.get("LLMOS_JOB_NAME", ""),

@@ -23,13 +23,17 @@ from ._task import should_stop
 def init(backend: Optional[str] = None) -> Any:
     """Call `llmos.init()`, initialize the default process group, and return this rank's `torch.device`.
 
-    The device is `cuda:0` if the task has a GPU, and the CPU otherwise. The default `backend` is `"nccl"` with a GPU
-    and `"gloo"` without a GPU. In a job with one rank, the function creates no process group.
+    The device is the GPU with the index `llmos.local_rank()`, or the CPU if the task has no GPU. If the task has more
+    processes than visible GPUs, the index wraps around. The default `backend` is `"nccl"` with a GPU and `"gloo"`
+    without a GPU. In a job with one rank, the function creates no process group.
     """
     this_task = _init()
     cuda = bool(torch.cuda.is_available())
-    device = torch.device("cuda", 0) if cuda else torch.device("cpu")
+    device = torch.device("cpu")
     if cuda:
+        # A launcher may show each process only its own GPU, as `srun --gpus-per-task=1` does.
+        index = this_task.local_rank % torch.cuda.device_count()
+        device = torch.device("cuda", index)
         torch.cuda.set_device(device)
     if this_task.world_size > 1 and not torch.distributed.is_initialized():
         if this_task.master_port is None:
