@@ -67,12 +67,18 @@ func (s Site) grantMIGCapabilities(own []*pb.Device, spec *exec.Spec) error {
 }
 
 // supportsPeerAccess reports whether another GPU can access d's memory. MIG slices do not support
-// P2P (NVIDIA Multi-Instance GPU User Guide).
+// P2P (NVIDIA Multi-Instance GPU User Guide). RCCL runs across the partitions of an AMD GPU (RCCL
+// usage tips, on the CPX mode of MI300X).
 func supportsPeerAccess(d *pb.Device) bool {
 	return !isMIGSlice(d) && slices.Contains([]string{vendorNVIDIA, vendorAMD, vendorIntel}, d.GetVendor())
 }
 
-func isMIGSlice(d *pb.Device) bool { return d.GetParent() != "" || d.GetMigProfile() != "" }
+// isPartOfGPU reports whether d is a MIG slice or a partition of an AMD GPU.
+func isPartOfGPU(d *pb.Device) bool { return d.GetParent() != "" || d.GetMigProfile() != "" }
+
+// isMIGSlice reports whether d is a MIG slice. Unlike a slice, an AMD partition has its own device
+// file and its own index.
+func isMIGSlice(d *pb.Device) bool { return isPartOfGPU(d) && d.GetVendor() != vendorAMD }
 
 // findDevices returns the node's devices with the given IDs, in that order. Unknown IDs are
 // skipped.
@@ -96,7 +102,7 @@ func findDevices(node *pb.Node, ids []string) (found []*pb.Device) {
 //     CUDA_VISIBLE_DEVICES).
 //   - Jobs that set a different CUDA_DEVICE_ORDER.
 //   - ROCm, which accepts UUIDs and whose other readers, such as torch.cuda, only count the
-//     entries.
+//     entries. If one of the task's AMD devices has no UUID, all entries become indexes.
 //
 // Level Zero accepts only indexes.
 func deviceVarsToRenumber(node *pb.Node, own []*pb.Device, env []string) (all []processsetup.GPUVariable) {
@@ -107,7 +113,7 @@ func deviceVarsToRenumber(node *pb.Node, own []*pb.Device, env []string) (all []
 				s.DeviceFiles = append(s.DeviceFiles, d.GetPath())
 			}
 		}
-		if len(s.DeviceFiles) == 0 || len(s.DeviceFiles) != 1+strings.Count(s.Value, ",") || v.vendor == vendorAMD && strings.HasPrefix(s.Value, "GPU-") {
+		if len(s.DeviceFiles) == 0 || len(s.DeviceFiles) != 1+strings.Count(s.Value, ",") || v.vendor == vendorAMD && listsOnlyUUIDs(s.Value) {
 			continue
 		}
 		if v.vendor == vendorNVIDIA && (processsetup.Getenv(env, cudaOrderEnvVar) != cudaOrderPCIBusID || processsetup.Getenv(env, mpsPipeDirEnvVar) != "") {
@@ -119,9 +125,19 @@ func deviceVarsToRenumber(node *pb.Node, own []*pb.Device, env []string) (all []
 	return all
 }
 
+// listsOnlyUUIDs reports whether every entry of a comma-separated list is a GPU's UUID.
+func listsOnlyUUIDs(list string) bool {
+	for entry := range strings.SplitSeq(list, ",") {
+		if !strings.HasPrefix(entry, "GPU-") {
+			return false
+		}
+	}
+	return true
+}
+
 // enumerateGPUFiles returns the device files of a vendor's GPUs in the order that the vendor's
-// library uses: PCI bus order for NVIDIA, and driver order otherwise. uncertain lists the
-// partitioned or failed GPUs, which the library may skip.
+// library uses: PCI bus order for NVIDIA, and driver order otherwise. uncertain lists the GPUs
+// that have MIG slices or have failed, which the library may skip.
 func enumerateGPUFiles(node *pb.Node, vendor string) (files, uncertain []string) {
 	var found []*pb.Device
 	for _, d := range node.GetDevices() {
@@ -172,7 +188,7 @@ func (s Site) cpuAffinityForGPUs(a *pb.Assignment, node *pb.Node, ids []string) 
 	var all []gpuLocation
 	for _, d := range node.GetDevices() {
 		own := slices.Contains(ids, d.GetId())
-		if own && (isMIGSlice(d) || d.GetPath() == "") {
+		if own && (isPartOfGPU(d) || d.GetPath() == "") {
 			return nil
 		}
 		if d.GetPath() != "" {

@@ -69,6 +69,48 @@ func TestVisibleDeviceIndexIsRelativeToTask(t *testing.T) {
 	}
 }
 
+// TestAMDPartitionsAreNumberedByAccess uses a host with four partitions of one GPU, and a whole GPU.
+func TestAMDPartitionsAreNumberedByAccess(t *testing.T) {
+	const renderPrefix = "/dev/dri/renderD"
+	for _, c := range []struct {
+		own, neighbors string
+		unrestricted   bool // the task can open every device file
+		files, want    string
+	}{
+		{own: "p2", files: "130", want: "0"},
+		{own: "p1 p3", files: "129 131", want: "0,1"},
+		{own: "p3", neighbors: "p1", files: "131 129", want: "1"},
+		{own: "p1", neighbors: "p3 GPU-a", files: "129 131 132", want: "0"},
+		{own: "GPU-a p2", files: "132 130", want: "1,0"},
+		{own: "GPU-a", neighbors: "p2", files: "132 130", want: "GPU-a"},
+		{own: "p2", unrestricted: true, files: "130", want: "2"},
+	} {
+		s, node := newSiteWithGPUs(t)
+		node.Devices = nil
+		for i := range int32(4) {
+			partition := &pb.Device{Id: fmt.Sprint("p", i), Parent: "GPU-b", Vendor: vendorAMD, Index: i, Path: fmt.Sprint(renderPrefix, 128+i)}
+			node.Devices = append(node.Devices, partition)
+		}
+		node.Devices = append(node.Devices, &pb.Device{Id: "GPU-a", Vendor: vendorAMD, Index: 4, Path: renderPrefix + "132"})
+		a := shellTask(t, firstAttemptTaskID, "")
+		a.Allocation.Devices, a.NeighbourDevices = nil, strings.Fields(c.neighbors)
+		for id := range strings.FieldsSeq(c.own) {
+			a.Allocation.Devices = append(a.Allocation.Devices, wholeDeviceGrant(id))
+		}
+		spec, err := s.Prepare(a, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		canOpen := func(file string) bool { return c.unrestricted || slices.Contains(spec.Devices, file) }
+		processsetup.ResolveGPUIndices(spec.GPUVariables, canOpen, spec.Env)
+		files := strings.ReplaceAll(strings.Join(spec.Devices, " "), renderPrefix, "")
+		if got := processsetup.Getenv(spec.Env, rocmVisibleEnvVar); got != c.want || files != c.files {
+			t.Errorf("a task on %q with the neighbors %q has %s=%s and the render nodes %s, want %s and %s",
+				c.own, c.neighbors, rocmVisibleEnvVar, got, files, c.want, c.files)
+		}
+	}
+}
+
 // TestLocalPeerGPUsAreExposedOnlyIfServerListsThem checks that a rank gets the device files of its
 // local peers. An older server does not list those devices, and the rank then gets only its own.
 func TestLocalPeerGPUsAreExposedOnlyIfServerListsThem(t *testing.T) {

@@ -27,6 +27,7 @@ const (
 	tpuVisibleEnvVar    = "TPU_VISIBLE_CHIPS"
 	tpuChipBoundsEnvVar = "TPU_CHIPS_PER_HOST_BOUNDS"
 	tpuHostBoundsEnvVar = "TPU_HOST_BOUNDS"
+	tpuSkipLockEnvVar   = "ALLOW_MULTIPLE_LIBTPU_LOAD"
 	cudaOrderPCIBusID   = "PCI_BUS_ID" // CUDA's default order is fastest first
 )
 
@@ -101,13 +102,21 @@ func (s Site) visibleDeviceEnv(grants []*pb.DeviceGrant) (v visibleDevices) {
 	}
 	if bounds := tpuChipBounds[len(tpu)]; bounds != "" && len(tpu) < s.countDevices(vendorGoogle) {
 		v.variables = append(v.variables, envVar{tpuChipBoundsEnvVar, bounds}, envVar{tpuHostBoundsEnvVar, "1,1,1"})
+		if bounds == tpuFourChipBounds {
+			set(tpuSkipLockEnvVar, []string{"1"})
+		}
 	}
 	return v
 }
 
 // tpuChipBounds holds the topology of a part of a TPU host, by the number of chips. Without the
-// bounds, libtpu expects all chips of the host. Ray sets the same values (accelerators/tpu.py).
-var tpuChipBounds = map[int]string{1: "1,1,1", 2: "1,2,1"}
+// bounds, libtpu expects all chips of the host. JAX's multi-process tests use the same values
+// (jax/_src/test_multiprocess.py).
+var tpuChipBounds = map[int]string{1: "1,1,1", 2: "1,2,1", 4: tpuFourChipBounds}
+
+// tpuFourChipBounds is the topology of four chips. libtpu assumes that these bounds cover the whole
+// host, and takes a host-wide lock unless tpuSkipLockEnvVar is set (XLA, TryAcquireTpuLock).
+const tpuFourChipBounds = "2,2,1"
 
 // countDevices returns the number of the node's devices from vendor.
 func (s Site) countDevices(vendor string) (n int) {
