@@ -27,7 +27,7 @@ func CheckHost(ctx context.Context, cfg Config) []hostcheck.Finding {
 	case mountwatch.IsBlocked(cfg.SharedDir):
 		facts.Trial = &hostcheck.Trial{Err: fmt.Errorf("the file system of %s does not respond", cfg.SharedDir)}
 	default:
-		facts.Trial = &hostcheck.Trial{Err: runTrialTask(ctx, cfg)}
+		facts.Trial = runTrial(ctx, cfg, facts.InfiniBand.EFA)
 	}
 	return hostcheck.Evaluate(s, facts)
 }

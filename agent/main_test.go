@@ -24,6 +24,7 @@ import (
 	"llmos/agent/interactive"
 	"llmos/agent/journal"
 	"llmos/agent/logstore"
+	"llmos/agent/ncclplugin"
 	"llmos/agent/nodestatus"
 	"llmos/agent/serverconn"
 	"llmos/agent/taskenv"
@@ -31,11 +32,14 @@ import (
 	"llmos/test/harness/wait"
 )
 
-// TestMain lets the test binary act as its own shim, as the llmos binary does, and as a task that
-// listens on a port.
+// TestMain lets the test binary act as its own shim and plugin probe, as the llmos binary does, and
+// as a task that listens on a port.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "shim" {
 		os.Exit(exec.ShimMain(os.Args[2:]))
+	}
+	if len(os.Args) > 1 && os.Args[1] == ncclplugin.Subcommand {
+		os.Exit(ncclplugin.Main(os.Stdout))
 	}
 	if len(os.Args) > 2 && os.Args[1] == "listen" {
 		runListenerTask(os.Args[2])

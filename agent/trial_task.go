@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"llmos/agent/exec"
+	"llmos/agent/exec/tasklog"
+	"llmos/agent/hostcheck"
+	"llmos/agent/ncclplugin"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 )
@@ -32,51 +35,103 @@ done`
 
 var trialDirs = []string{"HOME in --data-dir", "TMPDIR in --data-dir", "LLMOS_JOB_DIR in --shared-dir"}
 
-// runTrialTask runs a short task with the agent's settings, and returns an error unless the task
-// succeeds. It uses a temporary directory on the data directory's path, so an agent can be running.
-func runTrialTask(ctx context.Context, cfg Config) error {
-	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
-	defer cancel()
-	result := make(chan error, 1)
-	go func() { result <- runTrialInTempDir(cfg) }()
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-		return fmt.Errorf("the task did not finish within %s", trialTimeout)
+// runTrial runs the trial task. If that task succeeds and loadsPlugin is set, a second task loads
+// NCCL's network plugin.
+func runTrial(ctx context.Context, cfg Config, loadsPlugin bool) *hostcheck.Trial {
+	if cfg.Executable == "" {
+		var err error
+		if cfg.Executable, err = os.Executable(); err != nil {
+			return &hostcheck.Trial{Err: err}
+		}
+	}
+	trial := &hostcheck.Trial{}
+	_, trial.Err = runTrialTask(ctx, cfg, "/bin/sh", "-c", trialScript)
+	if trial.Err == nil && loadsPlugin {
+		trial.Plugin, trial.PluginErr = loadPluginInTask(ctx, cfg)
+	}
+	return trial
+}
+
+// loadPluginInTask returns the name of the NCCL network plugin that a task can load.
+func loadPluginInTask(ctx context.Context, cfg Config) (string, error) {
+	output, err := runTrialTask(ctx, cfg, cfg.Executable, ncclplugin.Subcommand)
+	output = strings.TrimSpace(output)
+	result := output[strings.LastIndexByte(output, '\n')+1:] // the plugin may print earlier lines
+	switch {
+	case err == nil:
+		return result, nil
+	case result != "":
+		return "", errors.New(result)
+	default:
+		return "", err
 	}
 }
 
-func runTrialInTempDir(cfg Config) error {
+// runTrialTask runs command in a task with the agent's settings. It returns the task's standard
+// output, and an error unless the task succeeds. It uses a temporary directory on the data
+// directory's path, so an agent can be running.
+func runTrialTask(ctx context.Context, cfg Config, command ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
+	defer cancel()
+	type result struct {
+		output string
+		err    error
+	}
+	done := make(chan result, 1)
+	go func() {
+		output, err := runTrialInTempDir(cfg, command)
+		done <- result{output, err}
+	}()
+	select {
+	case r := <-done:
+		return r.output, r.err
+	case <-ctx.Done():
+		return "", fmt.Errorf("the task did not finish within %s", trialTimeout)
+	}
+}
+
+func runTrialInTempDir(cfg Config, command []string) (string, error) {
 	dir, err := makeTrialDir(cfg.DataDir)
 	if err != nil {
-		return err
+		return "", err
 	}
 	defer os.RemoveAll(dir)
-	if cfg.Executable == "" {
-		if cfg.Executable, err = os.Executable(); err != nil {
-			return err
-		}
-	}
 	name := "check-" + strings.ToLower(rand.Text())
 	site := newBaseSite(cfg, name, dir)
 	if site.NodeName == "" {
 		site.NodeName, _ = os.Hostname()
 	}
 	if err := os.Mkdir(site.TasksDir, 0o711); err != nil {
-		return err
+		return "", err
 	}
 	driver := exec.NewDriver(exec.DriverConfig{Self: cfg.Executable, Args: []string{"shim"}, NodeID: name, Log: slog.New(slog.DiscardHandler)})
 	defer driver.Close()
 	a := &pb.Assignment{
 		Task:        &pb.Task{Id: name + ".e1.r0", JobId: name, Epoch: 1},
 		Attempt:     &pb.Attempt{WorldSize: 1},
-		Role:        &pb.RoleSpec{Command: []string{"/bin/sh", "-c", trialScript}},
+		Role:        &pb.RoleSpec{Command: command},
 		Standing:    &pb.Standing{Confined: cfg.TaskUser != ""},
 		NestsJobDir: true,
 	}
 	defer site.RemoveEmptyJobDir(a)
-	return runToExit(site, driver, a)
+	err = runToExit(site, driver, a)
+	return readStdout(site.TaskDir(a.Task.Id)), err
+}
+
+// readStdout returns the readable part of the standard output of the task in dir.
+func readStdout(dir string) string {
+	reader := tasklog.NewReader(dir, 0)
+	defer func() { _ = reader.Close() }()
+	var output strings.Builder
+	for {
+		chunk, ok, err := reader.Next()
+		if err != nil || !ok {
+			return output.String()
+		}
+		if !chunk.Stderr {
+			output.Write(chunk.Data)
+		}
+	}
 }
 
 // makeTrialDir creates a directory in dataDir, or in the nearest ancestor that exists.

@@ -1,6 +1,7 @@
 package hostcheck
 
 import (
+	"path/filepath"
 	"strings"
 
 	"llmos/proto/util/humanize"
@@ -14,9 +15,8 @@ func (f *findings) checkInfiniBand(r Facts) {
 		return
 	}
 	usable := f.checkVerbs(ib, r.TaskUser)
-	if ib.EFA && !ib.OFIPlugin {
-		f.addWarning("EFA", "install aws-ofi-nccl with the AWS EFA installer; give containers its libraries with --task-mount and --task-env",
-			"the host has an Elastic Fabric Adapter but no aws-ofi-nccl plugin, so NCCL communicates over TCP")
+	if ib.EFA {
+		f.checkEFA(ib.OFIPlugin, r.Trial)
 	}
 	if r.Limits.LockedBytes >= 0 {
 		f.addWarning("locked memory", "set LimitMEMLOCK=infinity in the agent's systemd unit (sudo systemctl edit llmos-agent), or run ulimit -l unlimited before you start the agent",
@@ -36,6 +36,27 @@ func (f *findings) checkInfiniBand(r Facts) {
 		f.addOK("GPUDirect", "nvidia-peermem is loaded, so network adapters can access GPU memory directly")
 	default:
 		f.addOK("GPUDirect", "the open NVIDIA kernel module lets network adapters access GPU memory directly (DMA-BUF)")
+	}
+}
+
+// checkEFA checks that a task can load the plugin through which NCCL uses an Elastic Fabric Adapter.
+// An installed plugin is not enough, because tasks do not get the LD_LIBRARY_PATH of a login shell.
+func (f *findings) checkEFA(installed string, trial *Trial) {
+	const name = "EFA"
+	switch {
+	case trial != nil && trial.Plugin != "":
+		f.addOK(name, "a task loaded the NCCL plugin %s", trial.Plugin)
+	case installed == "":
+		f.addWarning(name, "install aws-ofi-nccl with the AWS EFA installer; give containers its libraries with --task-mount and --task-env",
+			"the host has an Elastic Fabric Adapter but no aws-ofi-nccl plugin, so NCCL communicates over TCP")
+	case trial != nil && trial.PluginErr != nil:
+		flags := "--task-env LD_LIBRARY_PATH=" + filepath.Dir(installed)
+		if file := filepath.Base(installed); file != defaultNCCLPlugin {
+			suffix := strings.TrimPrefix(file, "libnccl-net-")
+			flags += " --task-env NCCL_NET_PLUGIN=" + strings.TrimSuffix(suffix, ".so")
+		}
+		f.addWarning(name, "start the agent with "+flags+"; if the plugin needs other libraries, add their directories to LD_LIBRARY_PATH",
+			"a task cannot load the aws-ofi-nccl plugin, so NCCL communicates over TCP: %v", trial.PluginErr)
 	}
 }
 

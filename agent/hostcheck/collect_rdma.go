@@ -12,6 +12,9 @@ var verbsProviders = map[string]string{
 	"mlx4_core": "mlx4", "mlx5_core": "mlx5", "efa": "efa", "bnxt_en": "bnxt_re", "ice": "irdma", "i40e": "irdma", "hfi1": "hfi1verbs",
 }
 
+// defaultNCCLPlugin is the network plugin that NCCL loads unless NCCL_NET_PLUGIN is set.
+const defaultNCCLPlugin = "libnccl-net.so"
+
 // ofiPluginPatterns matches the plugin where the EFA installer and AWS's machine images put it.
 var ofiPluginPatterns = []string{"/opt/amazon/ofi-nccl/lib*/libnccl-net*.so", "/opt/amazon/ofi-nccl/lib/*/libnccl-net*.so", "/opt/aws-ofi-nccl/lib*/libnccl-net*.so"}
 
@@ -30,7 +33,7 @@ func (h Host) readInfiniBand(user User, switchManagers []string) InfiniBandFacts
 		}
 		ib.Adapters++
 		if info["DRIVER"] == "efa" && !ib.EFA {
-			ib.EFA, ib.OFIPlugin = true, h.hasLibrary("libnccl-net*.so") || len(h.glob(ofiPluginPatterns...)) > 0
+			ib.EFA, ib.OFIPlugin = true, h.findOFIPlugin()
 		}
 		active := 0
 		for _, state := range h.glob(dir + "/ports/*/state") {
@@ -59,9 +62,25 @@ func (h Host) readInfiniBand(user User, switchManagers []string) InfiniBandFacts
 	return ib
 }
 
+// findOFIPlugin returns the path of an installed plugin, or "". It prefers the file name that NCCL
+// loads by default.
+func (h Host) findOFIPlugin() string {
+	paths := append(h.glob(ofiPluginPatterns...), h.findLibraries("libnccl-net*.so")...)
+	for _, path := range paths {
+		if filepath.Base(path) == defaultNCCLPlugin {
+			return path
+		}
+	}
+	return cmp.Or(paths...)
+}
+
 // hasLibrary reports whether a file in one of the system's library directories matches pattern.
-func (h Host) hasLibrary(pattern string) bool {
-	return slices.ContainsFunc(slices.Concat(libraryDirs, []string{"/usr/local/lib", "/usr/local/lib64"}), func(dir string) bool {
-		return len(h.glob(dir+"/"+pattern)) > 0
-	})
+func (h Host) hasLibrary(pattern string) bool { return len(h.findLibraries(pattern)) > 0 }
+
+// findLibraries returns the files in the system's library directories that match pattern.
+func (h Host) findLibraries(pattern string) (paths []string) {
+	for _, dir := range slices.Concat(libraryDirs, []string{"/usr/local/lib", "/usr/local/lib64"}) {
+		paths = append(paths, h.glob(dir+"/"+pattern)...)
+	}
+	return paths
 }

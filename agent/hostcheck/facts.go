@@ -71,12 +71,13 @@ type AMDFacts struct {
 
 // InfiniBandFacts describes the host's InfiniBand and RoCE adapters.
 type InfiniBandFacts struct {
-	Adapters  int
-	Active    int  // number of active ports
-	PeerMem   bool // nvidia-peermem is loaded
-	Library   bool // libibverbs is installed
-	EFA       bool // an adapter is an AWS Elastic Fabric Adapter
-	OFIPlugin bool // NCCL's libfabric plugin, which EFA needs, is installed
+	Adapters int
+	Active   int  // number of active ports
+	PeerMem  bool // nvidia-peermem is loaded
+	Library  bool // libibverbs is installed
+	EFA      bool // an adapter is an AWS Elastic Fabric Adapter
+
+	OFIPlugin string // path of NCCL's libfabric plugin, which EFA needs; empty if none was found
 
 	// These fields cover only the adapters that have an active port.
 	Addresses         []string // PCI addresses
@@ -175,4 +176,10 @@ func (f FilePermissions) allows(u User, bits fs.FileMode) bool {
 }
 
 // Trial is the result of a real task that ran with the agent's settings.
-type Trial struct{ Err error }
+type Trial struct {
+	Err error
+
+	// On a host with EFA, a task also loads NCCL's network plugin, unless Err is set.
+	Plugin    string // the library that the task loaded
+	PluginErr error
+}

@@ -157,3 +157,30 @@ func TestEFANeedsItsNCCLPlugin(t *testing.T) {
 		"warning the host has an Elastic Fabric Adapter but no aws-ofi-nccl plugin, so NCCL communicates over TCP")
 	checkNamedFindingsEqual(t, loadRecordedHost(t, "h100", uevent, "DRIVER=efa", "opt/amazon/ofi-nccl/lib/libnccl-net.so", "ELF"), "EFA", "")
 }
+
+func TestEFAPluginMustLoadInTrialTask(t *testing.T) {
+	const (
+		message = "a task cannot load the aws-ofi-nccl plugin, so NCCL communicates over TCP: not found"
+		flag    = "start the agent with --task-env LD_LIBRARY_PATH="
+		others  = "; if the plugin needs other libraries, add their directories to LD_LIBRARY_PATH"
+	)
+	failed := Trial{PluginErr: errors.New("not found")}
+	for _, c := range []struct {
+		file  string
+		trial Trial
+		want  Finding
+	}{
+		{"opt/aws-ofi-nccl/lib/libnccl-net.so", failed, Finding{"EFA", Warning, message, flag + "/opt/aws-ofi-nccl/lib" + others}},
+		{"opt/amazon/ofi-nccl/lib64/libnccl-net-ofi.so", failed, Finding{"EFA", Warning, message, flag + "/opt/amazon/ofi-nccl/lib64 --task-env NCCL_NET_PLUGIN=ofi" + others}},
+		{"srv/lib/libnccl-net.so", Trial{Plugin: "libnccl-net.so"}, Finding{"EFA", OK, "a task loaded the NCCL plugin libnccl-net.so", ""}},
+	} {
+		h := loadRecordedHost(t, "h100", "sys/class/infiniband/mlx5_3/device/uevent", "DRIVER=efa", c.file, "ELF")
+		s := defaultAgentSettings("train")
+		facts := h.CollectFacts(t.Context(), s)
+		facts.Trial = &c.trial
+		got := slices.DeleteFunc(Evaluate(s, facts), func(f Finding) bool { return f.Name != "EFA" })
+		if len(got) != 1 || got[0] != c.want {
+			t.Errorf("with the plugin %s, the findings are\n%v, want\n%v", c.file, got, c.want)
+		}
+	}
+}

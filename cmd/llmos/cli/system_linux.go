@@ -12,6 +12,7 @@ import (
 	"llmos/agent/envbuild"
 	"llmos/agent/exec"
 	"llmos/agent/mpi"
+	"llmos/agent/ncclplugin"
 	"llmos/agent/ondemand"
 	"llmos/agent/ray"
 	"llmos/agent/selftest"
@@ -43,6 +44,8 @@ func prepareProcess() {
 			os.Exit(ondemand.Main(os.Args[2:]))
 		case "nvml-probe":
 			os.Exit(nvidia.NVMLMain(os.Stdin, os.Stdout))
+		case ncclplugin.Subcommand:
+			os.Exit(ncclplugin.Main(os.Stdout))
 		case selftest.Subcommand:
 			os.Exit(selftest.Main(os.Args[2:], os.Stdout))
 		case hosthub.Subcommand:

@@ -231,6 +231,7 @@ var programVariables = []envRow{
 	{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME VLLM_HOST_IP", "agent", "Overrides the [detected value](#network) in all jobs with several tasks on this node."},
 	{"CUDA_MPS_PIPE_DIRECTORY", "agent", "The pipe directory of the node's CUDA MPS daemon. The default is `/tmp/nvidia-mps`."},
 	{"LD_LIBRARY_PATH", "agent", "Additional directories in which GPU detection and node tests search for the NVIDIA libraries."},
+	{"NCCL_NET_PLUGIN NCCL_CONF_FILE", "host check", "On a host with EFA, the trial task of the [host check](nodes.md#host-check) reads these variables to select NCCL's network plugin. Set the variables with `--task-env`."},
 	{"GOGC", "all", "The garbage collection target of the Go runtime. Setting this variable disables the garbage collector tuning of llmos."},
 	{"NOTIFY_SOCKET", "server, agent", "The socket on which the process reports readiness to systemd. systemd sets this variable."},
 	{"SLURM_JOB_ID PBS_JOBID LSB_JOBID", "agent", "If one of these variables is set, the agent [drains its node](nodes.md#agents-in-containers-and-slurm-jobs) before it exits. Slurm, PBS and LSF set these variables."},
