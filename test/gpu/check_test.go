@@ -133,6 +133,10 @@ func TestGPUCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
 			if !ok || strings.Contains(report, "\nFAIL") {
 				t.Errorf("check.sh reported a failure, want every check to pass:\n%s", report)
 			}
+			const remoteService = "\npass  hosts      a job reaches its service on the other host\n"
+			if strings.HasSuffix(parts, " hosts") && !strings.Contains(report, remoteService) {
+				t.Errorf("the report lacks %q:\n%s", remoteService, report)
+			}
 			for _, part := range strings.Fields(parts) {
 				if !strings.Contains(report, "\npass  "+part+" ") {
 					t.Errorf("the report has no passed check of the part %s, want at least one", part)

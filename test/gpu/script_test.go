@@ -73,19 +73,83 @@ func TestVerdictsAndExitCode(t *testing.T) {
 
 // TestNCCLTransportVerdicts replaces the cluster with a job log from two hosts.
 func TestNCCLTransportVerdicts(t *testing.T) {
+	const usesTCP = "FAIL  demo       %s: NCCL uses TCP although both hosts have an active RDMA port\n"
 	for _, c := range []struct{ port, log, want string }{
-		{"ACTIVE", "via NET/IB/0/GDRDMA", "pass  demo       NCCL uses InfiniBand or RoCE\n"},
-		{"ACTIVE", "via NET/Socket/0", "FAIL  demo       NCCL uses InfiniBand or RoCE: NCCL uses TCP although both hosts have an active RDMA port\n"},
-		{"ACTIVE", "NET/IB : No device found", "skip  demo       NCCL uses InfiniBand or RoCE: NCCL's log names neither NET/IB nor NET/Socket\n"},
-		{"DOWN", "via NET/Socket/0", "skip  demo       NCCL uses InfiniBand or RoCE: a host has no active RDMA port\n"},
+		{"ACTIVE", "via NET/IB/0/GDRDMA", "pass  demo       %s\n"},
+		{"ACTIVE", "NET/OFI Selected Provider is efa", "pass  demo       %s\n"},
+		{"ACTIVE", "via NET/Socket/0", usesTCP},
+		{"ACTIVE", "NET/OFI Selected provider is tcp", usesTCP},
+		{"ACTIVE", "NET/IB : No device found", "skip  demo       %s: NCCL's log names no known network\n"},
+		{"DOWN", "via NET/Socket/0", "skip  demo       %s: a host has no active RDMA port\n"},
 	} {
 		got, _ := runWithScriptFunctions(t, fmt.Sprintf(`mkdir -p "$logs/ib/a/ports/1"; echo %s >"$logs/ib/a/ports/1/state"
 torch=true
 remote() { sh -c "$1"; }; start_on_both() { echo job; }; succeeds() { :; }; node() { :; }
+start_with_remote_service() { echo job; }; stop_jobs() { :; }
 job_log() { printf '%%s\n' 'on node first' 'on node second' '%s'; }
 LLMOS_CHECK_IB_DIR=$logs/ib check_nccl_between_hosts`, c.port, c.log))
-		if !strings.Contains(got, c.want) {
-			t.Errorf("check_nccl_between_hosts with the port state %s and the log %q printed\n%swant %s", c.port, c.log, got, c.want)
+		for _, claim := range []string{"NCCL uses RDMA between the hosts", "NCCL uses RDMA between a job and its service"} {
+			if want := fmt.Sprintf(c.want, claim); !strings.Contains(got, want) {
+				t.Errorf("check_nccl_between_hosts with the port state %s and the log %q printed\n%swant %s", c.port, c.log, got, want)
+			}
+		}
+	}
+}
+
+// TestP2PVerdicts replaces the cluster with the log of a job on the first and last of three GPUs.
+func TestP2PVerdicts(t *testing.T) {
+	const (
+		although = " although nvidia-smi reports P2P between the GPUs\n"
+		noP2P    = "skip  demo       %s: nvidia-smi reports no P2P over NVLink or a PCI switch between the GPUs\n"
+	)
+	for _, c := range []struct{ link, p2p, log, want string }{
+		{"NV18", "OK", "via P2P/CUMEM", "pass  demo       %s\n"},
+		{"NV18", "OK", "via SHM/direct/direct", "FAIL  demo       %s: NCCL uses SHM" + although},
+		{"PIX", "OK", "via P2P/IPC via NET/Socket/0", "FAIL  demo       %s: NCCL uses NET and P2P" + although},
+		{"SYS", "OK", "via SHM/direct/direct", noP2P},
+		{"PIX", "CNS", "via SHM/direct/direct", noP2P},
+		{"NV18", "OK", "", "skip  demo       %s: NCCL's log names no transport\n"},
+	} {
+		got, _ := runWithScriptFunctions(t, fmt.Sprintf(`PATH=$here/testdata:$PATH torch=true jobs=.
+export GPU_LINK=%s GPU_P2P=%s
+printf 'GPU %%s: H100 (UUID: GPU-%%s)\n' 0 aa 1 bb 2 cc >"$logs/gpus"
+gpu_count() { echo 3; }; needs_torch() { :; }; start() { echo job; }; succeeds() { :; }
+job_log() { printf '%%s\n' 'task devices GPU-cc' 'task devices GPU-aa' '%s'; }
+part_ranks`, c.link, c.p2p, c.log))
+		for _, claim := range []string{"NCCL uses P2P within a task", "NCCL uses P2P between two tasks on one host"} {
+			if want := fmt.Sprintf(c.want, claim); !strings.Contains(got, want) {
+				t.Errorf("part_ranks with the link %s, the P2P status %s and the log %q printed\n%swant %s", c.link, c.p2p, c.log, got, want)
+			}
+		}
+	}
+}
+
+// TestTransferReadsHostIDAsNCCLDoes runs the job's side of transfer.py against a service with the
+// host ID "peer". The job must fail if it has the same ID.
+func TestTransferReadsHostIDAsNCCLDoes(t *testing.T) {
+	skipWithoutPython(t)
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"host_id": "peer", "node": "second"}`)
+	}))
+	defer service.Close()
+	file := filepath.Join(t.TempDir(), "nccl.conf")
+	if err := os.WriteFile(file, []byte("#NCCL_HOSTID=comment\nNCCL_DEBUG=INFO\nNCCL_HOSTID=peer\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		env    []string
+		isSame bool
+	}{
+		{[]string{"NCCL_HOSTID=peer"}, true},
+		{[]string{"NCCL_CONF_FILE=" + file}, true},
+		{[]string{"NCCL_CONF_FILE=" + file, "NCCL_HOSTID=own"}, false},
+	} {
+		cmd := exec.Command("python3", "-B", "jobs/transfer.py", "job", "hostid", "")
+		cmd.Env = append(c.env, "PATH="+os.Getenv("PATH"), "LLMOS_SERVICE_ADDRS_PEER="+service.Listener.Addr().String())
+		out, err := cmd.CombinedOutput()
+		isSame := strings.Contains(string(out), "RuntimeError: both tasks have the host ID peer")
+		if isSame != c.isSame || (err != nil) != c.isSame {
+			t.Errorf("transfer.py with %q ended with %v, want a failure for equal host IDs: %t\n%s", c.env, err, c.isSame, out)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import torch
 import torch.distributed as dist
 
 print("on node", os.environ.get("LLMOS_NODE_NAME"), flush=True)
+print("task devices", os.environ.get("LLMOS_DEVICES"), flush=True)
 torch.cuda.set_device(int(os.environ.get("LOCAL_RANK", "0")))
 dist.init_process_group("nccl")
 world, rank = dist.get_world_size(), dist.get_rank()

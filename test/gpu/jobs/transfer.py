@@ -1,7 +1,7 @@
-"""Sends data between a job and its service on one host: transfer.py job|service MODE ARGUMENT.
+"""Sends data between a job and its service: transfer.py job|service MODE ARGUMENT.
 
 hostid        only compares the NCCL host IDs
-ucx PROGRAM   runs PROGRAM, which is the path of ucx_perftest
+ucx PROGRAM   runs PROGRAM, which is the path of ucx_perftest; both tasks must be on one host
 nccl          runs ranks.py
 """
 
@@ -11,17 +11,37 @@ import json
 import os
 import subprocess
 import sys
+from typing import Optional
 
 from probe import TIMEOUT, retry
 from verdicts import require
 
 side, mode, argument = sys.argv[1:]
-host_id = os.environ.get("NCCL_HOSTID")
 
 
-def start_rank(rank: int, port: str) -> "subprocess.Popen[bytes]":
+def nccl_setting(name: str) -> Optional[str]:
+    """Returns a setting from the environment, or else from the file that NCCL_CONF_FILE names."""
+    if name in os.environ:
+        return os.environ[name]
+    try:
+        with open(os.environ.get("NCCL_CONF_FILE", "")) as file:
+            lines = file.read().splitlines()
+    except OSError:  # NCCL ignores a file that it cannot read
+        return None
+    for line in lines:
+        key, _, value = line.partition("=")
+        if key == name:
+            return value
+    return None
+
+
+host_id = nccl_setting("NCCL_HOSTID")
+node = os.environ.get("LLMOS_NODE_NAME")
+
+
+def start_rank(rank: int, host: str, port: str) -> "subprocess.Popen[bytes]":
     script = os.path.join(os.path.dirname(__file__), "ranks.py")
-    env = dict(os.environ, RANK=str(rank), WORLD_SIZE="2", MASTER_ADDR="127.0.0.1", MASTER_PORT=port)
+    env = dict(os.environ, RANK=str(rank), WORLD_SIZE="2", MASTER_ADDR=host, MASTER_PORT=port)
     return subprocess.Popen([sys.executable, script], env=env)
 
 
@@ -36,7 +56,7 @@ def send_with_ucx(port: str) -> None:
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        body = json.dumps({"host_id": host_id, "port": os.environ["MASTER_PORT"]})
+        body = json.dumps({"host_id": host_id, "node": node, "port": os.environ["MASTER_PORT"]})
         self.send_response(200)
         self.end_headers()
         self.wfile.write(body.encode())
@@ -47,7 +67,7 @@ def run_service() -> None:
     if mode == "ucx":
         subprocess.Popen([argument, "-p", port])
     elif mode == "nccl":
-        start_rank(0, port)
+        start_rank(0, "127.0.0.1", port)
     address = ("", int(os.environ["LLMOS_PORT_HTTP"]))
     http.server.ThreadingHTTPServer(address, Handler).serve_forever()
 
@@ -56,10 +76,11 @@ def run_job() -> None:
     connection = http.client.HTTPConnection(os.environ["LLMOS_SERVICE_ADDRS_PEER"], timeout=TIMEOUT)
     connection.request("GET", "/")
     service = json.load(connection.getresponse())
+    print(f"the job runs on node {node}, and its service on node {service['node']}", flush=True)
     if mode == "ucx":
         retry(lambda: send_with_ucx(service["port"]))
     elif mode == "nccl":
-        rank = start_rank(1, service["port"])
+        rank = start_rank(1, connection.host, service["port"])
         sys.exit(rank.wait())
     else:
         require(service["host_id"] != host_id, f"both tasks have the host ID {host_id}")

@@ -3,6 +3,8 @@
 
 second=${LLMOS_CHECK_SECOND:-} second_address='' second_problem='there is no second host; set LLMOS_CHECK_SECOND=root@HOST'
 read -ra ssh <<<"${LLMOS_CHECK_SSH:-ssh -o BatchMode=yes -o ConnectTimeout=10}"
+# Without NCCL_MNNVL_ENABLE=0, hosts in one NVLink domain would not use the network.
+network_env='NCCL_DEBUG: INFO, NCCL_MNNVL_ENABLE: "0"'
 remote() { timeout 300 "${ssh[@]}" "$second" "$@"; }
 
 # find_addresses sets the cluster's addresses to the two ends of the SSH connection. Without a
@@ -75,39 +77,80 @@ EOF
 }
 succeeds_on_both() { succeeds "$1" "$2" && equal "$(job_log "$1" | grep -o 'on node [a-z]*' | sort -u | cut -d ' ' -f 3)" $'first\nsecond'; }
 
+# start_with_remote_service MODE PYTHON: runs transfer.py in a job and in its service, on
+# different hosts. The job's placement also applies to the service.
+start_with_remote_service() {
+  cat >"$jobs/remote-$1.yaml" <<EOF
+name: remote-$1
+one_per_node: true
+code: upload
+env: {$network_env}
+command: ["$2", transfer.py, job, $1, ""]
+resources: {gpus: 1, memory: 8Gi}
+services:
+  - name: peer
+    code: upload
+    env: {$network_env}
+    command: ["$2", transfer.py, service, $1, ""]
+    resources: {gpus: 1, memory: 8Gi}
+    service: {replicas: 1, health: /}
+EOF
+  start "$jobs/remote-$1.yaml"
+}
+
 part_hosts() {
   [ -z "$second_problem" ] || { skip "two hosts, and NCCL over InfiniBand: $second_problem"; return; }
   needs_gpus 1 "two hosts" || return
   if check "the second host joins with a healthy GPU" start_second_agent; then
     check "ranks on two hosts connect through MASTER_ADDR" succeeds_on_both "$(start_on_both connect '' python3 'probe.py, connect')" 90
+    check "a job reaches its service on the other host" succeeds_on_both "$(start_with_remote_service hostid python3)" 120
+    stop_jobs
     check_nccl_between_hosts
   fi
   stop_jobs
   stop_second_agent
 }
 
-check_nccl_between_hosts() {
-  local id domain claim="ranks on two hosts run an all-reduce with NCCL"
+# check_rdma CLAIM ID: checks the network of an NCCL job on two hosts, and succeeds if it is RDMA.
+# With aws-ofi-nccl, the libfabric provider in the log determines the network.
+check_rdma() {
   local active_port="grep -qs ACTIVE ${LLMOS_CHECK_IB_DIR:-/sys/class/infiniband}/*/ports/*/state"
+  local provider='Selected [Pp]rovider is'
+  if ! sh -c "$active_port" || ! remote "$active_port" </dev/null; then
+    skip "$1: a host has no active RDMA port"
+  elif logged "$2" "via NET/Socket\|$provider \(tcp\|sockets\)"; then
+    job_log "$2" | grep -e NET/ -e WARN | detail
+    fail "$1" "NCCL uses TCP although both hosts have an active RDMA port"
+  elif logged "$2" "via NET/IB\|$provider efa"; then
+    pass "$1"
+    return 0
+  else
+    skip "$1: NCCL's log names no known network"
+  fi
+  return 1
+}
+
+check_nccl_between_hosts() {
+  local id claim="ranks on two hosts run an all-reduce with NCCL"
   needs_torch "$claim" || return
   remote "'$torch' -c 'import torch'" </dev/null 2>/dev/null || { skip "$claim: the second host has no PyTorch at $torch"; return; }
-  # Without NCCL_MNNVL_ENABLE=0, hosts in one NVLink domain would not use the network.
-  id=$(start_on_both network 'NCCL_DEBUG: INFO, NCCL_MNNVL_ENABLE: "0"' "$torch" ranks.py)
+  id=$(start_on_both network "$network_env" "$torch" ranks.py)
   check "$claim" succeeds_on_both "$id" 180 || return
   record_transports "$id"
-  claim="NCCL uses InfiniBand or RoCE"
-  if ! sh -c "$active_port" || ! remote "$active_port" </dev/null; then
-    skip "$claim: a host has no active RDMA port"
-  elif ! logged "$id" 'via NET/\(IB\|Socket\)'; then
-    skip "$claim: NCCL's log names neither NET/IB nor NET/Socket"
-  elif logged "$id" 'via NET/Socket'; then
-    job_log "$id" | grep -e NET/ -e WARN | detail
-    fail "$claim" "NCCL uses TCP although both hosts have an active RDMA port"
-  else
-    pass "$claim"
+  if check_rdma "NCCL uses RDMA between the hosts" "$id"; then
     if logged "$id" GDRDMA; then pass "NCCL uses GPUDirect RDMA"; else skip "GPUDirect RDMA: NCCL did not select it for these GPUs and adapters"; fi
   fi
-  claim="NCCL uses NVLink between the hosts"
+  id=$(start_with_remote_service nccl "$torch")
+  if check "a job and its service on the other host run an all-reduce with NCCL" succeeds_on_both "$id" 180; then
+    record_transports "$id"
+    check_rdma "NCCL uses RDMA between a job and its service" "$id"
+  fi
+  stop_jobs
+  check_nvlink_between_hosts
+}
+
+check_nvlink_between_hosts() {
+  local id domain claim="NCCL uses NVLink between the hosts"
   domain=$(node "n['labels'].get('nvlink_domain', '')")
   if [ -z "$domain" ] || [ "$domain" != "$(node "n['labels'].get('nvlink_domain', '')" second)" ]; then
     skip "$claim: the hosts are not in one NVLink domain"
