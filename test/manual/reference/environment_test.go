@@ -125,11 +125,13 @@ var taskVariables = map[string][]envRow{
 			"The pipe directory of the node's MPS daemon. A root task that may not use the node's daemon gets a private directory instead."},
 		{"CUDA_MPS_PINNED_DEVICE_MEM_LIMIT", "The task uses MPS and has a GPU memory allocation.", "The GPU memory limit for each process of the task."},
 		{"CUDA_MPS_ACTIVE_THREAD_PERCENTAGE", "The task uses MPS and has a fraction of a GPU.", "The task's share of the GPU's compute capacity, in percent."},
-		{"ROCR_VISIBLE_DEVICES", "The node has AMD GPUs.", "The UUIDs of the task's AMD GPUs, or indices for GPUs that have no UUID. The value is empty in a task without AMD GPUs."},
+		{"ROCR_VISIBLE_DEVICES", "The node has AMD GPUs.", "The UUIDs of the task's AMD GPUs. If the task has a GPU partition or a GPU without a UUID, the value contains indices among the GPUs that the task can open. The value is empty in a task without AMD GPUs."},
 		{"HIP_VISIBLE_DEVICES", "The task has AMD GPUs.", "The indices of the task's AMD GPUs, starting at 0."},
 		{"ZE_AFFINITY_MASK", "The task has Intel GPUs.", "The indices of the task's Intel GPUs."},
 		{"TPU_VISIBLE_CHIPS", "The task has Google TPUs.", "The indices of the task's TPU chips."},
-		{"TPU_CHIPS_PER_HOST_BOUNDS TPU_HOST_BOUNDS", "The task has one or two TPU chips of a host that has more chips.", "The topology of the task's chips: `1,1,1` for one chip or `1,2,1` for two chips, and `1,1,1` for the hosts."},
+		{"TPU_CHIPS_PER_HOST_BOUNDS TPU_HOST_BOUNDS", "The task has one, two or four TPU chips of a host that has more chips.",
+			"The topology of the task's chips: `1,1,1` for one chip, `1,2,1` for two chips or `2,2,1` for four chips. The host bounds are `1,1,1`. llmos does not check that the chips are adjacent."},
+		{"ALLOW_MULTIPLE_LIBTPU_LOAD", "The task has four TPU chips of a host that has more chips.", "`1`, so that libtpu does not lock the other chips of the host."},
 	},
 	"system": {
 		{"PATH", "The task does not run in a container. A container uses the image's `PATH`.", inlineCode(taskconventions.DefaultPath) + ". If the job sets `PATH`, `${PATH}` in the job's value expands to the default."},
@@ -219,7 +221,7 @@ var programVariables = []envRow{
 	{"HOME", "all", "The base of the default directories for credentials and data."},
 	{"PATH VIRTUAL_ENV CONDA_PREFIX", "CLI", "The CLI detects your active Python environment from these variables and activates that environment in the job's tasks."},
 	{"PYTHONPATH", "Python SDK", "`llmos.submit` and `llmos.map` pass your `PYTHONPATH` to the remote function."},
-	{"OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE", "Python SDK", "If `mpirun` starts several ranks inside a job's only task, the SDK reads the rank and the world size from these variables."},
+	{"OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE", "Python SDK", "If `mpirun` starts several ranks inside a job's only task, the SDK reads the global and local ranks and sizes from these variables."},
 	{"GIT_CONFIG_GLOBAL GIT_CONFIG_SYSTEM GIT_CONFIG_NOSYSTEM", "CLI", "As for git, these variables select the configuration that names your [global ignore file](../jobs/code.md#choose-the-files)."},
 	{"NO_COLOR", "CLI", "Any non-empty value disables colored output."},
 	{"TERM", "CLI", "The value `dumb` disables colored output."},
@@ -237,6 +239,7 @@ var programVariables = []envRow{
 	{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME NCCL_SOCKET_FAMILY VLLM_HOST_IP", "agent", "Overrides the [detected value](#network) in all tasks on this node."},
 	{"CUDA_MPS_PIPE_DIRECTORY", "agent", "The pipe directory of the node's CUDA MPS daemon. The default is `/tmp/nvidia-mps`."},
 	{"LD_LIBRARY_PATH", "agent", "Additional directories in which GPU detection and node tests search for the NVIDIA libraries."},
+	{"NCCL_NET_PLUGIN NCCL_CONF_FILE", "host check", "On a host with EFA, the trial task of the [host check](nodes.md#host-check) reads these variables to select NCCL's network plugin. Set the variables with `--task-env`."},
 	{"GOGC", "all", "The garbage collection target of the Go runtime. Setting this variable disables the garbage collector tuning of llmos."},
 	{"NOTIFY_SOCKET", "server, agent", "The socket on which the process reports readiness to systemd. systemd sets this variable."},
 	{"SLURM_JOB_ID PBS_JOBID LSB_JOBID", "agent", "If one of these variables is set, the agent [drains its node](nodes.md#agents-in-containers-and-slurm-jobs) before it exits. Slurm, PBS and LSF set these variables."},
@@ -255,7 +258,7 @@ var undocumentedNames = strings.Fields(strings.Join([]string{
 	"AF_INET AF_INET6", // values of NCCL_SOCKET_FAMILY
 	// Variables that one llmos process passes to another.
 	"LLMOS_PORT_SLURM LLMOS_SLURM_BIN LLMOS_SLURM_JOB LLMOS_SLURM_LOGIN",
-	"LLMOS_RAY_NODE LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
+	"LLMOS_RAY_NODE LLMOS_MPI_STATE LLMOS_MPI_OUT GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
 	// The name of a secret, and GGUF quantizations.
 	"HF_TOKEN Q4_K_M Q8_0",
 	// Inference engines read these variables; see docs/serving/engines.md.
