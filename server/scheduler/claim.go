@@ -346,7 +346,7 @@ func (fc *freeCapacity) allocateExact(k *nodeResources, ports int32) (entry int,
 // topology domain, the ranks go to the domain of the claimed slots.
 func (sp *schedulingPass) placeUnclaimedRanks(job *Job, slotOf []int, entries []int) bool {
 	rest, ranks := sp.unclaimedSubJob(job, slotOf, func(rank int) *Node { return &sp.current.free.specs[sp.current.free.undoLog[entries[rank]].node] })
-	more, ok := sp.freshPlacer().placeGang(&rest)
+	more, ok := sp.placeBesideClaimedRanks(&rest, slotOf, entries)
 	if !ok {
 		return false
 	}

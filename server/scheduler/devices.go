@@ -25,7 +25,11 @@ func (fc *freeCapacity) chooseDevices(node int, s *taskShape) {
 			at := fc.pickSharedDevice(node, s, func(i int) bool {
 				return fc.hasGrantSince(start, first+int32(i)) || (s.numa && devices[i].numa != numa)
 			})
-			fc.grants = append(fc.grants, deviceGrant{device: first + int32(at), share: devices[at].shareNeeded(s), memory: devices[at].memoryForShare(s)})
+			share := devices[at].shareNeeded(s)
+			if s.fillsDevices {
+				share = devices[at].shareFree
+			}
+			fc.grants = append(fc.grants, deviceGrant{device: first + int32(at), share: share, memory: devices[at].memoryForShare(s)})
 		}
 		return
 	}

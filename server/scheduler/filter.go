@@ -27,6 +27,7 @@ type taskShape struct {
 	numa                   bool // all devices must be on one NUMA node
 	image                  bool // the task needs a container runtime
 	wholeNode              bool // see whole_node.go
+	fillsDevices           bool // see separate_devices.go
 }
 
 // deviceKindSet is a set of indexes in freeCapacity.kinds.
@@ -47,6 +48,9 @@ func (k *deviceKindSet) isSubsetOf(other *deviceKindSet) bool {
 // requiresAtLeast reports whether s requests at least as much as t of every resource. If so, s
 // cannot fit where t does not fit.
 func (s *taskShape) requiresAtLeast(t *taskShape) bool {
+	if t.fillsDevices && !s.fillsDevices {
+		return false
+	}
 	if s.wholeNode != t.wholeNode || s.gpus != 0 && t.gpus != 0 && (s.share == 0) != (t.share == 0) {
 		return false
 	}
@@ -187,7 +191,7 @@ func fitByDeviceShares(r *freeCapacity, node int, s *taskShape) int32 {
 	}
 	for i := range devices {
 		fits := devices[i].sharedTasksThatFit(s)
-		if s.gpus > 1 {
+		if s.gpus > 1 || s.fillsDevices {
 			fits = min(fits, 1)
 		}
 		total += fits

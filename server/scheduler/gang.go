@@ -69,14 +69,22 @@ func (p *gangPlacer) placeWithCounts(job *Job, counts []int32) ([]int, bool) {
 		return nil, false
 	}
 	groups := p.free.taskGroupsWithCounts(job, counts)
+	if entries, ok := p.placeOnSeparateDevices(&d, groups); ok {
+		return entries, true
+	}
+	return p.placePreferringGoodNodes(&d, groups)
+}
+
+// placePreferringGoodNodes first tries to place the gang without the nodes that the job avoids.
+func (p *gangPlacer) placePreferringGoodNodes(d *placementConstraints, groups []taskGroup) ([]int, bool) {
 	if len(d.avoid) > 0 {
-		kind := d
+		kind := *d
 		kind.nodes, kind.cacheable = p.free.excludeNodes(d.nodes, d.avoid), false
 		if entries, ok := p.placePreferringPermanent(&kind, groups); ok {
 			return entries, true
 		}
 	}
-	return p.placePreferringPermanent(&d, groups)
+	return p.placePreferringPermanent(d, groups)
 }
 
 // placePreferringOneModel tries each acceptable device model separately before allowing a mix of
