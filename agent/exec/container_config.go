@@ -83,6 +83,8 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	setContainerLimits(h, spec)
 	if t.client.Version().Kind == "podman" {
 		h.Ulimits = container.CurrentUlimits()
+	} else {
+		h.Ulimits = container.DockerUlimits()
 	}
 	return c, t.addDevices(ctx, &c, deviceFiles)
 }

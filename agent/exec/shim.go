@@ -60,6 +60,7 @@ func ShimMain(args []string) int {
 	oomscore.Protect()
 	_ = unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{})
 	container.RaiseMemlockLimit()
+	container.RaiseOpenFileLimit()
 	agent, err := net.FileConn(os.Stdin)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "shim: standard input is not a socket:", err)

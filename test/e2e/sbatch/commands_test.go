@@ -68,6 +68,13 @@ srun -n2 -c1 --ntasks-per-node=2 /bin/sh -c 'echo $SLURM_NTASKS_PER_NODE ${SLURM
 		s.want("ulimit -Sn 700; A=a B=b sbatch -W -Q -o out -n1 -c2 --open-mode=append --export=A,C=c job.sh; cat out",
 			"700 500 unchanged first second a//c/ 2 address 2 address")
 	})
+	s.subtest("a login shell's limit on open files applies only with --propagate", func(s *shell) {
+		s.write("files.sh", `#!/bin/bash
+[ $(ulimit -Sn) -gt 1024 ] && echo raised || ulimit -Sn
+srun /bin/sh -c '[ $(ulimit -Sn) -gt 1024 ] && echo raised || ulimit -Sn'`)
+		s.want("ulimit -Sn 1024; sbatch -W -Q -o out files.sh; cat out", "raised raised")
+		s.want("ulimit -Sn 1024; sbatch -W -Q -o out --propagate=NOFILE files.sh; cat out", "1024 1024")
+	})
 	s.subtest("signals spare a task's helpers", func(s *shell) {
 		s.write("task.sh", `sleep 600 & helper=$!
 trap 'kill $helper; wait $helper; echo helper $?; touch warned' USR1
