@@ -63,6 +63,7 @@ func (sup *supervisor) releaseHeldTask(t *task) {
 // cleaned up immediately afterwards.
 func (sup *supervisor) transferParkedProcesses(old *task, next *pb.Task, r taskRunner) func(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, limits []int64) {
 	id := next.GetId()
+	oldPeerHosts := old.peerHosts
 	err := sup.site.TransferProcessDir(old.id(), id)
 	if err == nil {
 		sup.log.Info("task is reusing the processes of a previous task", "task", id, "from", old.id())
@@ -75,6 +76,7 @@ func (sup *supervisor) transferParkedProcesses(old *task, next *pb.Task, r taskR
 			r.reportStartFailure(ctx, stagingCtx, id, starterror.Wrap(starterror.Node, false, err))
 			return
 		}
+		oldPeerHosts.waitForUpdate() // both tasks write to the same directory
 		r.startWithParkedProcesses(ctx, stagingCtx, a, localWorld)
 	}
 }
@@ -127,6 +129,8 @@ var inheritedStartStages = []startStage{
 	(*taskStart).openSocket,
 	(*taskStart).waitForPaths,
 	abandonable((*taskStart).stageInherited, (*taskStart).waitForSelfTests, (*taskStart).watchCheckpointDir),
+	(*taskStart).writeAttemptHosts,
+	(*taskStart).writePeerHosts,
 	(*taskStart).writeNextAttemptEnv,
 }
 

@@ -144,6 +144,7 @@ func (sup *supervisor) run(ctx context.Context) {
 		}
 		sup.startWeightsUpdaters(ctx)
 		sup.sendTimeLimitWarnings()
+		sup.updatePeerHosts(ctx)
 		sup.completeAssignments(ctx)
 		next := sup.reconcileOnce(ctx)
 		if sup.needsReconcile {
@@ -407,6 +408,9 @@ func (sup *supervisor) reconcileOnce(ctx context.Context) time.Time {
 				t.cancelStaging()
 			}
 		case reconcile.Release:
+			if t.peerHosts.isUpdating() { // the program must start with the new list; a later pass releases it
+				continue
+			}
 			t.released = true
 			sup.releaseHeldTask(t)
 		case reconcile.RequestPark:
@@ -464,7 +468,7 @@ func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []recon
 			continue
 		}
 		id, assignment := a.TaskID, a.Assignment
-		t := &task{assignment: assignment, phase: reconcile.Starting}
+		t := &task{assignment: assignment, phase: reconcile.Starting, peerHosts: initialPeerHosts(assignment)}
 		sup.tasks[id] = t
 		switch {
 		case err != nil:

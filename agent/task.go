@@ -46,6 +46,8 @@ type task struct {
 	parked          *exec.Handle         // handle of the parked processes; nil if there are none
 	progress        *pb.Progress         // latest progress for the servers; nil before the first update
 
+	peerHosts peerHostsState
+
 	gpuMeter *gpuMeter // nil before the first utilization sample
 
 	warnedAtMS int64 // Assignment.warning_at_ms of the last warning that was sent

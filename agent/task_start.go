@@ -33,6 +33,7 @@ var startStages = []startStage{
 		(*taskStart).openSocket,
 		(*taskStart).setMemoryLimits,
 		(*taskStart).watchCheckpointDir,
+		(*taskStart).writePeerHosts,
 		(*taskStart).startShim,
 	),
 }

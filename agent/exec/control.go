@@ -36,6 +36,7 @@ const (
 	opRelease        = "begin"
 	opUseImage       = "image"
 	opContinueAsTask = "next"
+	opReloadHosts    = "hosts"
 	opStop           = "stop"
 	opKill           = "kill"
 	opFail           = "end"

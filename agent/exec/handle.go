@@ -31,6 +31,8 @@ type Handle struct {
 	pending controlRequest // the request that takes precedence so far; resent on each new connection
 	err     error
 
+	reloadsHosts bool // ReloadAllowedHosts was called; that request is also resent
+
 	abortTimer  *time.Timer // set by the first stop or kill request
 	abortedShim int         // PID of the shim if abortIfUnstarted has killed it
 }
@@ -137,10 +139,17 @@ func signalShim(dir string, sig unix.Signal) (pid int) {
 
 // sendPendingLocked sends the pending request, if any. The caller must hold h.mu.
 func (h *Handle) sendPendingLocked() {
-	if h.conn == nil || h.pending.Op == "" {
+	if h.pending.Op != "" {
+		h.writeRequestLocked(h.pending)
+	}
+}
+
+// writeRequestLocked sends a request if the shim is connected. The caller must hold h.mu.
+func (h *Handle) writeRequestLocked(o controlRequest) {
+	if h.conn == nil {
 		return
 	}
-	line, err := json.Marshal(h.pending)
+	line, err := json.Marshal(o)
 	if err != nil {
 		return
 	}
@@ -221,6 +230,9 @@ func (d *Driver) watchStatus(ctx context.Context, h *Handle, w *shimConn) error 
 		}
 		h.mu.Lock()
 		w, h.conn = &shimConn{conn: next}, next
+		if h.reloadsHosts {
+			h.writeRequestLocked(controlRequest{Op: opReloadHosts})
+		}
 		h.sendPendingLocked()
 		h.mu.Unlock()
 		if ctx.Err() != nil && next != nil {

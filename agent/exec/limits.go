@@ -10,7 +10,7 @@ import (
 
 // cgroupLimits returns the limits for the task's cgroup.
 func cgroupLimits(spec Spec) cgroup.Limits {
-	return cgroup.Limits{MemoryBytes: spec.MemoryBytes, FallbackMemoryLimit: spec.FallbackMemoryLimit, NodeMemory: spec.NodeMemory, CPUMilli: spec.CPUMilli, PIDs: pidLimit(spec), Devices: cgroup.BuildDeviceRules(spec.grantedDevices(), spec.AllowedDevices), AllowedHosts: spec.AllowedHosts}
+	return cgroup.Limits{MemoryBytes: spec.MemoryBytes, FallbackMemoryLimit: spec.FallbackMemoryLimit, NodeMemory: spec.NodeMemory, CPUMilli: spec.CPUMilli, PIDs: pidLimit(spec), Devices: cgroup.BuildDeviceRules(spec.grantedDevices(), spec.AllowedDevices)}
 }
 
 // killOnOOM fails the task on the first OOM event. It applies to tasks without a memory limit. If

@@ -115,6 +115,7 @@ type shim struct {
 	peerFailed      atomic.Bool // stopped because another rank of the gang failed
 	hung            atomic.Bool // stopped because the attempt hangs
 	execs           execLimiter
+	egress          egressState
 	launchAccess    *taskfs.Access // set before the task's process starts; nil for Docker and Podman
 	secrets         loadedSecrets
 	trainer         trainerWatcher
@@ -151,6 +152,7 @@ func (s *shim) runTask(agent *agentConn, unsynced *deferredSyncer) (code int, fr
 	go s.acceptControlConns(listener)
 	start := time.Now()
 	exit := s.executeTask()
+	s.egress.close()
 	s.spec.Secrets.Remove()
 	if s.leaveQueueTable != nil {
 		s.leaveQueueTable()
@@ -307,6 +309,9 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 	<-s.forkThread.ready
 	if err := s.forkThread.group.SetLimits(cgroupLimits(s.spec)); err != nil {
 		return o, newStartError(ExitCannotStart, "cannot set the task's resource limits on node %s: %v", s.spec.NodeName, starterror.Wrap(starterror.Node, false, err))
+	}
+	if err := s.egress.restrict(s.forkThread.group, s.dir, s.spec.AllowedHosts); err != nil {
+		return o, newStartError(ExitCannotStart, "cannot restrict the task's network access on node %s: %v", s.spec.NodeName, starterror.Wrap(starterror.Node, false, err))
 	}
 	if startErr := s.isolateQueue(); startErr != nil {
 		return o, startErr

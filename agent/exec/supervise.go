@@ -15,8 +15,8 @@ import (
 	"llmos/proto/util/backoff"
 )
 
-// handleRequest dispatches a control request without blocking. A request that arrives before the
-// task runs stays queued.
+// handleRequest dispatches a control request without waiting for the task. A request that arrives
+// before the task runs stays queued.
 func (s *shim) handleRequest(o controlRequest) {
 	target := s.stopCh
 	switch o.Op {
@@ -43,7 +43,11 @@ func (s *shim) handleRequest(o controlRequest) {
 		default: // another connection has just sent an image
 		}
 		return
+	case opReloadHosts:
+		s.egress.reload(s.dir)
+		return
 	case opContinueAsTask:
+		s.egress.reload(s.dir)
 		s.continueAsTask(o.RecordDir)
 		return
 	case opKill:

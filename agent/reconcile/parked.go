@@ -102,8 +102,13 @@ func processSpec(a *pb.Assignment) *pb.Assignment {
 	if role != nil {
 		role.Count, role.CountMin = 0, 0
 	}
-	return &pb.Assignment{Role: role, Framework: a.GetFramework(), Checkpoint: a.GetCheckpoint(), Queue: a.GetQueue(), Standing: a.GetStanding(),
+	spec := &pb.Assignment{Role: role, Framework: a.GetFramework(), Checkpoint: a.GetCheckpoint(), Queue: a.GetQueue(), Standing: a.GetStanding(),
 		Network: a.GetNetwork(), Reachable: a.GetReachable()}
+	if a.GetPeerHosts() != nil { // the shim of such a task can change the allowed hosts
+		spec.Reachable = nil
+		spec.PeerHosts = &pb.PeerHosts{}
+	}
+	return spec
 }
 
 func isSameInput(a, b *pb.AssignedInput) bool {

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	pb "llmos/proto/llmos/v1"
 )
 
 func TestPlanKeepsProcessesForReuseByNextAttempt(t *testing.T) {
@@ -74,5 +76,21 @@ func TestPlanKeepsProcessesForReuseByNextAttempt(t *testing.T) {
 				t.Errorf("Plan() returned\n%s\nreusing %q, want\n%s\nreusing %q", got, from, c.get, c.from)
 			}
 		})
+	}
+}
+
+// TestReuseOnOtherHostsNeedsChangeableAllowlist checks the reuse of processes with a network policy by
+// an attempt that runs on other hosts. Only a task that started with peer hosts can change its list.
+func TestReuseOnOtherHostsNeedsChangeableAllowlist(t *testing.T) {
+	some, others := &pb.PeerHosts{Hosts: []string{"10.0.0.8"}}, &pb.PeerHosts{Hosts: []string{"10.0.0.9"}}
+	for _, c := range []struct {
+		old, next *pb.PeerHosts
+		want      string
+	}{{some, others, ""}, {nil, others, "command or settings"}, {some, nil, "command or settings"}, {nil, nil, "command or settings"}} {
+		old := &pb.Assignment{Network: pb.NetworkReach_NETWORK_REACH_NONE, Reachable: []string{"10.0.0.1"}, PeerHosts: c.old}
+		next := &pb.Assignment{Network: old.Network, Reachable: []string{"10.0.0.1", "10.0.0.2"}, PeerHosts: c.next, Keep: true}
+		if got := reuseMismatch(old, next); got != c.want {
+			t.Errorf("reuseMismatch() with the peer hosts %v and %v = %q, want %q", c.old, c.next, got, c.want)
+		}
 	}
 }

@@ -1,13 +1,17 @@
 package taskenv
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"strings"
 	"time"
 
+	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -23,10 +27,38 @@ func (s Site) allowedNetworkHosts(a *pb.Assignment) []netip.AddrPort {
 	if reach := a.GetNetwork(); reach == pb.NetworkReach_NETWORK_REACH_UNSPECIFIED || reach == pb.NetworkReach_NETWORK_REACH_ALL {
 		return nil
 	}
+	found, _ := resolveHosts(append([]string{"::1", s.Host, rendezvousHost(a.GetAttempt().GetRendezvousHost())}, a.GetReachable()...))
+	return found
+}
+
+// ErrUnresolvedPeer means that the name of a peer's host did not resolve.
+var ErrUnresolvedPeer = errors.New("cannot resolve the host of a peer")
+
+// WritePeerHosts records the addresses of a task's peers for the task's shim. If the error is
+// ErrUnresolvedPeer, the addresses of the other peers are recorded.
+func WritePeerHosts(taskDir string, peers *pb.PeerHosts) error {
+	found, lookupErr := resolveHosts(peers.GetHosts())
+	if err := exec.SetPeerHosts(taskDir, found); err != nil {
+		return err
+	}
+	if lookupErr != nil {
+		return fmt.Errorf("%w: %w", ErrUnresolvedPeer, lookupErr)
+	}
+	return nil
+}
+
+// WriteAttemptHosts records the allowed hosts for a task that inherits the processes of another task.
+func (s Site) WriteAttemptHosts(a *pb.Assignment) error {
+	return exec.SetAttemptHosts(s.TaskDir(a.GetTask().GetId()), s.allowedNetworkHosts(a))
+}
+
+// resolveHosts returns the addresses of the hosts that resolve, and the first lookup error. If any
+// host is a DNS name, the result includes the name servers.
+func resolveHosts(hosts []string) (found []netip.AddrPort, lookupErr error) {
 	ctx, cancel := context.WithTimeout(context.Background(), allowedHostsLookupTimeout)
 	defer cancel()
-	found, named := []netip.AddrPort{netip.AddrPortFrom(netip.IPv6Loopback(), 0)}, false
-	for _, host := range append([]string{s.Host, rendezvousHost(a.GetAttempt().GetRendezvousHost())}, a.GetReachable()...) {
+	named := false
+	for _, host := range hosts {
 		if ip, err := netip.ParseAddr(host); err == nil {
 			found = append(found, netip.AddrPortFrom(ip, 0))
 			continue
@@ -35,7 +67,8 @@ func (s Site) allowedNetworkHosts(a *pb.Assignment) []netip.AddrPort {
 			continue
 		}
 		named = true
-		ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+		ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+		lookupErr = cmp.Or(lookupErr, err)
 		for _, ip := range ips {
 			found = append(found, netip.AddrPortFrom(ip.Unmap(), 0))
 		}
@@ -44,7 +77,7 @@ func (s Site) allowedNetworkHosts(a *pb.Assignment) []netip.AddrPort {
 		text, _ := os.ReadFile("/etc/resolv.conf")
 		found = append(found, parseNameServers(string(text))...)
 	}
-	return found
+	return found, lookupErr
 }
 
 // parseNameServers returns the name servers in the text of a resolv.conf(5) file.

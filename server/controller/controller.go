@@ -148,6 +148,7 @@ type Controller struct {
 	transfers         transferState
 	nodeLists         nodeListCache
 	gangs             gangCache
+	peerLists         peerHostsCache
 	pastUsageCache    decayedUsageCache
 	sizing            elasticSizingState
 	history           *predict.RuntimeHistory // run times of finished jobs
@@ -295,6 +296,7 @@ func (c *Controller) applyStateChanges(found stateChanges) {
 		c.liveness.disconnectCheckAt = c.now
 	}
 	c.markServicesDirty(found)
+	c.markPeerHostsStale(found.movedPeers)
 	arrived := slices.ContainsFunc(found.newJobs, c.arrivalNeedsPass)
 	c.planning.idlePasses.isUserWaiting = c.planning.idlePasses.isUserWaiting || arrived
 	switch {

@@ -77,6 +77,9 @@ type agentTask struct {
 	sentWarningMS int64             // value of Assignment.warning_at_ms last sent
 	sentWeights   weightSerials     // zero unless the task has weights
 
+	sentPeerHosts  []string // value of Assignment.peer_hosts last sent
+	needsPeerCheck bool     // sentPeerHosts may be out of date
+
 	needs      []stored.Ref          // the content in the last assignment
 	gangNeeds  map[string]stored.Ref // the content in that assignment's gang list, by digest
 	nextListAt time.Duration         // earliest time at which the agent gets the gang list again
@@ -302,7 +305,8 @@ func (c *Controller) sendChangedAssignments(s *session) int {
 	for t := range c.st.NodeTasks(s.node) {
 		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logReplicas, t.LogKeepers) ||
 			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) ||
-			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) || k.sentWarningMS != c.dueWarningMS(t) {
+			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) || k.sentWarningMS != c.dueWarningMS(t) ||
+			c.checkPeerHosts(s, k, t) {
 			d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 		}
 	}
@@ -364,6 +368,8 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
 		a.Network, a.IsolatedQueue = rules.Network, rules.Isolated
+		a.PeerHosts = c.peerHosts(s, j)
+		k.sentPeerHosts = a.PeerHosts.GetHosts()
 		a.Checkpoint = effectiveCheckpointSpec(j.GetSpec())
 		if a.Checkpoint != nil {
 			a.CheckpointProof = c.prover.TaskProof(t.JobId, t.Epoch, t.Rank, t.NodeId)

@@ -170,7 +170,7 @@ func formatMessage(m *pb.ServerMessage) string {
 		text := fmt.Sprintf("%s at %d:", kind, m.Desired.Index)
 		for _, a := range m.Desired.Assignments {
 			text += fmt.Sprintf(" %s=%s", a.Task.Id, strings.TrimPrefix(a.Task.Desired.String(), "TASK_DESIRED_"))
-			if a.Role == nil || a.Allocation == nil || a.Attempt == nil || string(a.AttemptKey) != fmt.Sprintf("%s/%d", a.Task.JobId, a.Task.Epoch) {
+			if a.Role == nil || a.Allocation == nil || a.Attempt == nil || string(a.AttemptKey) != fmt.Sprintf("%s/%064d", a.Task.JobId, a.Task.Epoch) {
 				text += "(incomplete)"
 			}
 			if a.Park {

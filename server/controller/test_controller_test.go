@@ -49,7 +49,7 @@ func (r *testController) changeLeader() {
 	r.leaders++
 	r.inFlight = nil
 	r.loop = controller.New(controller.Config{LeaderID: fmt.Sprintf("s-%d", r.leaders), Protocol: r.protocol,
-		AttemptKey: func(job string, epoch uint64) []byte { return fmt.Appendf(nil, "%s/%d", job, epoch) }}, r.log.State(), r.now)
+		AttemptKey: func(job string, epoch uint64) []byte { return fmt.Appendf(nil, "%s/%064d", job, epoch) }}, r.log.State(), r.now)
 }
 
 func (r *testController) applyEntry(commands ...*pb.Command) []*pb.Result {
@@ -192,6 +192,11 @@ func (r *testController) openSession(words []string) {
 			n.NoSharedFolder = value == "no"
 		case "leaves":
 			n.Departure = &pb.Departure{DeadlineMs: parseInt(r.t, value)}
+		case "host":
+			n.RanksHost = value
+		case "egress": // "fixed" is an agent that cannot change the allowed hosts of a running task
+			n.BoundsNetwork = true
+			hello.AcceptsPeerHosts = value != "fixed"
 		case "protocol":
 			hello.Protocol = uint32(parseInt(r.t, value))
 		default:

@@ -78,6 +78,7 @@ type stateChanges struct {
 	finishedJobs       []string     // sorted IDs of newly finished jobs
 	newJobs            []jobArrival // new jobs in submission order
 	services           []string     // IDs of services that changed or whose replicas changed; may repeat
+	movedPeers         []string     // IDs of main jobs whose hosts or whose peers' hosts changed; may repeat
 	hasChangedTotals   bool         // only the totals of a large gang have changed; see hasOnlyNewTotals
 	needsPass          bool         // the changes require a scheduling pass; see pass_triggers.go
 }

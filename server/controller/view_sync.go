@@ -9,6 +9,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/rankaddr"
 	"llmos/server/scheduler"
 )
 
@@ -119,6 +120,11 @@ func (s *schedulerView) updateNodeEntry(st *state.State, e *nodeEntry, n *pb.Nod
 		found.changedNodeRecords = append(found.changedNodeRecords, n.Id)
 		s.drainedNodes = updateSorted(s.drainedNodes, e, compareNodeIDs, n.Drain != nil || n.Departure != nil)
 	}
+	if e.node != nil && rankaddr.Host(e.node) != rankaddr.Host(n) {
+		for t := range st.NodeTasks(n.Id) {
+			found.noteMovedJob(st.Job(t.JobId))
+		}
+	}
 	e.node, e.account = n, a
 	prev := e.value
 	e.value = toSchedulerNode(st, n, a)
@@ -162,6 +168,9 @@ func (s *schedulerView) applyJobChange(st *state.State, prev, curr *pb.Job, foun
 	j, wasInBacklog, isInBacklog := cmp.Or(curr, prev), belongsInBacklog(prev), belongsInBacklog(curr)
 	if service := owningServiceID(j); service != "" {
 		found.services = append(found.services, service)
+	}
+	if placedEpoch(prev) != placedEpoch(curr) {
+		found.noteMovedJob(j)
 	}
 	onlyTotals := s.isLargeGang(j.Id) && prev != nil && curr != nil && hasOnlyNewTotals(prev, curr)
 	if state.ParksProcesses(prev) && !onlyTotals { // parked processes on these nodes may no longer be needed

@@ -22,10 +22,17 @@ type dualNICHost struct {
 	name string // name of the host's network namespace
 	bin  string
 	dir  string
+
+	needsCgroups bool // `ip netns exec` mounts a new /sys, which hides the cgroups
 }
 
 func (h dualNICHost) command(args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(h.t.Context(), "ip", append([]string{"netns", "exec", h.name, filepath.Join(h.bin, "llmos")}, args...)...)
+	argv := []string{"ip", "netns", "exec", h.name}
+	if h.needsCgroups {
+		argv = []string{"nsenter", "--net=/run/netns/" + h.name}
+	}
+	argv = append(argv, filepath.Join(h.bin, "llmos"))
+	cmd := exec.CommandContext(h.t.Context(), argv[0], append(argv[1:], args...)...)
 	cmd.Env = append(os.Environ(), "LLMOS_CLIENT_DIR="+filepath.Join(h.dir, "client"))
 	return cmd
 }

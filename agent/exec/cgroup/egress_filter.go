@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"path"
 	"runtime"
 	"unsafe"
@@ -61,42 +62,87 @@ func canLoadEgressFilter() bool {
 	return true
 }
 
-// attachEgressFilter restricts the sockets of a cgroup to loopback and the given hosts. A host with
-// port 0 is allowed on all ports. Other destinations fail with EPERM. Inbound connections and their
-// replies are not affected. The group argument is the file descriptor of the cgroup's directory,
-// and the filter lasts as long as the cgroup.
-func attachEgressFilter(group int, hosts []netip.AddrPort) error {
+// An EgressFilter restricts the sockets of a cgroup to loopback and a list of hosts. Other
+// destinations fail with EPERM. Inbound connections, their replies and established connections are
+// not affected. An EgressFilter is not safe for concurrent use.
+type EgressFilter struct {
+	group    *os.File // the cgroup's directory
+	programs []int    // file descriptors of the attached programs, in the order of egressHooks
+}
+
+// Allow replaces the list of hosts. A host with port 0 is allowed on all ports. If Allow fails, the
+// previous list stays in effect.
+//
+// Allow attaches new programs before it detaches the previous programs. A destination must pass all
+// attached programs, so the hosts that are in both lists stay reachable, and no other host is.
+func (f *EgressFilter) Allow(hosts []netip.AddrPort) error {
+	table, err := createHostTable(hosts)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(table)
+	var programs []int
+	for _, h := range egressHooks {
+		fd, err := loadBPFProgram(unix.BPF_PROG_TYPE_CGROUP_SOCK_ADDR, h.kind, buildEgressFilter(table, h.ip6))
+		if err != nil {
+			return errors.Join(fmt.Errorf("cannot load the BPF egress filter: %w", err), f.detach(programs))
+		}
+		_, err = bpfSyscall(unix.BPF_PROG_ATTACH, &bpfProgAttachAttr{target: uint32(f.group.Fd()), program: uint32(fd), kind: h.kind, flags: unix.BPF_F_ALLOW_MULTI})
+		if err != nil {
+			_ = unix.Close(fd)
+			return errors.Join(fmt.Errorf("cannot attach the BPF egress filter: %w", err), f.detach(programs))
+		}
+		programs = append(programs, fd)
+	}
+	previous := f.programs
+	f.programs = programs
+	return f.detach(previous)
+}
+
+// detach removes programs from the cgroup and closes them.
+func (f *EgressFilter) detach(programs []int) error {
+	var failure error
+	for i, fd := range programs {
+		_, err := bpfSyscall(unix.BPF_PROG_DETACH, &bpfProgAttachAttr{target: uint32(f.group.Fd()), program: uint32(fd), kind: egressHooks[i].kind})
+		if err != nil {
+			failure = fmt.Errorf("cannot detach the BPF egress filter: %w", err)
+		}
+		_ = unix.Close(fd)
+	}
+	return failure
+}
+
+// Close releases the filter's file descriptors. The last list stays in effect as long as the cgroup
+// exists.
+func (f *EgressFilter) Close() {
+	for _, fd := range f.programs {
+		_ = unix.Close(fd)
+	}
+	_ = f.group.Close()
+}
+
+// createHostTable returns the file descriptor of a BPF map that has hosts and the local addresses.
+func createHostTable(hosts []netip.AddrPort) (int, error) {
 	if len(hosts) > maxAllowedHosts {
-		return fmt.Errorf("the network allowlist has %d hosts; the limit is %d", len(hosts), maxAllowedHosts)
+		return -1, fmt.Errorf("the network allowlist has %d hosts; the limit is %d", len(hosts), maxAllowedHosts)
 	}
 	hosts = append([]netip.AddrPort{netip.AddrPortFrom(netip.IPv6Loopback(), 0), netip.AddrPortFrom(netip.IPv6Unspecified(), 0),
 		netip.AddrPortFrom(netip.IPv4Unspecified(), 0)}, hosts...) // an unspecified destination means the local host
 	table, err := bpfSyscall(unix.BPF_MAP_CREATE, &struct{ kind, key, value, entries, _ uint32 }{unix.BPF_MAP_TYPE_HASH, hostKeyBytes, 4, uint32(len(hosts)), 0})
 	if err != nil {
-		return fmt.Errorf("cannot create the BPF map of allowed hosts: %w", err)
+		return -1, fmt.Errorf("cannot create the BPF map of allowed hosts: %w", err)
 	}
-	defer unix.Close(table)
 	for _, h := range hosts {
 		key, value := hostKey{address: h.Addr().As16(), port: [4]byte{byte(h.Port() >> 8), byte(h.Port())}}, uint32(1)
 		_, err := bpfSyscall(unix.BPF_MAP_UPDATE_ELEM, &bpfMapElemAttr{table: uint32(table), key: uint64(uintptr(unsafe.Pointer(&key))), value: uint64(uintptr(unsafe.Pointer(&value)))})
 		runtime.KeepAlive(&key)
 		runtime.KeepAlive(&value)
 		if err != nil {
-			return fmt.Errorf("cannot write the BPF map of allowed hosts: %w", err)
+			_ = unix.Close(table)
+			return -1, fmt.Errorf("cannot write the BPF map of allowed hosts: %w", err)
 		}
 	}
-	for _, h := range egressHooks {
-		fd, err := loadBPFProgram(unix.BPF_PROG_TYPE_CGROUP_SOCK_ADDR, h.kind, buildEgressFilter(table, h.ip6))
-		if err != nil {
-			return fmt.Errorf("cannot load the BPF egress filter: %w", err)
-		}
-		_, err = bpfSyscall(unix.BPF_PROG_ATTACH, &bpfProgAttachAttr{target: uint32(group), program: uint32(fd), kind: h.kind, flags: unix.BPF_F_ALLOW_MULTI})
-		unix.Close(fd)
-		if err != nil {
-			return fmt.Errorf("cannot attach the BPF egress filter: %w", err)
-		}
-	}
-	return nil
+	return table, nil
 }
 
 // buildEgressFilter generates a program that returns 1 if the destination is in 127.0.0.0/8 or in
@@ -128,17 +174,13 @@ func buildEgressFilter(table int, ip6 bool) []bpfInstruction {
 // little-endian CPU.
 const ipv4MappedPrefix = -0x10000
 
-// restrictEgress restricts the cgroup's processes to hosts. An empty list means no restriction.
-func (g *Group) restrictEgress(hosts []netip.AddrPort) error {
-	if len(hosts) == 0 {
-		return nil
-	}
+// NewEgressFilter returns a filter for the cgroup, which has no effect until Allow is called.
+func (g *Group) NewEgressFilter() (*EgressFilter, error) {
 	dir := g.openV2Dir()
 	if dir == nil {
-		return errors.New("the task has no cgroup v2 on this host")
+		return nil, errors.New("the task has no cgroup v2 on this host")
 	}
-	defer dir.Close()
-	return attachEgressFilter(int(dir.Fd()), hosts)
+	return &EgressFilter{group: dir}, nil
 }
 
 // CanRestrictEgress reports whether an egress allowlist can be enforced for tasks below the cgroup

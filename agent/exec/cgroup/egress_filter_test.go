@@ -36,9 +36,24 @@ func TestEgressFilterAllowsOnlyLocalAndListedHosts(t *testing.T) {
 	for _, h := range []string{"10.1.0.1:0", "10.1.0.200:0", "[fd00::1]:0", "10.1.0.3:53"} {
 		hosts = append(hosts, netip.MustParseAddrPort(h))
 	}
-	if err := attachEgressFilter(int(open.Fd()), hosts); err != nil {
+	filter, err := (&Group{Dir: dir}).NewEgressFilter()
+	if err != nil {
 		t.Fatal(err)
 	}
+	// The kernel attaches at most 64 programs to a hook, so this loop fails if Allow leaves any behind.
+	replaced := []netip.AddrPort{netip.MustParseAddrPort("10.1.0.2:0"), netip.MustParseAddrPort("[fd00::2]:0")}
+	for range 70 {
+		if err := filter.Allow(replaced); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := filter.Allow(hosts); err != nil {
+		t.Fatal(err)
+	}
+	if err := filter.Allow(make([]netip.AddrPort, maxAllowedHosts+1)); err == nil {
+		t.Error("Allow() accepted too many hosts, want an error")
+	}
+	filter.Close()
 	for _, c := range []struct {
 		addr    string
 		reached bool

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"math"
-	"net/netip"
 	"path/filepath"
 	"strconv"
 )
@@ -16,8 +15,7 @@ type Limits struct {
 	NodeMemory          int64 // combined limit for all tasks on the node; 0 means no limit
 	CPUMilli            int64
 	PIDs                int
-	Devices             []DeviceRule     // device files that the task may open
-	AllowedHosts        []netip.AddrPort // egress allowlist; empty means unrestricted
+	Devices             []DeviceRule // device files that the task may open
 }
 
 // SetLimits applies l to the cgroup. CPU is a weight, not a ceiling: a task may use idle CPU, and
@@ -61,9 +59,6 @@ func (g *Group) SetLimits(l Limits) error {
 	}
 	if err := g.LimitDevices(l.Devices); err != nil {
 		return fmt.Errorf("cannot restrict the task's device access: %w", err)
-	}
-	if err := g.restrictEgress(l.AllowedHosts); err != nil {
-		return fmt.Errorf("cannot restrict the task's network access: %w", err)
 	}
 	return nil
 }

@@ -408,8 +408,10 @@ type Hello struct {
 	AcceptsDesiredParts bool `protobuf:"varint,940,opt,name=accepts_desired_parts,json=acceptsDesiredParts,proto3" json:"accepts_desired_parts,omitempty"`
 	// True if the agent supports Holdings.partial.
 	AcceptsPartialHoldings bool `protobuf:"varint,2500,opt,name=accepts_partial_holdings,json=acceptsPartialHoldings,proto3" json:"accepts_partial_holdings,omitempty"`
-	unknownFields          protoimpl.UnknownFields
-	sizeCache              protoimpl.SizeCache
+	// True if the agent supports Assignment.peer_hosts.
+	AcceptsPeerHosts bool `protobuf:"varint,2850,opt,name=accepts_peer_hosts,json=acceptsPeerHosts,proto3" json:"accepts_peer_hosts,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Hello) Reset() {
@@ -515,6 +517,13 @@ func (x *Hello) GetAcceptsDesiredParts() bool {
 func (x *Hello) GetAcceptsPartialHoldings() bool {
 	if x != nil {
 		return x.AcceptsPartialHoldings
+	}
+	return false
+}
+
+func (x *Hello) GetAcceptsPeerHosts() bool {
+	if x != nil {
+		return x.AcceptsPeerHosts
 	}
 	return false
 }
@@ -1711,7 +1720,10 @@ type Assignment struct {
 	Hooks       *HookContext `protobuf:"bytes,1902,opt,name=hooks,proto3" json:"hooks,omitempty"` // Set if the node has a prolog or an epilog.
 	// If set, the assignment lacks the fields of a GangList. The agent must add them before it starts the
 	// task. Only agents with protocol version 3 or later receive such an assignment.
-	GangList      *GangListRef `protobuf:"bytes,2500,opt,name=gang_list,json=gangList,proto3" json:"gang_list,omitempty"`
+	GangList *GangListRef `protobuf:"bytes,2500,opt,name=gang_list,json=gangList,proto3" json:"gang_list,omitempty"`
+	// Set if network limits access and the agent supports the field. The leader sends the assignment again
+	// when the value changes.
+	PeerHosts     *PeerHosts `protobuf:"bytes,2850,opt,name=peer_hosts,json=peerHosts,proto3" json:"peer_hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2103,6 +2115,61 @@ func (x *Assignment) GetGangList() *GangListRef {
 	return nil
 }
 
+func (x *Assignment) GetPeerHosts() *PeerHosts {
+	if x != nil {
+		return x.PeerHosts
+	}
+	return nil
+}
+
+// PeerHosts extends Assignment.reachable. A job, the replicas of its services and its spares are peers,
+// which may reach each other under every network policy.
+type PeerHosts struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The sorted names or addresses of the hosts on which the task's peers are placed. The list can omit
+	// the hosts of the task's own attempt.
+	Hosts         []string `protobuf:"bytes,2850,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerHosts) Reset() {
+	*x = PeerHosts{}
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerHosts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerHosts) ProtoMessage() {}
+
+func (x *PeerHosts) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerHosts.ProtoReflect.Descriptor instead.
+func (*PeerHosts) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *PeerHosts) GetHosts() []string {
+	if x != nil {
+		return x.Hosts
+	}
+	return nil
+}
+
 // GangList holds the parts of an assignment that grow with the gang. The leader builds the list once
 // for an attempt, and the gang's nodes pass it on to each other.
 type GangList struct {
@@ -2125,7 +2192,7 @@ type GangList struct {
 
 func (x *GangList) Reset() {
 	*x = GangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2137,7 +2204,7 @@ func (x *GangList) String() string {
 func (*GangList) ProtoMessage() {}
 
 func (x *GangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2150,7 +2217,7 @@ func (x *GangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangList.ProtoReflect.Descriptor instead.
 func (*GangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GangList) GetSalt() []byte {
@@ -2213,7 +2280,7 @@ type FrameworkPeers struct {
 
 func (x *FrameworkPeers) Reset() {
 	*x = FrameworkPeers{}
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2225,7 +2292,7 @@ func (x *FrameworkPeers) String() string {
 func (*FrameworkPeers) ProtoMessage() {}
 
 func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2238,7 +2305,7 @@ func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrameworkPeers.ProtoReflect.Descriptor instead.
 func (*FrameworkPeers) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FrameworkPeers) GetFramework() Framework {
@@ -2271,7 +2338,7 @@ type GangListRef struct {
 
 func (x *GangListRef) Reset() {
 	*x = GangListRef{}
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2283,7 +2350,7 @@ func (x *GangListRef) String() string {
 func (*GangListRef) ProtoMessage() {}
 
 func (x *GangListRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2296,7 +2363,7 @@ func (x *GangListRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRef.ProtoReflect.Descriptor instead.
 func (*GangListRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GangListRef) GetSha256() []byte {
@@ -2332,7 +2399,7 @@ type GangListRequest struct {
 
 func (x *GangListRequest) Reset() {
 	*x = GangListRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2344,7 +2411,7 @@ func (x *GangListRequest) String() string {
 func (*GangListRequest) ProtoMessage() {}
 
 func (x *GangListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2357,7 +2424,7 @@ func (x *GangListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRequest.ProtoReflect.Descriptor instead.
 func (*GangListRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GangListRequest) GetJobId() string {
@@ -2393,7 +2460,7 @@ type EncodedGangList struct {
 
 func (x *EncodedGangList) Reset() {
 	*x = EncodedGangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2405,7 +2472,7 @@ func (x *EncodedGangList) String() string {
 func (*EncodedGangList) ProtoMessage() {}
 
 func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2418,7 +2485,7 @@ func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncodedGangList.ProtoReflect.Descriptor instead.
 func (*EncodedGangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *EncodedGangList) GetJobId() string {
@@ -2456,7 +2523,7 @@ type ServiceAccess struct {
 
 func (x *ServiceAccess) Reset() {
 	*x = ServiceAccess{}
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2468,7 +2535,7 @@ func (x *ServiceAccess) String() string {
 func (*ServiceAccess) ProtoMessage() {}
 
 func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2481,7 +2548,7 @@ func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAccess.ProtoReflect.Descriptor instead.
 func (*ServiceAccess) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ServiceAccess) GetKey() string {
@@ -2524,7 +2591,7 @@ type ServiceAddresses struct {
 
 func (x *ServiceAddresses) Reset() {
 	*x = ServiceAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2536,7 +2603,7 @@ func (x *ServiceAddresses) String() string {
 func (*ServiceAddresses) ProtoMessage() {}
 
 func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2549,7 +2616,7 @@ func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAddresses.ProtoReflect.Descriptor instead.
 func (*ServiceAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ServiceAddresses) GetName() string {
@@ -2584,7 +2651,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2663,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2676,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PortForward) GetPort() int32 {
@@ -2637,7 +2704,7 @@ type AssignedWeights struct {
 
 func (x *AssignedWeights) Reset() {
 	*x = AssignedWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2716,7 @@ func (x *AssignedWeights) String() string {
 func (*AssignedWeights) ProtoMessage() {}
 
 func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2729,7 @@ func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedWeights.ProtoReflect.Descriptor instead.
 func (*AssignedWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AssignedWeights) GetTarget() *HeldWeights {
@@ -2690,7 +2757,7 @@ type HeldWeights struct {
 
 func (x *HeldWeights) Reset() {
 	*x = HeldWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2769,7 @@ func (x *HeldWeights) String() string {
 func (*HeldWeights) ProtoMessage() {}
 
 func (x *HeldWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2782,7 @@ func (x *HeldWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldWeights.ProtoReflect.Descriptor instead.
 func (*HeldWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *HeldWeights) GetVersion() *WeightVersion {
@@ -2749,7 +2816,7 @@ type RankGroup struct {
 
 func (x *RankGroup) Reset() {
 	*x = RankGroup{}
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2828,7 @@ func (x *RankGroup) String() string {
 func (*RankGroup) ProtoMessage() {}
 
 func (x *RankGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2841,7 @@ func (x *RankGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankGroup.ProtoReflect.Descriptor instead.
 func (*RankGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RankGroup) GetRank() int32 {
@@ -2842,7 +2909,7 @@ type RoleAddresses struct {
 
 func (x *RoleAddresses) Reset() {
 	*x = RoleAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2854,7 +2921,7 @@ func (x *RoleAddresses) String() string {
 func (*RoleAddresses) ProtoMessage() {}
 
 func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2867,7 +2934,7 @@ func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleAddresses.ProtoReflect.Descriptor instead.
 func (*RoleAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RoleAddresses) GetRole() string {
@@ -2921,7 +2988,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2933,7 +3000,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2946,7 +3013,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Standing) GetConfined() bool {
@@ -2985,7 +3052,7 @@ type AssignedInput struct {
 
 func (x *AssignedInput) Reset() {
 	*x = AssignedInput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2997,7 +3064,7 @@ func (x *AssignedInput) String() string {
 func (*AssignedInput) ProtoMessage() {}
 
 func (x *AssignedInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3010,7 +3077,7 @@ func (x *AssignedInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedInput.ProtoReflect.Descriptor instead.
 func (*AssignedInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AssignedInput) GetPath() string {
@@ -3071,7 +3138,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3083,7 +3150,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3096,7 +3163,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Peer) GetRole() string {
@@ -3140,7 +3207,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3152,7 +3219,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3165,7 +3232,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -3194,7 +3261,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3206,7 +3273,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3219,7 +3286,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -3255,7 +3322,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3334,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3347,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -3310,7 +3377,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3322,7 +3389,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3335,7 +3402,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -3375,7 +3442,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3387,7 +3454,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3400,7 +3467,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -3471,7 +3538,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3483,7 +3550,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3496,7 +3563,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -3515,7 +3582,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3527,7 +3594,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3540,7 +3607,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -3553,7 +3620,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3565,7 +3632,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3578,7 +3645,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -3605,7 +3672,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3617,7 +3684,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3630,7 +3697,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -3663,7 +3730,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3675,7 +3742,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3688,7 +3755,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -3710,7 +3777,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3722,7 +3789,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3735,7 +3802,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -3761,7 +3828,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3773,7 +3840,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3786,7 +3853,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -3837,7 +3904,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +3916,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +3929,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -3977,7 +4044,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3989,7 +4056,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4002,7 +4069,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -4074,7 +4141,7 @@ type FindServersRequest struct {
 
 func (x *FindServersRequest) Reset() {
 	*x = FindServersRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4153,7 @@ func (x *FindServersRequest) String() string {
 func (*FindServersRequest) ProtoMessage() {}
 
 func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4166,7 @@ func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersRequest.ProtoReflect.Descriptor instead.
 func (*FindServersRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FindServersRequest) GetTokenId() string {
@@ -4125,7 +4192,7 @@ type FindServersResponse struct {
 
 func (x *FindServersResponse) Reset() {
 	*x = FindServersResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4137,7 +4204,7 @@ func (x *FindServersResponse) String() string {
 func (*FindServersResponse) ProtoMessage() {}
 
 func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4150,7 +4217,7 @@ func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersResponse.ProtoReflect.Descriptor instead.
 func (*FindServersResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FindServersResponse) GetServerAddrs() []string {
@@ -4176,7 +4243,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4188,7 +4255,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4201,7 +4268,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -4273,7 +4340,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4285,7 +4352,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4298,7 +4365,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -4380,7 +4447,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4392,7 +4459,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4405,7 +4472,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -4429,7 +4496,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4441,7 +4508,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4454,7 +4521,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -4484,7 +4551,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4496,7 +4563,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4509,7 +4576,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -4543,7 +4610,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tinventory\x18\x05 \x01(\v2\x0e.llmos.v1.NodeH\x00R\tinventory\x123\n" +
 	"\ttransfers\x18\x14 \x01(\v2\x13.llmos.v1.TransfersH\x00R\ttransfers\x12H\n" +
 	"\x11gang_list_request\x18\xc4\x13 \x01(\v2\x19.llmos.v1.GangListRequestH\x00R\x0fgangListRequestB\t\n" +
-	"\amessage\"\xbf\x03\n" +
+	"\amessage\"\xee\x03\n" +
 	"\x05Hello\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x122\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportB\x06\x88\x99\x19\x80\xb5\x18R\x05tasks\x12\x1d\n" +
@@ -4559,7 +4626,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"generation\x12.\n" +
 	"\x0egeneration_tag\x18\xa3\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\rgenerationTag\x123\n" +
 	"\x15accepts_desired_parts\x18\xac\a \x01(\bR\x13acceptsDesiredParts\x129\n" +
-	"\x18accepts_partial_holdings\x18\xc4\x13 \x01(\bR\x16acceptsPartialHoldings\"\x99\x01\n" +
+	"\x18accepts_partial_holdings\x18\xc4\x13 \x01(\bR\x16acceptsPartialHoldings\x12-\n" +
+	"\x12accepts_peer_hosts\x18\xa2\x16 \x01(\bR\x10acceptsPeerHosts\"\x99\x01\n" +
 	"\aReports\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x126\n" +
 	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportB\x06\x88\x99\x19\x80\xb5\x18R\areports\x12D\n" +
@@ -4643,7 +4711,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\apartial\x18\xf0\x15 \x01(\bR\apartialJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\x8d\x11\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xc2\x11\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4708,10 +4776,14 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\rnests_job_dir\x18\xe0\x12 \x01(\bR\vnestsJobDir\x129\n" +
 	"\fauto_metrics\x18\xf4\x12 \x01(\x0e2\x15.llmos.v1.AutoMetricsR\vautoMetrics\x12,\n" +
 	"\x05hooks\x18\xee\x0e \x01(\v2\x15.llmos.v1.HookContextR\x05hooks\x123\n" +
-	"\tgang_list\x18\xc4\x13 \x01(\v2\x15.llmos.v1.GangListRefR\bgangList\x1a=\n" +
+	"\tgang_list\x18\xc4\x13 \x01(\v2\x15.llmos.v1.GangListRefR\bgangList\x123\n" +
+	"\n" +
+	"peer_hosts\x18\xa2\x16 \x01(\v2\x13.llmos.v1.PeerHostsR\tpeerHosts\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbd\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\"\n" +
+	"\tPeerHosts\x12\x15\n" +
+	"\x05hosts\x18\xa2\x16 \x03(\tR\x05hosts\"\xbd\x02\n" +
 	"\bGangList\x12\x12\n" +
 	"\x04salt\x18\x01 \x01(\fR\x04salt\x124\n" +
 	"\fresume_parts\x18\x02 \x03(\v2\x11.llmos.v1.HoldingR\vresumeParts\x12.\n" +
@@ -4955,7 +5027,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(AutoMetrics)(0),                  // 1: llmos.v1.AutoMetrics
@@ -4977,259 +5049,261 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Holding)(nil),                   // 17: llmos.v1.Holding
 	(*CheckpointSource)(nil),          // 18: llmos.v1.CheckpointSource
 	(*Assignment)(nil),                // 19: llmos.v1.Assignment
-	(*GangList)(nil),                  // 20: llmos.v1.GangList
-	(*FrameworkPeers)(nil),            // 21: llmos.v1.FrameworkPeers
-	(*GangListRef)(nil),               // 22: llmos.v1.GangListRef
-	(*GangListRequest)(nil),           // 23: llmos.v1.GangListRequest
-	(*EncodedGangList)(nil),           // 24: llmos.v1.EncodedGangList
-	(*ServiceAccess)(nil),             // 25: llmos.v1.ServiceAccess
-	(*ServiceAddresses)(nil),          // 26: llmos.v1.ServiceAddresses
-	(*PortForward)(nil),               // 27: llmos.v1.PortForward
-	(*AssignedWeights)(nil),           // 28: llmos.v1.AssignedWeights
-	(*HeldWeights)(nil),               // 29: llmos.v1.HeldWeights
-	(*RankGroup)(nil),                 // 30: llmos.v1.RankGroup
-	(*RoleAddresses)(nil),             // 31: llmos.v1.RoleAddresses
-	(*Standing)(nil),                  // 32: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 33: llmos.v1.AssignedInput
-	(*Peer)(nil),                      // 34: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 35: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 36: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 37: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 38: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 39: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 40: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 41: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 42: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 43: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 44: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 45: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 46: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 47: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 48: llmos.v1.LogChunk
-	(*FindServersRequest)(nil),        // 49: llmos.v1.FindServersRequest
-	(*FindServersResponse)(nil),       // 50: llmos.v1.FindServersResponse
-	(*JoinRequest)(nil),               // 51: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 52: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 53: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 54: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 55: llmos.v1.RenewResponse
-	nil,                               // 56: llmos.v1.LogRules.QueuesEntry
-	nil,                               // 57: llmos.v1.Assignment.ParametersEntry
-	(*Node)(nil),                      // 58: llmos.v1.Node
-	(*Transfers)(nil),                 // 59: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 60: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 61: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 62: llmos.v1.BuildInput
-	(*Progress)(nil),                  // 63: llmos.v1.Progress
-	(*NodeSample)(nil),                // 64: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 65: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 66: llmos.v1.Route
-	(*MemberKeys)(nil),                // 67: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 68: llmos.v1.LeaseOrder
-	(*LogHandover)(nil),               // 69: llmos.v1.LogHandover
-	(*ShutNode)(nil),                  // 70: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 71: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 72: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 73: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 74: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 75: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 76: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 77: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 78: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 79: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 80: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 81: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 82: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 83: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 84: llmos.v1.HookContext
-	(*ResumePoint)(nil),               // 85: llmos.v1.ResumePoint
-	(*WeightVersion)(nil),             // 86: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 87: llmos.v1.InputUse
-	(*Device)(nil),                    // 88: llmos.v1.Device
-	(MemberRole)(0),                   // 89: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 90: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 91: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 92: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 93: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 94: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 95: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 96: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 97: llmos.v1.StoreWrittenFilesRequest
-	(*StoreSavedFilesRequest)(nil),    // 98: llmos.v1.StoreSavedFilesRequest
-	(*StatContentRequest)(nil),        // 99: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 100: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 101: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 102: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 103: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 104: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 105: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 106: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 107: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 108: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 109: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 110: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 111: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 112: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 113: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 114: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 115: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 116: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 117: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 118: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 119: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 120: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 121: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 122: llmos.v1.RunNodeHookResponse
+	(*PeerHosts)(nil),                 // 20: llmos.v1.PeerHosts
+	(*GangList)(nil),                  // 21: llmos.v1.GangList
+	(*FrameworkPeers)(nil),            // 22: llmos.v1.FrameworkPeers
+	(*GangListRef)(nil),               // 23: llmos.v1.GangListRef
+	(*GangListRequest)(nil),           // 24: llmos.v1.GangListRequest
+	(*EncodedGangList)(nil),           // 25: llmos.v1.EncodedGangList
+	(*ServiceAccess)(nil),             // 26: llmos.v1.ServiceAccess
+	(*ServiceAddresses)(nil),          // 27: llmos.v1.ServiceAddresses
+	(*PortForward)(nil),               // 28: llmos.v1.PortForward
+	(*AssignedWeights)(nil),           // 29: llmos.v1.AssignedWeights
+	(*HeldWeights)(nil),               // 30: llmos.v1.HeldWeights
+	(*RankGroup)(nil),                 // 31: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 32: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 33: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 34: llmos.v1.AssignedInput
+	(*Peer)(nil),                      // 35: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 36: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 37: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 38: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 39: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 40: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 41: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 42: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 43: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 44: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 45: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 46: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 47: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 48: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 49: llmos.v1.LogChunk
+	(*FindServersRequest)(nil),        // 50: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 51: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 52: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 53: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 54: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 55: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 56: llmos.v1.RenewResponse
+	nil,                               // 57: llmos.v1.LogRules.QueuesEntry
+	nil,                               // 58: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 59: llmos.v1.Node
+	(*Transfers)(nil),                 // 60: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 61: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 62: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 63: llmos.v1.BuildInput
+	(*Progress)(nil),                  // 64: llmos.v1.Progress
+	(*NodeSample)(nil),                // 65: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 66: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 67: llmos.v1.Route
+	(*MemberKeys)(nil),                // 68: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 69: llmos.v1.LeaseOrder
+	(*LogHandover)(nil),               // 70: llmos.v1.LogHandover
+	(*ShutNode)(nil),                  // 71: llmos.v1.ShutNode
+	(*TreeRetention)(nil),             // 72: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 73: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 74: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 75: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 76: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 77: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 78: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 79: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 80: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 81: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 82: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 83: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 84: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 85: llmos.v1.HookContext
+	(*ResumePoint)(nil),               // 86: llmos.v1.ResumePoint
+	(*WeightVersion)(nil),             // 87: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 88: llmos.v1.InputUse
+	(*Device)(nil),                    // 89: llmos.v1.Device
+	(MemberRole)(0),                   // 90: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 91: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 92: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 93: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 94: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 95: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 96: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 97: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 98: llmos.v1.StoreWrittenFilesRequest
+	(*StoreSavedFilesRequest)(nil),    // 99: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 100: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 101: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 102: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 103: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 104: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 105: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 106: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 107: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 108: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 109: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 110: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 111: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 112: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 113: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 114: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 115: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 116: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 117: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 118: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 119: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 120: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 121: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 122: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 123: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	6,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	8,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	9,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	58,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	59,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	23,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
-	58,  // 7: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	60,  // 8: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	60,  // 9: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	59,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	60,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	24,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
+	59,  // 7: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	61,  // 8: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	61,  // 9: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	7,   // 10: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	61,  // 11: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	62,  // 12: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	63,  // 13: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	64,  // 14: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	65,  // 15: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	62,  // 11: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	63,  // 12: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	64,  // 13: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	65,  // 14: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	66,  // 15: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
 	13,  // 16: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
 	14,  // 17: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	35,  // 18: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	66,  // 19: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	67,  // 20: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	36,  // 18: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	67,  // 19: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	68,  // 20: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
 	12,  // 21: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	68,  // 22: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	69,  // 22: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
 	11,  // 23: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	69,  // 24: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
-	24,  // 25: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
-	70,  // 26: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	70,  // 24: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
+	25,  // 25: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
+	71,  // 26: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
 	19,  // 27: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
 	16,  // 28: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
 	15,  // 29: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	56,  // 30: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	57,  // 30: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
 	17,  // 31: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	71,  // 32: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	61,  // 33: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
-	61,  // 34: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	72,  // 32: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	62,  // 33: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
+	62,  // 34: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
 	18,  // 35: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,   // 36: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	72,  // 37: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	73,  // 38: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	74,  // 39: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	75,  // 40: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	76,  // 41: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	77,  // 42: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	73,  // 37: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	74,  // 38: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	75,  // 39: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	76,  // 40: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	77,  // 41: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	78,  // 42: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	17,  // 43: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	78,  // 44: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	34,  // 45: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	79,  // 44: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	35,  // 45: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
 	18,  // 46: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	33,  // 47: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	79,  // 48: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	80,  // 49: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	81,  // 50: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	82,  // 51: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	83,  // 52: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	32,  // 53: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	30,  // 54: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	31,  // 55: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	34,  // 47: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	80,  // 48: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	81,  // 49: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	82,  // 50: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	83,  // 51: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	84,  // 52: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	33,  // 53: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	31,  // 54: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	32,  // 55: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
 	17,  // 56: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	57,  // 57: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	25,  // 58: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	28,  // 59: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	58,  // 57: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	26,  // 58: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	29,  // 59: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
 	1,   // 60: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	84,  // 61: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	22,  // 62: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
-	17,  // 63: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	21,  // 64: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	31,  // 65: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	85,  // 66: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	78,  // 67: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	34,  // 68: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	18,  // 69: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	26,  // 70: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	27,  // 71: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	29,  // 72: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	29,  // 73: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	86,  // 74: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	17,  // 75: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	17,  // 76: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	87,  // 77: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	61,  // 78: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	39,  // 79: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	88,  // 80: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	89,  // 81: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	90,  // 82: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 83: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 84: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	47,  // 85: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	91,  // 86: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	92,  // 87: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	93,  // 88: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	94,  // 89: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	95,  // 90: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	96,  // 91: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	97,  // 92: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	98,  // 93: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	99,  // 94: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	100, // 95: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	101, // 96: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	102, // 97: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	103, // 98: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	104, // 99: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	105, // 100: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	41,  // 101: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	43,  // 102: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	45,  // 103: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	106, // 104: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	107, // 105: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	38,  // 106: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	23,  // 107: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	36,  // 108: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	51,  // 109: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	53,  // 110: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	54,  // 111: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	49,  // 112: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 113: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 114: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	48,  // 115: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	108, // 116: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	109, // 117: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	110, // 118: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	111, // 119: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	112, // 120: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	113, // 121: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	114, // 122: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	114, // 123: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	115, // 124: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	116, // 125: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	117, // 126: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	118, // 127: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	119, // 128: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	72,  // 129: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	120, // 130: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	42,  // 131: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	44,  // 132: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	46,  // 133: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	121, // 134: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	122, // 135: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	40,  // 136: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	24,  // 137: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	37,  // 138: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	52,  // 139: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	55,  // 140: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	55,  // 141: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	50,  // 142: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	113, // [113:143] is the sub-list for method output_type
-	83,  // [83:113] is the sub-list for method input_type
-	83,  // [83:83] is the sub-list for extension type_name
-	83,  // [83:83] is the sub-list for extension extendee
-	0,   // [0:83] is the sub-list for field type_name
+	85,  // 61: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	23,  // 62: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
+	20,  // 63: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
+	17,  // 64: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	22,  // 65: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	32,  // 66: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	86,  // 67: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	79,  // 68: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	35,  // 69: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	18,  // 70: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	27,  // 71: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	28,  // 72: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	30,  // 73: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	30,  // 74: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	87,  // 75: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	17,  // 76: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	17,  // 77: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	88,  // 78: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	62,  // 79: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	40,  // 80: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	89,  // 81: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	90,  // 82: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	91,  // 83: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 84: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 85: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	48,  // 86: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	92,  // 87: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	93,  // 88: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	94,  // 89: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	95,  // 90: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	96,  // 91: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	97,  // 92: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	98,  // 93: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	99,  // 94: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	100, // 95: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	101, // 96: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	102, // 97: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	103, // 98: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	104, // 99: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	105, // 100: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	106, // 101: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	42,  // 102: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	44,  // 103: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	46,  // 104: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	107, // 105: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	108, // 106: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	39,  // 107: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	24,  // 108: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	37,  // 109: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	52,  // 110: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	54,  // 111: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	55,  // 112: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	50,  // 113: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 114: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 115: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	49,  // 116: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	109, // 117: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	110, // 118: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	111, // 119: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	112, // 120: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	113, // 121: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	114, // 122: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	115, // 123: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	115, // 124: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	116, // 125: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	117, // 126: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	118, // 127: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	119, // 128: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	120, // 129: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	73,  // 130: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	121, // 131: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	43,  // 132: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	45,  // 133: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	47,  // 134: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	122, // 135: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	123, // 136: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	41,  // 137: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	25,  // 138: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	38,  // 139: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	53,  // 140: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	56,  // 141: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	56,  // 142: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	51,  // 143: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	114, // [114:144] is the sub-list for method output_type
+	84,  // [84:114] is the sub-list for method input_type
+	84,  // [84:84] is the sub-list for extension type_name
+	84,  // [84:84] is the sub-list for extension extendee
+	0,   // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -5284,7 +5358,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   56,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -1235,7 +1235,7 @@ const (
 	NetworkReach_NETWORK_REACH_UNSPECIFIED NetworkReach = 0
 	NetworkReach_NETWORK_REACH_ALL         NetworkReach = 1 // Any destination.
 	NetworkReach_NETWORK_REACH_CLUSTER     NetworkReach = 2 // Only the hosts of the cluster's nodes.
-	NetworkReach_NETWORK_REACH_NONE        NetworkReach = 3 // Only the other tasks of the same attempt.
+	NetworkReach_NETWORK_REACH_NONE        NetworkReach = 3 // Only the tasks of the same job, its services and its spares.
 )
 
 // Enum value maps for NetworkReach.

@@ -24,7 +24,7 @@ var Queue = []Field{
 	{"nested_containers", boolean, "`false`", "true",
 		"Lets tasks run `apptainer exec` themselves, by allowing user namespaces, mounts and `/dev/fuse`. The setting includes child queues, and has no effect in an isolated queue. Only a cluster operator can set this field."},
 	{"network", enum("all", "cluster", "none"), "inherited from the parent queue, otherwise `all`", "cluster",
-		"The hosts that tasks can connect to: any host (`all`), the nodes of the cluster (`cluster`), or only the other tasks of the same job (`none`). A child queue can only be stricter than its parent."},
+		"The hosts that tasks can connect to: any host (`all`), the nodes of the cluster (`cluster`), or only the tasks of the same job, its services and its spares (`none`). A child queue can only be stricter than its parent."},
 	{"store", scalar, "inherited from the parent queue, otherwise none", "s3://runs/llmos",
 		"An S3 bucket or a shared directory that receives copies of the checkpoints and new artifact versions of this queue and its child queues. Only a cluster operator can set this field."},
 	{"idle_gpus", idleGPUs, "inherited from the parent queue, otherwise none", "{warn_after: 30m, stop_after: 2h}",

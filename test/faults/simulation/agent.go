@@ -118,6 +118,7 @@ func (a *Agent) connect() {
 		hello.Protocol = compat.GangListProtocolVersion - 1
 	} else {
 		hello.AcceptsPartialHoldings = true
+		hello.AcceptsPeerHosts = true
 	}
 	opened := controller.SessionOpened{NodeID: a.nodeID, Session: a.servers.lastSession, Hello: hello}
 	a.servers.sessions[a.nodeID] = &session{id: opened.Session, toLeader: []controller.Event{opened}}

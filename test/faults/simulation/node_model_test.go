@@ -88,6 +88,7 @@ func (n *node) tick() {
 func (n *node) Inventory() *pb.Node {
 	inventory := NewInventory(n.id, n.id)
 	inventory.TaskUser = "train"
+	inventory.BoundsNetwork = true
 	inventory.CheckpointTrees = n.c.usesTrees
 	inventory.Sandbox = &pb.NodeSandbox{}
 	inventory.KeySha256 = anyDigest

@@ -37,6 +37,8 @@ type promises struct {
 	moves   replicaMoves
 	hooks   hookLimits
 
+	stalePeerHosts map[string]bool // the differences that the last periodic check found
+
 	belowQuotaSince time.Duration // 0 unless ownerQueue can reclaim GPUs
 }
 
@@ -249,6 +251,7 @@ func (p *promises) checkPeriodically() {
 		return
 	}
 	p.checkQuota()
+	p.checkPeerHosts()
 	for _, n := range c.nodes {
 		for _, t := range n.tasks {
 			if n.agent == nil || t.Phase != reconcile.Ready || c.Now() < max(t.since, faultsUntil)+time.Minute {

@@ -53,7 +53,7 @@ func (c *cluster) commitText(format string, args ...any) *pb.Result {
 
 func newUsers(c *cluster) *users {
 	must := func(format string, args ...any) { c.FailOnError(fault.Of(c.commitText(format, args...).Fault)) }
-	must(`set_queues {queues {name: "team", weight: 1, store: %q}}`, Pick(c.World, "", "/store"))
+	must(`set_queues {queues {name: "team", weight: 1, store: %q, network: %s}}`, Pick(c.World, "", "/store"), teamNetwork(c.World))
 	must(`set_scheduler_config {config {checkpoint_retention_ms: %d, health_drain_percent: %d}}`,
 		Pick(c.World, time.Minute, time.Hour).Milliseconds(), c.promises.hooks.drainPercent)
 	must(`change_secrets {set {queue: "team", name: "token", version: 1, sealed: "x"}}`)
