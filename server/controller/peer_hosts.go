@@ -93,9 +93,7 @@ func listPeerHosts(st *state.State, key peerHostsKey) *pb.PeerHosts {
 	var hosts []string
 	addHosts := func(j *pb.Job) {
 		for t := range st.JobTasks(j.GetId(), placedEpoch(j)) {
-			if host := rankaddr.Host(st.Node(t.NodeId)); host != "" {
-				hosts = append(hosts, host)
-			}
+			hosts = rankaddr.AppendTaskHosts(hosts, st.Node(t.NodeId))
 		}
 	}
 	if key.includesMain {

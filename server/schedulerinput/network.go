@@ -78,7 +78,7 @@ func (e *PolicyEnforcer) ReachableHosts(st *state.State, t *pb.Task, reach pb.Ne
 		if e.hosts.computedFrom != st { // many tasks are sent from the same state
 			e.hosts = clusterHostsCache{computedFrom: st}
 			for n := range st.Nodes() {
-				e.hosts.addrs = append(e.hosts.addrs, rankaddr.Host(n), rankaddr.Host(&pb.Node{Addr: n.Addr}))
+				e.hosts.addrs = append(rankaddr.AppendTaskHosts(e.hosts.addrs, n), rankaddr.Host(&pb.Node{Addr: n.Addr}))
 			}
 			e.hosts.addrs = sortedUniqueHosts(e.hosts.addrs)
 		}
@@ -86,7 +86,7 @@ func (e *PolicyEnforcer) ReachableHosts(st *state.State, t *pb.Task, reach pb.Ne
 	}
 	var own []string
 	for other := range st.JobTasks(t.JobId, t.Epoch) {
-		own = append(own, rankaddr.Host(st.Node(other.NodeId)))
+		own = rankaddr.AppendTaskHosts(own, st.Node(other.NodeId))
 	}
 	return sortedUniqueHosts(own)
 }

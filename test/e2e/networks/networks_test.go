@@ -139,6 +139,17 @@ func TestSuccessorOfABatchJobUsesTheInterfacesOfItsOwnNodes(t *testing.T) {
 	startCluster(t, l).checkKind(t, l, taskKinds[len(taskKinds)-1], "")
 }
 
+func TestClosedQueueReachesTheAddressThatNCCLUses(t *testing.T) {
+	c := startCluster(t, layout{setup: plainNIC + routedLoopback, agentIP: "10.99.0.$N"})
+	c.MustRun("queue", "set", "default", "--network", "none")
+	// The policy fails a connection with EPERM, so a refusal comes from the other host.
+	c.submit("name: train\ncount: 3\none_per_node: true\ncommand: for n in 1 2 3; do bash -c \"</dev/tcp/10.77.0.1$n/1\"; done; echo tried; sleep 600")
+	wait.For(t, "the output of all ranks", func() bool { return strings.Count(c.WaitForLog("train", "tried"), "tried") == hostCount })
+	if log := c.MustRun("logs", "train"); strings.Contains(log, "not permitted") || !strings.Contains(log, "refused") {
+		t.Errorf("the ranks printed %s, want only refused connections", log)
+	}
+}
+
 func TestUnusableAddressIsReported(t *testing.T) {
 	const problem = "NCCL cannot use 10.77.0.11, because it takes only the first address of eth0"
 	c := startCluster(t, layout{setup: "nic eth0 br0 192.168.$N.1/24 10.77.0.1$N/24"})
