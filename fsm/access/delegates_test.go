@@ -19,7 +19,7 @@ var passiveFields = []string{
 	// A revocation removes the user from the access policy.
 	"AccessGrant.to", "AccessTest.who",
 	// These name a Unix account, a job, a secret or a certificate.
-	"ArtifactOrigin.unix_user", "Node.task_user", "RoleSpec.user", "SlurmSpec.user", "SMTPServer.username", "Job.blocked_by", "ReplicaStatus.owner_id",
+	"ArtifactOrigin.unix_user", "Node.task_user", "Task.default_user", "RoleSpec.user", "SlurmSpec.user", "SMTPServer.username", "Job.blocked_by", "ReplicaStatus.owner_id",
 	"JoinToken.used_by", "Job.personal_secrets",
 }
 

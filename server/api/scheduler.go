@@ -14,6 +14,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 	"llmos/server/jobspec"
+	"llmos/server/schedulerinput"
 	"llmos/server/securitycheck"
 )
 
@@ -145,6 +146,11 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 	}
 	if err := admitSpec(ctx, st, s.nowMS(st), admission.DryRun, req.Spec, false); err != nil {
 		return nil, err
+	}
+	if req.RejectImpossible {
+		if err := schedulerinput.ValidateJob(st, req.Spec); err != nil {
+			return nil, err
+		}
 	}
 	completeRoles(st, req.Spec)
 	spec := replicaAsBatchSpec(req.GetSpec())

@@ -40,7 +40,8 @@ func (r *Resolver) CheckBeforeImport(ctx context.Context, spec *pb.JobSpec, impo
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	plain := withoutUnresolvedReferences(spec, imports, how)
-	_, err := r.API.PlanJob(ctx, &pb.PlanJobRequest{Spec: proto.CloneOf(plain)})
+	// A repeated request succeeds even if the nodes are gone by now.
+	_, err := r.API.PlanJob(ctx, &pb.PlanJobRequest{Spec: proto.CloneOf(plain), RejectImpossible: !how.HasRequestID})
 	if err != nil && isSettledRejection(fault.From(err).Fault) {
 		return err
 	}

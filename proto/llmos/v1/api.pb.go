@@ -2012,10 +2012,12 @@ func (x *FailureGroup) GetLog() []string {
 }
 
 type PlanJobRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Spec          *JobSpec               `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Spec  *JobSpec               `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
+	// Return an error for a job that could never start, as a submission does, instead of an explanation.
+	RejectImpossible bool `protobuf:"varint,2800,opt,name=reject_impossible,json=rejectImpossible,proto3" json:"reject_impossible,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PlanJobRequest) Reset() {
@@ -2053,6 +2055,13 @@ func (x *PlanJobRequest) GetSpec() *JobSpec {
 		return x.Spec
 	}
 	return nil
+}
+
+func (x *PlanJobRequest) GetRejectImpossible() bool {
+	if x != nil {
+		return x.RejectImpossible
+	}
+	return false
 }
 
 // PlanJobResponse describes the outcome if the job were submitted now.
@@ -7484,9 +7493,10 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1d\n" +
 	"\n" +
 	"error_line\x18\x06 \x01(\tR\terrorLine\x12\x10\n" +
-	"\x03log\x18\a \x03(\tR\x03log\"7\n" +
+	"\x03log\x18\a \x03(\tR\x03log\"e\n" +
 	"\x0ePlanJobRequest\x12%\n" +
-	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\"\xeb\x02\n" +
+	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12,\n" +
+	"\x11reject_impossible\x18\xf0\x15 \x01(\bR\x10rejectImpossible\"\xeb\x02\n" +
 	"\x0fPlanJobResponse\x12\x1d\n" +
 	"\n" +
 	"starts_now\x18\x01 \x01(\bR\tstartsNow\x12+\n" +

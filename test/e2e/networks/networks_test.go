@@ -143,7 +143,7 @@ func TestClosedQueueReachesTheAddressThatNCCLUses(t *testing.T) {
 	c := startCluster(t, layout{setup: plainNIC + routedLoopback, agentIP: "10.99.0.$N"})
 	c.MustRun("queue", "set", "default", "--network", "none")
 	// The policy fails a connection with EPERM, so a refusal comes from the other host.
-	c.submit("name: train\ncount: 3\none_per_node: true\ncommand: for n in 1 2 3; do bash -c \"</dev/tcp/10.77.0.1$n/1\"; done; echo tried; sleep 600")
+	c.submit("name: train\ncount: 3\none_per_node: true\ncommand: for n in 1 2 3; do bash -c \"</dev/tcp/10.77.0.1$n/1\" 2>&1; done; echo tried; sleep 600")
 	wait.For(t, "the output of all ranks", func() bool { return strings.Count(c.WaitForLog("train", "tried"), "tried") == hostCount })
 	if log := c.MustRun("logs", "train"); strings.Contains(log, "not permitted") || !strings.Contains(log, "refused") {
 		t.Errorf("the ranks printed %s, want only refused connections", log)

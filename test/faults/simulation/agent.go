@@ -3,6 +3,7 @@ package simulation
 import (
 	"cmp"
 	"fmt"
+	"hash/crc32"
 	"maps"
 	"slices"
 	"time"
@@ -279,7 +280,7 @@ func (a *Agent) SetDeparture(d reconcile.Departure) { a.desired.Departure = d }
 // NewInventory describes a node with two GPUs.
 func NewInventory(id, machine string) *pb.Node {
 	node := &pb.Node{Id: id, Name: id, Addr: id + ":7300", BootId: machine, CpuMilli: 8000, MemoryBytes: 64 << 30, PortMin: 20000, PortMax: 20099}
-	node.Addresses = []string{"192.0.2.1", "2001:db8::1"}
+	node.Addresses = []string{fmt.Sprintf("2001:db8::%x", uint16(crc32.ChecksumIEEE([]byte(id)))|1)}
 	node.TaskNetwork = &pb.TaskNetwork{Interfaces: []*pb.TaskInterface{{Name: "eth0", Address: node.Addresses[0]}}, RdmaDevices: []string{"mlx5_0"}}
 	for i := range int32(2) {
 		node.Devices = append(node.Devices, &pb.Device{Id: fmt.Sprintf("%s.%d", id, i), Kind: "gpu", Vendor: "scripted", Model: "H100-80GB",

@@ -65,6 +65,9 @@ func expectedPeerHosts(st *state.State, t *pb.Task) (hosts []string) {
 		for peer := range st.JobTasks(j.Id, j.Epoch) {
 			if n := st.Node(peer.NodeId); n != nil {
 				hosts = append(hosts, rankaddr.Host(n))
+				for _, i := range n.TaskNetwork.GetInterfaces() {
+					hosts = append(hosts, i.Address)
+				}
 			}
 		}
 	}
