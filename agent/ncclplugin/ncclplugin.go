@@ -13,6 +13,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"llmos/agent/tasknet"
+	"llmos/proto/taskconventions"
 )
 
 // Subcommand is the name of the hidden subcommand.
@@ -20,8 +23,6 @@ const Subcommand = "nccl-plugin-probe"
 
 const (
 	pluginEnvVar   = "NCCL_NET_PLUGIN"
-	confFileEnvVar = "NCCL_CONF_FILE"
-	systemConfFile = "/etc/nccl.conf"
 	defaultLibrary = "libnccl-net.so"
 )
 
@@ -29,7 +30,7 @@ const (
 // library with exit code 0, or the error with exit code 1.
 func Main(out io.Writer) int {
 	userConfFile := filepath.Join(os.Getenv("HOME"), ".nccl.conf")
-	setting := readSetting(cmp.Or(os.Getenv(confFileEnvVar), userConfFile), systemConfFile)
+	setting := readSetting(cmp.Or(os.Getenv(taskconventions.EnvNCCLConfFile), userConfFile), tasknet.HostConfPath)
 	library, err := loadFirst(setting)
 	if err != nil {
 		fmt.Fprintln(out, err)
@@ -47,10 +48,8 @@ func readSetting(files ...string) string {
 	}
 	for _, file := range files {
 		text, _ := os.ReadFile(file) // NCCL ignores a file that it cannot read
-		for line := range strings.SplitSeq(string(text), "\n") {
-			if value, ok := strings.CutPrefix(line, pluginEnvVar+"="); ok {
-				return value
-			}
+		if value, ok := tasknet.ParseConf(string(text))[pluginEnvVar]; ok {
+			return value
 		}
 	}
 	return defaultLibrary

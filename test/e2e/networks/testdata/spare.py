@@ -5,6 +5,7 @@ import signal
 import sys
 
 import listen
+
 import llmos
 
 if "LLMOS_SPARE_OF" in os.environ:
