@@ -167,10 +167,20 @@ func (h Host) chooseForGloo(target Address) string {
 	return target.Interface
 }
 
+// containerBridgePrefixes start the names of the bridges of Docker, Podman, CNI and libvirt.
+var containerBridgePrefixes = []string{"docker", "br-", "podman", "cni", "virbr"}
+
+// isHostLocal reports whether an address is link-local, or belongs to a bridge for local containers.
+func isHostLocal(a Address) bool {
+	isBridge := slices.ContainsFunc(containerBridgePrefixes, func(prefix string) bool { return strings.HasPrefix(a.Interface, prefix) })
+	return isBridge || a.IP().IsLinkLocalUnicast()
+}
+
 // checkChoice reports the settings that do not work on this host.
 func (h Host) checkChoice(c *Choice, isTaskNetwork bool) {
 	isNamed := c.Source != sourceAgent && c.Source != sourceTaskNetwork
 	isRemote := !c.IP.IsLoopback()
+	local := slices.IndexFunc(c.Listeners, func(a Address) bool { return a.IP() != c.IP && isHostLocal(a) })
 	switch {
 	case len(c.Listeners) == 0 && c.NCCLInterface != "":
 		settings := strings.TrimSpace(c.NCCLInterface + " " + c.NCCLFamily)
@@ -179,6 +189,10 @@ func (h Host) checkChoice(c *Choice, isTaskNetwork bool) {
 	case isNamed && isRemote && len(c.Listeners) > 0 && c.Listeners[0].IP().IsLoopback():
 		c.Problem = fmt.Sprintf("NCCL listens on %s, because %s selects the loopback interface", c.Listeners[0].IP(), c.Source)
 		c.Remedy = "set NCCL_SOCKET_IFNAME to an interface that the other nodes reach"
+	case isNamed && isRemote && local >= 0:
+		a := c.Listeners[local]
+		c.Problem = fmt.Sprintf("%s lets NCCL use %s (%s), which other hosts cannot reach", c.Source, a.Interface, a.IP())
+		c.Remedy = "set NCCL_SOCKET_IFNAME to only the interfaces that the other nodes reach"
 	case h.TaskNetwork != "" && !isTaskNetwork:
 		c.Problem = fmt.Sprintf("no running interface matches --task-network %s, so tasks use %s", h.TaskNetwork, c.Source)
 		c.Remedy = "correct --task-network, or bring the interface up"

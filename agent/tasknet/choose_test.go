@@ -78,9 +78,13 @@ func TestFamilyBelongsToTheInterfaceThatNeedsIt(t *testing.T) {
 	}
 }
 
-func TestConfiguredInterfaceMustExist(t *testing.T) {
-	h := newHost("10.0.0.5", "eth0=10.0.0.5/24")
-	for name, want := range map[string]string{"ib0": "no running interface for ib0, which comes from /etc/nccl.conf", "^docker": "selects the loopback interface"} {
+func TestConfiguredInterfaceMustBeReachable(t *testing.T) {
+	h := newHost("10.0.0.5", "eth0=10.0.0.5/24 br-3f2a=172.18.0.1/16")
+	for name, want := range map[string]string{
+		"ib0":        "no running interface for ib0, which comes from /etc/nccl.conf",
+		"^docker":    "selects the loopback interface",
+		"^docker,lo": "/etc/nccl.conf lets NCCL use br-3f2a (172.18.0.1)",
+	} {
 		h.Conf = Settings{"NCCL_SOCKET_IFNAME": name}
 		if got := h.Choose(nil, nil); !strings.Contains(got.Problem, want) {
 			t.Errorf("with %s, the problem is %q, want %q", name, got.Problem, want)

@@ -48,7 +48,7 @@ func (r *Resolver) CheckBeforeImport(ctx context.Context, spec *pb.JobSpec, impo
 	if spec.Service != nil || how.HasRequestID { // the job with that name may be this one
 		return nil
 	}
-	return cmp.Or(r.checkNameIsFree(ctx, spec), r.checkInputsExist(ctx, plain))
+	return cmp.Or(r.checkNameIsFree(ctx, spec), r.checkInputsExist(ctx, plain), r.checkResumedJobExists(ctx, plain))
 }
 
 func hasImport(spec *pb.JobSpec, imports []jobspec.Import) bool {
@@ -121,6 +121,18 @@ func (r *Resolver) checkInputsExist(ctx context.Context, spec *pb.JobSpec) error
 				return err
 			}
 		}
+	}
+	return nil
+}
+
+// checkResumedJobExists rejects a resume from an unknown job, which a dry run accepts.
+func (r *Resolver) checkResumedJobExists(ctx context.Context, spec *pb.JobSpec) error {
+	name := spec.Resume.GetJob()
+	if name == "" {
+		return nil
+	}
+	if _, err := r.API.GetJob(ctx, &pb.GetJobRequest{JobId: name}); fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		return fault.From(err).At("resume", 0)
 	}
 	return nil
 }

@@ -33,6 +33,7 @@ func TestRejectedImportsSendNoRequest(t *testing.T) {
 		job + " --after absent -- true":                        "to wait for",
 		job + " --input red/absent -- true":                    "red/absent",
 		job + " --name taken -- true":                          "already used",
+		job + " --resume absent -- true":                       "absent",
 		job + " --secret KEY=missing -- true":                  "missing",
 	} {
 		out, err := c.runCLI(rita, strings.Fields(command)...)
