@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"os"
 	"path/filepath"
@@ -57,15 +58,20 @@ func mustPropose(t *testing.T, s *Server, c *pb.Command) {
 	}
 }
 
-func auditBytes(t *testing.T, s *Server) (total int64) {
+// auditBytes returns the size of the audit log, without the counts of denied calls. The log writes those once a
+// minute, and only the search for the least privileged caller causes them.
+func auditBytes(t *testing.T, s *Server) (total int) {
 	s.audit.Flush()
 	files, err := filepath.Glob(filepath.Join(s.dir.Path("audit"), "*"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("the audit log has no files (error: %v)", err)
 	}
 	for _, name := range files {
-		if info, err := os.Stat(name); err == nil {
-			total += info.Size()
+		text, _ := os.ReadFile(name) // the log may have rotated the file
+		for line := range bytes.Lines(text) {
+			if !bytes.Contains(line, []byte(`"times":`)) {
+				total += len(line)
+			}
 		}
 	}
 	return total
