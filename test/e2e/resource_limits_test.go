@@ -1,19 +1,25 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
 )
 
-const maxAgentMemory = 40 << 20
+const (
+	maxAgentMemory = 40 << 20
+	// memorySampleInterval is far shorter than the time for which the Go runtime keeps freed memory.
+	memorySampleInterval = 10 * time.Millisecond
+)
 
 // TestHostileTasksHitResourceLimits runs tasks that exhaust memory, processes or disk, log 1 GB, or
 // ignore the stop signal. Each task must be confined to its request, report the limit that it hit,
@@ -25,6 +31,7 @@ func TestHostileTasksHitResourceLimits(t *testing.T) {
 	}
 	c := startCluster(t, 1, 1, "none")
 	agent := c.Agents[0]
+	peakMemory := watchAnonymousMemory(t, agent)
 	hostile := func(name, script string, change func(*pb.RoleSpec)) string {
 		spec := c.newJobSpec(name, 1, 0)
 		spec.Roles[0].Command[2] = script
@@ -60,11 +67,10 @@ func TestHostileTasksHitResourceLimits(t *testing.T) {
 	}
 	c.WaitForJob(stubborn, "the cancellation", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
 	c.WaitForJob(loud, "success", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_SUCCEEDED })
-	// Exclude the pages of the llmos binary. The kernel can drop them, and every shim shares them.
-	peak, program := readMemoryField(t, agent, "VmHWM:"), readMemoryField(t, agent, "RssFile:")
-	t.Logf("the agent's peak memory was %.1f MiB, including %.1f MiB for its binary", float64(peak)/(1<<20), float64(program)/(1<<20))
-	if peak-program > maxAgentMemory {
-		t.Errorf("the agent's peak memory is %d MiB without its binary, want at most %d MiB", (peak-program)>>20, maxAgentMemory>>20)
+	peak := peakMemory()
+	t.Logf("the agent's peak memory was %.1f MiB without its binary", float64(peak)/(1<<20))
+	if peak > maxAgentMemory {
+		t.Errorf("the agent's peak memory is %d MiB without its binary, want at most %d MiB", peak>>20, maxAgentMemory>>20)
 	}
 	waitForTaskCleanup(t, agent)
 	logs := int64(0)
@@ -101,22 +107,50 @@ func taskProcesses(agent *rig.Process) (left []string) {
 	return left
 }
 
-// readMemoryField returns the value of a memory field in /proc/PID/status, in bytes.
-func readMemoryField(t *testing.T, p *rig.Process, key string) int64 {
-	t.Helper()
-	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
+// watchAnonymousMemory samples the anonymous memory of a process. The returned function stops the
+// sampling and returns the largest sample, in bytes.
+//
+// Linux records only the peak of all resident memory, which includes the pages of the binary. The
+// kernel can drop those pages and an idle agent unmaps them, so their share of that peak is unknown.
+func watchAnonymousMemory(t *testing.T, p *rig.Process) func() int64 {
+	ctx, stop := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	pid := p.Pid()
+	var peak int64
+	go func() {
+		tick := time.NewTicker(memorySampleInterval)
+		defer tick.Stop()
+		for {
+			size, err := readAnonymousMemory(pid)
+			peak = max(peak, size)
+			if err != nil || ctx.Err() != nil {
+				done <- err
+				return
+			}
+			<-tick.C
+		}
+	}()
+	return func() int64 {
+		t.Helper()
+		stop()
+		if err := <-done; err != nil {
+			t.Fatalf("read the memory of %s: %v", p.Name, err)
+		}
+		return peak
+	}
+}
+
+// readAnonymousMemory returns the resident anonymous memory of a process, in bytes.
+func readAnonymousMemory(pid int) (int64, error) {
+	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
-		t.Fatal(err)
+		return 0, err
 	}
 	for line := range strings.Lines(string(data)) {
-		if value, found := strings.CutPrefix(line, key); found {
+		if value, found := strings.CutPrefix(line, "RssAnon:"); found {
 			kib, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(value), " kB"), 10, 64)
-			if err != nil {
-				t.Fatal(err)
-			}
-			return kib << 10
+			return kib << 10, err
 		}
 	}
-	t.Fatalf("the process status has no field %s: %s", key, data)
-	return 0
+	return 0, fmt.Errorf("the process status has no field RssAnon: %s", data)
 }
