@@ -298,6 +298,9 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why 
 	job.SealedPayload = nil
 	clearHookHold(job)
 	a.countFinishedJob(job)
+	if f := a.notePartialSave(job); f != nil {
+		return f
+	}
 	if f := a.txn.PutJob(job); f != nil {
 		return f
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // This file updates a gang's recovery points when its tasks succeed. Such a task writes no further
-// shard, so no step waits for it.
+// shard, so no step waits for it. The file also records the saves that are still partial when a job ends.
 
 // matchSucceededTask adds the last part of a task that has just ended to the recovery points.
 func (a *applier) matchSucceededTask(task *pb.Task) *pb.Fault {
@@ -73,7 +73,7 @@ func (m *treeMatcher) useLastParts(newest *pb.Checkpoint) {
 	}
 }
 
-// notePartialSave records that no usable step includes the last files of a successful gang. The caller
+// notePartialSave records that no usable step includes the last files of a finished job. The caller
 // stores job.
 func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
 	if job.Spec.GetCheckpoint() == nil || !a.txn.Supports(stateversion.UnstoredFiles) {

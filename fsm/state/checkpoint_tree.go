@@ -208,7 +208,8 @@ func PartialParts(steps []SavedStep, epoch uint64) (parts []*pb.Checkpoint) {
 		}
 		for _, part := range steps[i].Ranks {
 			hasNoNewFiles := part.Tree.GetRestoredEntry() && !IsFinishedPart(part)
-			if !hasNoNewFiles && (usable == nil || usable.PartOfRank(part.Rank) != part) {
+			isEmpty := part.Tree.GetState() == pb.TreeState_TREE_STATE_WRITING
+			if !hasNoNewFiles && !isEmpty && (usable == nil || usable.PartOfRank(part.Rank) != part) {
 				parts = append(parts, part)
 			}
 		}

@@ -216,10 +216,10 @@ func newJobContent(r contentReader, id string) *jobContent {
 }
 
 // neededParts returns the checkpoints that a removal must not lose: those from which the job can resume,
-// and the partial step that the files notice of a successful job names.
+// and the partial step that the files notice of a finished job names.
 func (j *jobContent) neededParts() []storedContent {
 	all := j.resumableParts()
-	if !j.countsPartialResults || j.job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED || j.job.FilesNotice == "" {
+	if !j.countsPartialResults || !IsJobFinished(j.job.GetState()) || j.job.FilesNotice == "" {
 		return all
 	}
 	for _, part := range PartialParts(j.steps, j.job.Epoch) {

@@ -160,5 +160,5 @@ const (
 	TaskDefaultUser = 10 // Task.default_user
 	TaskNetwork     = 10 // Node.task_network
 	NodeAddresses   = 10 // nodes report their IP addresses
-	UnstoredFiles   = 10 // Task.unstored_files and partial_save; a removal counts the partial step of a successful job
+	UnstoredFiles   = 10 // Task.unstored_files and partial_save; a removal counts the partial step of a finished job
 )

@@ -5514,7 +5514,7 @@ type Task struct {
 	SavesStored bool `protobuf:"varint,2800,opt,name=saves_stored,json=savesStored,proto3" json:"saves_stored,omitempty"`
 	// Some files that the task wrote are only on its node. Job.files_notice describes them.
 	UnstoredFiles bool `protobuf:"varint,2801,opt,name=unstored_files,json=unstoredFiles,proto3" json:"unstored_files,omitempty"`
-	// The job has succeeded, and only a partial step has some files that the task saved.
+	// The job has finished, and only a partial step has some files that the task saved.
 	PartialSave bool `protobuf:"varint,2802,opt,name=partial_save,json=partialSave,proto3" json:"partial_save,omitempty"`
 	// Node.task_user when the task was placed. Empty if the role names a user.
 	DefaultUser string `protobuf:"bytes,2803,opt,name=default_user,json=defaultUser,proto3" json:"default_user,omitempty"`

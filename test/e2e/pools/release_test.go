@@ -80,6 +80,43 @@ command: |
   [ $RANK = 0 ] || save 2
 `
 
+func TestPartialAndInterruptedSavesSurviveTheirHost(t *testing.T) {
+	t.Parallel()
+	const job = `name: train
+count: 2
+resources: {gpus: 1}
+checkpoint: {path: out, ranks: each, copies: 1}
+command: |
+  mkdir -p out/.new; echo whole >out/.new/state; mv out/.new out/step-1
+  [ $RANK = 0 ] && exit
+  until [ -e %[1]s-1 ]; do sleep 0.05; done
+  echo notes >notes.txt
+  mkdir out/.new; echo whole >out/.new/state; mv out/.new out/step-2
+  until [ -e %[1]s-2 ]; do sleep 0.05; done
+  mkdir out/step-3; exec 3>out/step-3/state; echo half >&3
+  echo saving
+  exec sleep 600
+`
+	c := start(t, 1)
+	c.setPool("--max", "2")
+	c.write("train.yaml", fmt.Sprintf(job, filepath.Join(c.commands, "proceed")))
+	c.MustRun("run", filepath.Join(c.commands, "train.yaml"))
+	c.WaitForJob("train-1", "its first save", func(v *pb.JobView) bool { return v.Job.SavedStep == 1 })
+	c.write("proceed-1", "")
+	c.WaitForOutput("step-2", "checkpoints", "train", "-o", "json")
+	c.write("proceed-2", "")
+	c.WaitForOutput("saving", "logs", "train")
+	c.MustRun("stop", "train")
+	c.waitForHosts(0, "")
+	pulled := filepath.Join(t.TempDir(), "pulled")
+	c.MustRun("pull", "--rank", "1", "train", pulled)
+	for file, want := range map[string]string{"out/step-2/state": "whole\n", "out/step-3/state": "half\n"} {
+		if text, err := os.ReadFile(filepath.Join(pulled, file)); string(text) != want {
+			t.Errorf("%s has %q (error: %v), want %q", file, text, err, want)
+		}
+	}
+}
+
 func TestInterruptedSaveDoesNotKeepItsHost(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
