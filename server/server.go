@@ -224,7 +224,17 @@ func (s *Server) startServices(context.Context) error {
 	})
 	webListener := s.port.Listener(transport.ProtoHTTP)
 	s.goBackground(func() { web.Serve(ctx, webListener, services, s, s.log) })
-	for _, run := range []func(context.Context){s.monitorLeadership, s.members.run, s.members.joinGossipLoop, s.pollVotersAfterRestart, s.watchAddress, s.watchGeneration, s.trackPeerAddresses, s.signalReadyOnLeader} {
+	loops := []func(context.Context){
+		s.monitorLeadership,
+		s.members.run,
+		s.members.joinGossipLoop,
+		s.pollVotersAfterRestart,
+		s.watchAddress,
+		s.watchGeneration,
+		s.trackPeerAddresses,
+		s.signalReadyOnLeader,
+	}
+	for _, run := range loops {
 		s.goBackground(func() { run(ctx) })
 	}
 	s.startBackups(ctx)

@@ -67,7 +67,10 @@ func (s Site) setNetworkEnv(a *pb.Assignment, n taskNetwork, set func(name, valu
 		{taskconventions.EnvVLLMHost, vllm},
 	}
 	if usesGPUs(a) {
-		status := cmp.Or(n.configured(taskconventions.EnvNCCLStatusAddr), statusAddr(s.attemptDirName(a)))
+		status := n.configured(taskconventions.EnvNCCLStatusAddr)
+		if status == "" {
+			status = statusAddr(s.attemptDirName(a))
+		}
 		variables = append(variables, envVar{taskconventions.EnvNCCLStatusAddr, status})
 	}
 	for _, v := range variables {

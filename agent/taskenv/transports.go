@@ -1,7 +1,6 @@
 package taskenv
 
 import (
-	"cmp"
 	"net"
 
 	pb "llmos/proto/llmos/v1"
@@ -29,7 +28,10 @@ func (s Site) setTransportEnv(a *pb.Assignment, n taskNetwork, localWorld int, s
 
 // ncclHostID returns an ID that tasks share if they share a sandbox, unless the ID is configured.
 func (s Site) ncclHostID(a *pb.Assignment, n taskNetwork) string {
-	return cmp.Or(n.configured(taskconventions.EnvNCCLHostID), taskconventions.NCCLHostID(s.NodeID, s.attemptDirName(a)))
+	if id := n.configured(taskconventions.EnvNCCLHostID); id != "" {
+		return id
+	}
+	return taskconventions.NCCLHostID(s.NodeID, s.attemptDirName(a))
 }
 
 // mayCopyEnvBetweenHosts reports whether the job's own launcher may copy the environment of one

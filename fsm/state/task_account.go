@@ -22,7 +22,8 @@ type TaskAccount struct {
 // AccountOfTask returns the Unix account of a task. A node that reports no default user is assumed to
 // use root.
 func AccountOfTask(r TaskReader, task *pb.Task) TaskAccount {
-	account := TaskAccount{NodeDefault: cmp.Or(r.Node(task.GetNodeId()).GetTaskUser(), task.GetDefaultUser(), RootAccount)}
+	node := r.Node(task.GetNodeId())
+	account := TaskAccount{NodeDefault: cmp.Or(node.GetTaskUser(), task.GetDefaultUser(), RootAccount)}
 	for _, role := range r.Job(task.GetJobId()).GetSpec().GetRoles() {
 		if role.Name == task.Role {
 			account.Named = role.User

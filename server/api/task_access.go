@@ -76,8 +76,12 @@ func (s *clusterService) findJobForFiles(ctx context.Context, live *state.State,
 	checked := map[[3]string]bool{} // by role and by default user, on which the answer depends
 	for _, task := range tasksToAuthorize(st, job, rank) {
 		node := live.Node(task.NodeId)
+		isAccountUnknown := node == nil && task.DefaultUser == ""
+		if isAccountUnknown && isOwner { // the owner was allowed to use that account
+			continue
+		}
 		key := [3]string{task.Role, task.DefaultUser, node.GetTaskUser()}
-		if checked[key] || node == nil && task.DefaultUser == "" && isOwner { // the owner was allowed to use the unknown account
+		if checked[key] {
 			continue
 		}
 		checked[key] = true

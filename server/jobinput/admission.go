@@ -48,7 +48,13 @@ func (r *Resolver) CheckBeforeImport(ctx context.Context, spec *pb.JobSpec, impo
 	if spec.Service != nil || how.HasRequestID { // the job with that name may be this one
 		return nil
 	}
-	return cmp.Or(r.checkNameIsFree(ctx, spec), r.checkInputsExist(ctx, plain), r.checkResumedJobExists(ctx, plain))
+	if err := r.checkNameIsFree(ctx, spec); err != nil {
+		return err
+	}
+	if err := r.checkInputsExist(ctx, plain); err != nil {
+		return err
+	}
+	return r.checkResumedJobExists(ctx, plain)
 }
 
 func hasImport(spec *pb.JobSpec, imports []jobspec.Import) bool {

@@ -35,9 +35,10 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 	p.roles = map[*pb.RoleSpec]preparedRole{}
 	for i, spec := range specs {
 		spec.Queue = cmp.Or(spec.Queue, p.Cluster.ContextQueue())
-		if err := p.checkBeforeImport(ctx, spec, len(specs) > 1); err != nil && p.LocateError != nil {
-			return p.LocateError(err, i)
-		} else if err != nil {
+		if err := p.checkBeforeImport(ctx, spec, len(specs) > 1); err != nil {
+			if p.LocateError != nil {
+				return p.LocateError(err, i)
+			}
 			return err
 		}
 		if err := p.prepareRun(ctx, spec); err != nil {
