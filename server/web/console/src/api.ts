@@ -40,6 +40,26 @@ const lateAfter = 700; // milliseconds; no election is shorter
 
 interface Wish { body?: string; type?: string; key?: string; file?: string; accept?: string; patience?: number; signal?: AbortSignal }
 
+/**
+ * Waits for the headers or the body of a response. A connection can break or time out during either,
+ * and both failures become the same temporary error.
+ */
+async function receive<T>(part: Promise<T>, cancelled?: AbortSignal): Promise<T> {
+  try {
+    return await part;
+  } catch (err) {
+    if (cancelled?.aborted) throw err;
+    unheard.value = true;
+    late.value = Date.now();
+    throw new Refused(0, silence);
+  }
+}
+
+async function readJSON<T>(answer: Response, cancelled?: AbortSignal): Promise<T> {
+  const text = await receive(answer.text(), cancelled);
+  return JSON.parse(text) as T;
+}
+
 async function ask(method: string, path: string, wish: Wish): Promise<Response> {
   const headers: Record<string, string> = {};
   if (wish.body !== undefined) headers['Content-Type'] = wish.type ?? 'application/json';
@@ -49,15 +69,8 @@ async function ask(method: string, path: string, wish: Wish): Promise<Response> 
   const limits = [AbortSignal.timeout(wish.patience ?? patience)];
   if (wish.signal) limits.push(wish.signal);
   const asked = performance.now();
-  let answer: Response;
-  try {
-    answer = await fetch(path, { method, headers, body: wish.body ?? null, signal: AbortSignal.any(limits), redirect: 'error' });
-  } catch (err) {
-    if (wish.signal?.aborted) throw err;
-    unheard.value = true;
-    late.value = Date.now();
-    throw new Refused(0, silence);
-  }
+  const request = fetch(path, { method, headers, body: wish.body ?? null, signal: AbortSignal.any(limits), redirect: 'error' });
+  const answer = await receive(request, wish.signal);
   unheard.value = answer.status >= 500;
   if (unheard.value || performance.now() - asked > lateAfter) late.value = Date.now();
   if (answer.ok) {
@@ -76,12 +89,13 @@ async function ask(method: string, path: string, wish: Wish): Promise<Response> 
 /** One answer of the API, below /api/v1. */
 export async function call<T>(method: string, path: string, wish: Wish = {}): Promise<T> {
   const answer = await ask(method, '/api/v1' + path, wish);
-  return (await answer.json()) as T;
+  return readJSON<T>(answer, wish.signal);
 }
 
 /** Returns a text response of the API, below /api/v1. */
 export async function getText(path: string): Promise<string> {
-  return (await ask('GET', '/api/v1' + path, {})).text();
+  const answer = await ask('GET', '/api/v1' + path, {});
+  return receive(answer.text());
 }
 
 let parts = true; // the servers give parts of answers; those of an older release do not
@@ -102,10 +116,10 @@ export async function newer<T>(path: string, tag: string, gone: AbortSignal): Pr
   }
   const now = answer.headers.get('ETag') ?? '';
   if (now && now === tag) {
-    await answer.body?.cancel();
+    if (answer.body) await receive(answer.body.cancel(), gone);
     return null;
   }
-  const text = await answer.text();
+  const text = await receive(answer.text(), gone);
   return { data: JSON.parse(text) as T, tag: now, size: text.length };
 }
 
@@ -115,11 +129,11 @@ export async function lines<T>(path: string, gone: AbortSignal, take: (line: T) 
   const reader = answer.body?.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';
   while (reader) {
-    const { value, done } = await reader.read();
+    const { value, done } = await receive(reader.read(), gone);
     const parts = (rest + (value ?? '')).split('\n');
     rest = parts.pop() ?? '';
     for (const part of parts) {
-      if (part && !take(JSON.parse(part) as T)) { await reader.cancel(); return; }
+      if (part && !take(JSON.parse(part) as T)) { await receive(reader.cancel(), gone); return; }
     }
     if (done) return;
   }
@@ -157,13 +171,14 @@ export async function signOut(): Promise<void> {
 export async function callSSO<T>(step: string, body?: Record<string, string>, cancelled?: AbortSignal): Promise<T> {
   const wish: Wish = body ? { body: JSON.stringify(body), patience: longPatience } : {};
   if (cancelled) wish.signal = cancelled;
-  return (await (await ask(body ? 'POST' : 'GET', ssoPath + step, wish)).json()) as T;
+  const answer = await ask(body ? 'POST' : 'GET', ssoPath + step, wish);
+  return readJSON<T>(answer, cancelled);
 }
 
 async function who(): Promise<boolean> {
   try {
     const answer = await ask('GET', '/session', {});
-    session.value = (await answer.json()) as Session;
+    session.value = await readJSON<Session>(answer);
     return true;
   } catch {
     return false;

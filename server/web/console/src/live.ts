@@ -198,6 +198,7 @@ const stepEvery = 5000;
 const silentAfter = 5000;
 
 export function keepTime(): void {
+  heard.subscribe(() => { silentSince.value = 0; }); // a page must not show new data below the outage warning
   setInterval(() => {
     if (document.hidden) return;
     const now = Date.now();

@@ -52,6 +52,7 @@ function useLog(id: string, rank: string, find: string, epoch: string, ranks: nu
     const gone = new AbortController();
     let all: LogLine[] = [];
     let cursor = '';
+    let linesAfterCursor = 0; // a retry receives these lines again
     let cut = false;
     let drawn = 0;
     let timer = 0;
@@ -60,8 +61,13 @@ function useLog(id: string, rank: string, find: string, epoch: string, ranks: nu
       setLog({ all, cut, fault, loading });
     };
     const take = (l: LogLine): boolean => {
-      if (l.cursor) { cursor = l.cursor; return true; }
+      if (l.cursor) {
+        cursor = l.cursor;
+        linesAfterCursor = 0;
+        return true;
+      }
       all.push(l);
+      linesAfterCursor++;
       if (all.length > keptMost * 1.1) { all = all.slice(-keptMost); cut = true; }
       if (performance.now() - drawn > drawEvery) draw(true);
       return true;
@@ -70,6 +76,8 @@ function useLog(id: string, rank: string, find: string, epoch: string, ranks: nu
     const read = async (): Promise<void> => {
       const more: Record<string, string> = cursor ? { cursor } : find ? {} : { tail_lines: String(tail) };
       const had = all.length;
+      let failed = false;
+      linesAfterCursor = 0;
       try {
         await lines(`/jobs/${path(id)}/logs?${query(rank, find, cursor ? '' : epoch, more)}`, gone.signal, take);
         if (!cursor || had === 0) { // the ranks come one after the other; a line without a time stays behind its own
@@ -80,13 +88,15 @@ function useLog(id: string, rank: string, find: string, epoch: string, ranks: nu
         if (gone.signal.aborted) return;
         if (!(err instanceof Refused)) throw err;
         if (!err.passing) { draw(false, err.fault); return; }
+        all = all.slice(0, Math.max(0, all.length - linesAfterCursor));
+        failed = true;
       }
       const next = (): void => {
         if (gone.signal.aborted) return;
         if (document.hidden) timer = window.setTimeout(next, followEvery);
         else void read();
       };
-      if (on.current && !epoch) timer = window.setTimeout(next, followEvery);
+      if (failed || (on.current && !epoch)) timer = window.setTimeout(next, followEvery);
     };
     void read();
     return () => { gone.abort(); clearTimeout(timer); };

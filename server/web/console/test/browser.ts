@@ -56,7 +56,7 @@ export async function enter(browser: Browser, link: string, scheme: Scheme = 'li
 
 /** Writes a page's errors down, but for answers that `expected` says are asked for in vain. */
 export function listen(page: Page, expected: (url: string) => boolean = () => false): void {
-  page.on('pageerror', (e) => faults.push(`${page.url()}: ${e.stack ?? e.message}`));
+  page.on('pageerror', (e) => faults.push(`${page.url()}: ${e.stack || e.message}`));
   page.on('console', (m) => {
     const url = m.location().url;
     if (m.type() !== 'error' || expected(url)) return;

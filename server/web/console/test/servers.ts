@@ -1,5 +1,6 @@
 // The console on a cluster of three servers: it goes on when the leader is killed, in eight tabs at once.
 import { check, enter, env, judge, launch, listen, portray } from './browser';
+import { checkBrokenLogResponse, checkBrokenResponse, checkOutageWarning } from './connection_checks';
 import { large } from './large';
 import { beyond, step } from './steps';
 
@@ -31,6 +32,10 @@ await Promise.all(pages.map((p, i) => beyond(p, (last[i] ?? 0) + Number(env('STE
 console.log(`${tabs} tabs went on ${((performance.now() - killed) / 1000).toFixed(1)} s after the leader was killed`);
 check((await page.locator('.lost').count()) === 0, 'a page that goes on says that nobody answers');
 for (const p of pages.slice(1)) await p.close();
+
+await checkBrokenResponse(page);
+await checkOutageWarning(page);
+await checkBrokenLogResponse(page, home);
 
 await large(page, home, portray);
 check((await page.locator('.lost').count()) === 0, 'a page at rest says that nobody answers');
