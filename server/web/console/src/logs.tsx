@@ -73,10 +73,10 @@ function useLog(id: string, rank: string, find: string, epoch: string, ranks: nu
       return true;
     };
     const tail = Math.max(20, Math.floor(firstLines / (rank === '' || rank === 'all' ? ranks : 1)));
+    const isFollowing = (): boolean => on.current && !epoch;
     const read = async (): Promise<void> => {
       const more: Record<string, string> = cursor ? { cursor } : find ? {} : { tail_lines: String(tail) };
       const had = all.length;
-      let failed = false;
       linesAfterCursor = 0;
       try {
         await lines(`/jobs/${path(id)}/logs?${query(rank, find, cursor ? '' : epoch, more)}`, gone.signal, take);
@@ -87,16 +87,15 @@ function useLog(id: string, rank: string, find: string, epoch: string, ranks: nu
       } catch (err) {
         if (gone.signal.aborted) return;
         if (!(err instanceof Refused)) throw err;
-        if (!err.passing) { draw(false, err.fault); return; }
+        if (!err.passing || !isFollowing()) { draw(false, err.fault); return; }
         all = all.slice(0, Math.max(0, all.length - linesAfterCursor));
-        failed = true;
       }
       const next = (): void => {
         if (gone.signal.aborted) return;
         if (document.hidden) timer = window.setTimeout(next, followEvery);
         else void read();
       };
-      if (failed || (on.current && !epoch)) timer = window.setTimeout(next, followEvery);
+      if (isFollowing()) timer = window.setTimeout(next, followEvery);
     };
     void read();
     return () => { gone.abort(); clearTimeout(timer); };

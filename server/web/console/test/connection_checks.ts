@@ -10,9 +10,12 @@ import type { Page } from 'playwright-core';
 import { check } from './browser';
 import { beyond, step } from './steps';
 
+// The job page also reads the log, but its query starts with the rank.
+const firstLogPageRequest = '**/api/v1/jobs/steps-1/logs?tail_lines=*';
+
 /**
  * Answers the next request for a URL pattern with the start of a body, and then closes the connection.
- * The result's promise resolves when the browser has seen the request fail.
+ * The promise `broken` resolves when the browser has seen the request fail.
  */
 async function breakNextResponse(page: Page, pattern: string, bodyStart: string): Promise<{ broken: Promise<unknown> }> {
   const server = createServer((_request, response) => {
@@ -48,10 +51,18 @@ export async function checkOutageWarning(page: Page): Promise<void> {
 /** Checks that the log page requests the log again, and drops the lines that the server sends again. */
 export async function checkBrokenLogResponse(page: Page, home: string): Promise<void> {
   const line = JSON.stringify({ rank: 0, time: '9999-01-01T00:00:00Z', text: 'a line of the broken response' });
-  const { broken } = await breakNextResponse(page, '**/api/v1/jobs/steps-1/logs?*', `${line}\n`);
+  const { broken } = await breakNextResponse(page, firstLogPageRequest, `${line}\n`);
   await page.goto(`${home}jobs/steps-1/logs`);
   await broken;
   await page.locator('.log .line', { hasText: 'step' }).first().waitFor();
   const stale = await page.getByText('a line of the broken response').count();
-  check(stale === 0, 'the log page keeps a line that precedes no cursor');
+  check(stale === 0, 'the log page keeps a line of the broken response');
+}
+
+/** Checks that the log of one attempt, which the page requests only once, shows the error. */
+export async function checkBrokenAttemptLogResponse(page: Page, home: string): Promise<void> {
+  const { broken } = await breakNextResponse(page, firstLogPageRequest, '{"text":');
+  await page.goto(`${home}jobs/steps-1/logs?attempt=1`);
+  await broken;
+  await page.getByText(/cannot reach any server/i).waitFor();
 }

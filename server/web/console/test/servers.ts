@@ -1,6 +1,6 @@
 // The console on a cluster of three servers: it goes on when the leader is killed, in eight tabs at once.
 import { check, enter, env, judge, launch, listen, portray } from './browser';
-import { checkBrokenLogResponse, checkBrokenResponse, checkOutageWarning } from './connection_checks';
+import { checkBrokenAttemptLogResponse, checkBrokenLogResponse, checkBrokenResponse, checkOutageWarning } from './connection_checks';
 import { large } from './large';
 import { beyond, step } from './steps';
 
@@ -35,6 +35,7 @@ for (const p of pages.slice(1)) await p.close();
 
 await checkBrokenResponse(page);
 await checkOutageWarning(page);
+await checkBrokenAttemptLogResponse(page, home);
 await checkBrokenLogResponse(page, home);
 
 await large(page, home, portray);
