@@ -25,6 +25,10 @@ const (
 	mountNamespaceLink = "mounts"
 	// A root from another mount namespace is abandoned after this long without changes.
 	foreignRootExpiry = time.Hour
+	// A child of the previous agent process shares the root's lock from its fork until its exec. The
+	// next process waits this long for the lock, because running tasks still save to that root.
+	inheritedLockTimeout = 10 * time.Second
+	lockRetryInterval    = 10 * time.Millisecond
 )
 
 // tmpfsRoot is an agent's directory in the tmpfs. It is locked while the agent runs.
@@ -72,9 +76,9 @@ func createTmpfsRoot(tmpfsDir, link string) (*tmpfsRoot, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := lockTmpfsRoot(dir)
-	if r == nil {
-		return nil, errors.Join(fmt.Errorf("cannot lock the directory %s", dir), os.Remove(dir))
+	r, err := lockTmpfsRoot(dir)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("cannot lock the directory %s: %w", dir, err), os.Remove(dir))
 	}
 	_ = os.Remove(link) // may be left over from before a reboot
 	if err := linkTmpfsRoot(dir, link); err != nil {
@@ -94,21 +98,35 @@ func findTmpfsRoot(link string) *tmpfsRoot {
 	if owner, err := os.Readlink(filepath.Join(dir, ownerLink)); err != nil || owner != link {
 		return nil
 	}
-	return lockTmpfsRoot(dir)
+	deadline := time.Now().Add(inheritedLockTimeout)
+	for {
+		r, err := lockTmpfsRoot(dir)
+		if !errors.Is(err, unix.EWOULDBLOCK) || time.Now().After(deadline) {
+			return r
+		}
+		time.Sleep(lockRetryInterval)
+	}
 }
 
-// lockTmpfsRoot locks dir. It returns nil if another user owns dir or another agent holds the lock.
-func lockTmpfsRoot(dir string) *tmpfsRoot {
+// lockTmpfsRoot locks dir. It fails if another user owns dir, and returns unix.EWOULDBLOCK if another
+// process holds the lock.
+func lockTmpfsRoot(dir string) (*tmpfsRoot, error) {
 	f, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
 	if err != nil {
-		return nil
+		return nil, err
 	}
 	info, err := f.Stat()
-	if err != nil || int(info.Sys().(*syscall.Stat_t).Uid) != os.Geteuid() || unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
-		f.Close()
-		return nil
+	if err == nil && int(info.Sys().(*syscall.Stat_t).Uid) != os.Geteuid() {
+		err = fs.ErrPermission
 	}
-	return &tmpfsRoot{dir: dir, lock: f}
+	if err == nil {
+		err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	}
+	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	return &tmpfsRoot{dir: dir, lock: f}, nil
 }
 
 func (r *tmpfsRoot) unlock() { _ = r.lock.Close() }
@@ -166,7 +184,7 @@ func removeOrphanedRoots(tmpfsDir string) {
 		if dir = filepath.Dir(dir); hasLiveOwnerLink(dir) || isActiveInOtherNamespace(dir) {
 			continue
 		}
-		if r := lockTmpfsRoot(dir); r != nil {
+		if r, err := lockTmpfsRoot(dir); err == nil {
 			_ = os.RemoveAll(dir)
 			r.unlock()
 		}

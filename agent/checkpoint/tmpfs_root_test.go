@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -40,4 +41,41 @@ func TestOrphanedTmpfsDirIsRemovedOnlyIfDataDirIsGone(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestNextAgentKeepsTaskDirWhileLockIsInherited checks an agent that starts while a forked child of
+// the previous agent still has the lock. A running task must keep its directory.
+func TestNextAgentKeepsTaskDirWhileLockIsInherited(t *testing.T) {
+	tmpfsDir, err := os.MkdirTemp(defaultTmpfsDir, "llmos-test-")
+	if err != nil {
+		t.Skip(err)
+	}
+	defer os.RemoveAll(tmpfsDir)
+	dataDir := t.TempDir()
+	rootLink := filepath.Join(dataDir, "root")
+	taskLink := filepath.Join(dataDir, "task")
+	synctest.Test(t, func(t *testing.T) {
+		previous := OpenMemoryTier(rootLink, tmpfsDir)
+		want, err := previous.CreateTaskDir("train-1", taskLink)
+		if err != nil {
+			t.Fatal(err)
+		}
+		inherited, err := unix.FcntlInt(previous.root.lock.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		previous.Close()
+
+		opened := make(chan *MemoryTier, 1)
+		go func() { opened <- OpenMemoryTier(rootLink, tmpfsDir) }()
+		synctest.Wait()
+		if err := unix.Close(inherited); err != nil {
+			t.Fatal(err)
+		}
+		next := <-opened
+		defer next.Close()
+		if got := next.ResolveTaskDir(taskLink); got != want {
+			t.Errorf("ResolveTaskDir() = %q, want %q", got, want)
+		}
+	})
 }
