@@ -137,12 +137,18 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 	if f := a.freeCheckpointRecord(job); f != nil {
 		return f
 	}
+	partialRanks := a.notedPartialRanks(job)
 	next := a.newCheckpointRecord(job, nodeID, input, inMemory)
+	savingRanks := []int32{next.Rank}
 	if next.Tree != nil {
-		return a.refreshSavedStep(job.Id, a.storeTreePart(job, next)...)
+		savingRanks = a.storeTreePart(job, next)
+	} else {
+		a.txn.PutCheckpoint(next)
 	}
-	a.txn.PutCheckpoint(next)
-	return a.refreshSavedStep(job.Id, next.Rank)
+	if f := a.refreshSavedStep(job.Id, savingRanks...); f != nil {
+		return f
+	}
+	return a.clearPartialSave(job.Id, partialRanks)
 }
 
 // newCheckpointRecord returns the record for a node's first report of a checkpoint.

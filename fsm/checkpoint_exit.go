@@ -2,7 +2,9 @@ package fsm
 
 import (
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
@@ -73,6 +75,10 @@ func (m *treeMatcher) useLastParts(newest *pb.Checkpoint) {
 	}
 }
 
+// partialSaveText identifies the part of a job's files notice that notePartialSave adds. That part
+// comes first, and ends with the job's ID.
+const partialSaveText = "is in no checkpoint, because not all ranks stored it"
+
 // notePartialSave records that no usable step includes the last files of a finished job. The caller
 // stores job.
 func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
@@ -98,13 +104,60 @@ func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
 	if first == nil {
 		return nil
 	}
-	notice := fmt.Sprintf("the save %s is in no checkpoint, because not all ranks stored it; to download its files, run within %s: llmos pull --rank %d %s",
+	notice := fmt.Sprintf("the save %s "+partialSaveText+"; to download its files, run within %s: llmos pull --rank %d %s",
 		first.Name, humanize.Plural(int(taskconventions.WrittenFilesRetention.Hours()/24), "day"), first.Rank, job.Id)
 	if job.FilesNotice != "" {
 		notice += "; " + job.FilesNotice
 	}
 	job.FilesNotice = truncateText(notice)
 	return nil
+}
+
+// notedPartialRanks returns the ranks that have a part of the partial save of a finished job.
+func (a *applier) notedPartialRanks(job *pb.Job) map[int32]bool {
+	if !strings.Contains(job.FilesNotice, partialSaveText) {
+		return nil
+	}
+	ranks := map[int32]bool{}
+	for _, part := range state.PartialParts(a.txn.SavedSteps(job.Id), job.Epoch) {
+		ranks[part.Rank] = true
+	}
+	return ranks
+}
+
+// clearPartialSave undoes notePartialSave after a late part has completed the step. ranks is the result
+// of notedPartialRanks before that part. A rank whose part was lost is not in ranks, and stays noted.
+func (a *applier) clearPartialSave(jobID string, ranks map[int32]bool) *pb.Fault {
+	if len(ranks) == 0 {
+		return nil
+	}
+	job := a.txn.Job(jobID)
+	stillPartial := a.notedPartialRanks(job)
+	if maps.Equal(ranks, stillPartial) {
+		return nil
+	}
+	isStillNoted := false
+	for _, task := range a.txn.JobTasks(job.Id, job.Epoch) {
+		if !task.PartialSave {
+			continue
+		}
+		if !ranks[task.Rank] || stillPartial[task.Rank] {
+			isStillNoted = true
+			continue
+		}
+		task = state.CopyTask(task)
+		task.PartialSave = false
+		if f := a.txn.PutTask(task); f != nil {
+			return f
+		}
+	}
+	if isStillNoted {
+		return nil
+	}
+	job = state.CopyJob(job)
+	_, afterText, _ := strings.Cut(job.FilesNotice, partialSaveText)
+	_, job.FilesNotice, _ = strings.Cut(afterText, " "+job.Id+"; ")
+	return a.txn.PutJob(job)
 }
 
 func hasWorkdir(job *pb.Job, task *pb.Task) bool {
