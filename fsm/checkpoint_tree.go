@@ -111,6 +111,7 @@ func newTreeMatcher(txn *state.Txn, job *pb.Job, epoch uint64) *treeMatcher {
 	if isLeadingPart(resumed) && resumed.Epoch > 0 && resumed.WorldSize == m.world {
 		m.resumed = resumed
 	}
+	m.delayChangeOfLeader()
 	return m
 }
 
