@@ -105,6 +105,11 @@ type (
 	// taskWarningEvent sets the warning that users see for a task. An empty text clears the
 	// warning.
 	taskWarningEvent struct{ id, text string }
+	// taskNetworkEvent sets TaskReport.network before a task starts.
+	taskNetworkEvent struct {
+		id      string
+		network *pb.TaskNetwork
+	}
 	// taskViolationEvent requests that a task be killed because it exceeded its device memory grant
 	// or its idle timeout.
 	taskViolationEvent struct{ id, reason string }
@@ -135,6 +140,7 @@ func (e shimStatusEvent) apply(v *supervisor)         { v.handleShimStatus(e) }
 func (e taskExitedEvent) apply(v *supervisor)         { v.handleTaskExit(e.id, e.exit) }
 func (e probeStatusEvent) apply(v *supervisor)        { v.handleProbeStatus(e) }
 func (e taskWarningEvent) apply(v *supervisor)        { v.setTaskWarning(e) }
+func (e taskNetworkEvent) apply(v *supervisor)        { v.setTaskNetwork(e) }
 func (e taskViolationEvent) apply(v *supervisor)      { v.killForViolation(e) }
 func (e devicesFailedEvent) apply(v *supervisor)      { v.stopTasksOnFailedDevices(e) }
 func (e deviceFaultCheckedEvent) apply(v *supervisor) { v.handleDeviceFaultCheck(e) }

@@ -12,7 +12,6 @@ import (
 	"llmos/agent/nodestatus"
 	"llmos/agent/tasknet"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 	"llmos/transport"
 )
 
@@ -42,17 +41,14 @@ func (r *taskNetworkReporter) refresh() {
 		r.node.Update(func(n *pb.Node) { n.Addresses = addresses })
 	}
 	host := r.network.Host()
-	choice := host.Choose(nil, nil)
-	report := &pb.TaskNetwork{Source: choice.Source, Problem: choice.Problem, Remedy: choice.Remedy}
-	for _, a := range choice.Listeners {
-		report.Interfaces = append(report.Interfaces, &pb.TaskInterface{Name: a.Interface, Address: a.IP().String()})
-	}
+	report := host.Choose(nil, nil).Report(host.Flags, host.Conf)
+	report.SelectableAddresses = host.SelectableAddresses()
 	rdma := r.readRDMA()
 	report.RdmaDevices = rdma.Devices
 	report.RdmaProblem = rdma.Problem
 	report.RdmaLibraryProblem = rdma.LibraryProblem
-	if len(rdma.Devices) > 0 {
-		report.RdmaSettings = rdmaSettings(host)
+	if len(rdma.Devices) == 0 {
+		report.RdmaSettings = nil
 	}
 	old := r.node.Current().GetTaskNetwork()
 	if proto.Equal(old, report) {
@@ -64,15 +60,8 @@ func (r *taskNetworkReporter) refresh() {
 	r.node.Update(func(n *pb.Node) { n.TaskNetwork = report })
 }
 
-// rdmaSettings returns TaskNetwork.rdma_settings.
-func rdmaSettings(host tasknet.Host) map[string]string {
-	settings := map[string]string{}
-	for _, name := range taskconventions.NCCLRDMAVariables {
-		for _, from := range []tasknet.Settings{host.Conf, host.Flags} {
-			if from[name] != "" {
-				settings[name] = from[name]
-			}
-		}
+func (sup *supervisor) setTaskNetwork(e taskNetworkEvent) {
+	if t := sup.tasks[e.id]; t != nil {
+		t.network = e.network
 	}
-	return settings
 }

@@ -107,6 +107,9 @@ func (s *taskStart) close() {
 }
 
 func (s *taskStart) prepareSpec(context.Context) (err error) {
+	if network := s.site.ReportNetwork(s.assignment); network != nil {
+		s.post(taskNetworkEvent{s.taskID(), network})
+	}
 	s.spec, err = s.site.Prepare(s.assignment, s.localWorld)
 	return err
 }

@@ -61,6 +61,9 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 	if report.StartedMs > 0 {
 		next.StartedMs = min(report.StartedMs, maxTimeMS)
 	}
+	if report.Network != nil {
+		next.Network = a.taskNetworkAtStateVersion(report.Network)
+	}
 	switch {
 	case report.State == pb.TaskState_TASK_STATE_RUNNING && task.State == pb.TaskState_TASK_STATE_ASSIGNED:
 		next.State = report.State

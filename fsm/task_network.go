@@ -8,7 +8,7 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// maxTaskNetworkEntries limits the interfaces and the RDMA devices in a node's record.
+// maxTaskNetworkEntries limits the interfaces, addresses and RDMA devices in a record.
 const maxTaskNetworkEntries = 32
 
 // taskNetworkAtStateVersion returns the record to store for an agent's report.
@@ -26,6 +26,11 @@ func (a *applier) taskNetworkAtStateVersion(report *pb.TaskNetwork) *pb.TaskNetw
 	for _, i := range report.Interfaces[:min(len(report.Interfaces), maxTaskNetworkEntries)] {
 		if ip, err := netip.ParseAddr(i.GetAddress()); err == nil {
 			record.Interfaces = append(record.Interfaces, &pb.TaskInterface{Name: truncateText(i.Name), Address: ip.WithZone("").String()})
+		}
+	}
+	for _, address := range report.SelectableAddresses[:min(len(report.SelectableAddresses), maxTaskNetworkEntries)] {
+		if ip, err := netip.ParseAddr(address); err == nil {
+			record.SelectableAddresses = append(record.SelectableAddresses, ip.WithZone("").String())
 		}
 	}
 	for _, name := range report.RdmaDevices[:min(len(report.RdmaDevices), maxTaskNetworkEntries)] {

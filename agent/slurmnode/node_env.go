@@ -135,6 +135,9 @@ func (e *nodeEnv) build(gpus []int, layers ...slurm.Env) slurm.Env {
 	for _, layer := range append(layers, e.fixed) {
 		maps.Copy(env, withoutDefaultHostID(layer))
 	}
+	if e.hasFamilyOfOtherInterface(env, layers) {
+		delete(env, taskconventions.EnvNCCLFamily)
+	}
 	env["PATH"] = e.fixed[EnvLinks] + ":" + env["PATH"]
 	e.addPythonDir(env)
 	for _, name := range deviceListVariables {
@@ -146,6 +149,17 @@ func (e *nodeEnv) build(gpus []int, layers ...slurm.Env) slurm.Env {
 		env[hipVariable] = joinNumbers(firstNumbers(len(gpus)))
 	}
 	return env
+}
+
+// hasFamilyOfOtherInterface reports whether the layers select an interface for NCCL, while env still has
+// the address family that the node chose for its own interface.
+func (e *nodeEnv) hasFamilyOfOtherInterface(env slurm.Env, layers []slurm.Env) bool {
+	const names, family = taskconventions.EnvNCCLInterface, taskconventions.EnvNCCLFamily
+	setsFamily := func(layer slurm.Env) bool { return layer[family] != "" }
+	if env[names] == e.defaults[names] || slices.ContainsFunc(layers, setsFamily) {
+		return false
+	}
+	return taskconventions.HasNodeValue(e.fixed[taskconventions.EnvNodeVariables], family, env[family])
 }
 
 // withoutDefaultHostID removes an NCCL host ID that llmos set, because the ID may belong to another

@@ -24,11 +24,16 @@ const dnsPort = 53
 // or nil if there is no restriction. The list includes this host and, if any allowed host is a DNS
 // name, the name servers. A name that does not resolve now stays unreachable.
 func (s Site) allowedNetworkHosts(a *pb.Assignment) []netip.AddrPort {
-	if reach := a.GetNetwork(); reach == pb.NetworkReach_NETWORK_REACH_UNSPECIFIED || reach == pb.NetworkReach_NETWORK_REACH_ALL {
+	if !hasNetworkPolicy(a) {
 		return nil
 	}
 	found, _ := resolveHosts(append([]string{"::1", s.Host, rendezvousHost(a.GetAttempt().GetRendezvousHost())}, a.GetReachable()...))
 	return found
+}
+
+func hasNetworkPolicy(a *pb.Assignment) bool {
+	reach := a.GetNetwork()
+	return reach != pb.NetworkReach_NETWORK_REACH_UNSPECIFIED && reach != pb.NetworkReach_NETWORK_REACH_ALL
 }
 
 // ErrUnresolvedPeer means that the name of a peer's host did not resolve.

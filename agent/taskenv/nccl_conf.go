@@ -56,9 +56,10 @@ func needsNCCLConf(a *pb.Assignment, n taskNetwork, localWorld int) bool {
 }
 
 // hasStableNCCLConf reports whether the task finds its file at exec.StableNCCLConf. That path needs a mount
-// namespace, which a task that runs as root gets only for its working directory.
+// namespace, which a task that runs as root gets only for its working directory, or because Ray's programs copy the path.
 func (s Site) hasStableNCCLConf(a *pb.Assignment) bool {
-	return RunsInContainer(a) || s.StableWorkdir(a) != "" || s.CanMountWorkdir && s.HiddenDir != "" && !s.runsAsRoot(a)
+	isSandboxed := s.HiddenDir != "" && !s.runsAsRoot(a)
+	return RunsInContainer(a) || s.StableWorkdir(a) != "" || s.CanMountWorkdir && (isSandboxed || usesRay(a))
 }
 
 // ncclConfPath returns the value of NCCL_CONF_FILE.

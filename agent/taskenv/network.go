@@ -3,7 +3,12 @@ package taskenv
 import (
 	"cmp"
 	"crypto/sha256"
+	"maps"
 	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"llmos/agent/tasknet"
 	pb "llmos/proto/llmos/v1"
@@ -51,11 +56,53 @@ func (n taskNetwork) configured(name string) string {
 	return cmp.Or(n.job[name], n.host.Flags[name], n.user[name], n.host.Conf[name])
 }
 
+// choose returns the interfaces of the task.
+func (n taskNetwork) choose(a *pb.Assignment) tasknet.Choice {
+	c := n.host.Choose(n.job, n.user)
+	if hasNetworkPolicy(a) {
+		c = n.host.ChooseWithin(a.GetReachable(), n.job, n.user)
+	}
+	var names []string
+	for _, peer := range a.GetPeers() {
+		if peer.Interface != "" && !slices.Contains(names, peer.Interface) {
+			names = append(names, peer.Interface)
+		}
+	}
+	if len(names) < 2 {
+		return c
+	}
+	return n.host.WithNamesOfPeers(c, names)
+}
+
+// hostConf returns the settings of the host's configuration file that apply to the task. A container gets
+// only those for the RDMA adapters, because the others can name libraries that its image lacks.
+func (n taskNetwork) hostConf(a *pb.Assignment) tasknet.Settings {
+	if !RunsInContainer(a) {
+		return n.host.Conf
+	}
+	settings := maps.Clone(n.host.Conf)
+	maps.DeleteFunc(settings, func(name, _ string) bool { return !strings.HasPrefix(name, "NCCL_IB_") })
+	return settings
+}
+
+// ReportNetwork returns TaskReport.network. It returns nil if the task has its node's defaults, or no GPU.
+func (s Site) ReportNetwork(a *pb.Assignment) *pb.TaskNetwork {
+	if !usesGPUs(a) {
+		return nil
+	}
+	n := s.readTaskNetwork(a)
+	own := n.choose(a).Report(n.job, n.host.Flags, n.user, n.hostConf(a))
+	if proto.Equal(own, n.host.Choose(nil, nil).Report(n.host.Flags, n.host.Conf)) {
+		return nil
+	}
+	return own
+}
+
 // setNetworkEnv selects the interface for Gloo and NCCL, and the address for vLLM. By default, Gloo uses
 // the hostname's address, which is 127.0.1.1 on Debian (pytorch/gloo#223), NCCL uses every interface that
 // it finds, and vLLM uses the address of the default route.
 func (s Site) setNetworkEnv(a *pb.Assignment, n taskNetwork, set func(name, value string)) {
-	c := n.host.Choose(n.job, n.user)
+	c := n.choose(a)
 	vllm := n.host.Flags[taskconventions.EnvVLLMHost]
 	if vllm == "" && c.IP.IsValid() {
 		vllm = c.IP.String()
@@ -72,6 +119,12 @@ func (s Site) setNetworkEnv(a *pb.Assignment, n taskNetwork, set func(name, valu
 			status = statusAddr(s.attemptDirName(a))
 		}
 		variables = append(variables, envVar{taskconventions.EnvNCCLStatusAddr, status})
+	}
+	if usesGPUs(a) && RunsInContainer(a) {
+		settings := n.hostConf(a)
+		for _, name := range slices.Sorted(maps.Keys(settings)) {
+			variables = append(variables, envVar{name, settings[name]})
+		}
 	}
 	for _, v := range variables {
 		if v.value != "" {

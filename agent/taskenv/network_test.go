@@ -106,3 +106,30 @@ func TestNodeVariablesExcludeThoseOfTheJob(t *testing.T) {
 		}
 	}
 }
+
+func TestRayTaskGetsTheInterfaceNamesOfItsPeers(t *testing.T) {
+	a := wideGPUTask("train-1", 1)
+	a.Peers = []*pb.Peer{{Interface: "lo"}, {Interface: "ens5"}}
+	env := Site{Network: loopbackNetwork}.buildEnv(a, 1)
+	if got := processsetup.Getenv(env, "NCCL_SOCKET_IFNAME"); got != "=ens5,lo" {
+		t.Errorf("NCCL_SOCKET_IFNAME = %q, want both names", got)
+	}
+}
+
+func TestContainerGetsTheAdapterSettingsOfItsHost(t *testing.T) {
+	host := loopbackNetwork()
+	host.Conf = tasknet.Settings{"NCCL_IB_HCA": "mlx5_1", "NCCL_NET": "AWS Libfabric"}
+	s := Site{Network: func() tasknet.Host { return host }}
+	a := wideGPUTask("train-1", 1)
+	if got := s.ReportNetwork(a); got != nil {
+		t.Errorf("without an image, ReportNetwork() = %v, want nil", got)
+	}
+	a.Role.Image = "trainer"
+	env := s.buildEnv(a, 1)
+	if adapters, net := processsetup.Getenv(env, "NCCL_IB_HCA"), processsetup.Getenv(env, "NCCL_NET"); adapters != "mlx5_1" || net != "" {
+		t.Errorf("NCCL_IB_HCA = %q and NCCL_NET = %q, want only the host's adapters", adapters, net)
+	}
+	if got := s.ReportNetwork(a).GetRdmaSettings(); len(got) != 1 || got["NCCL_IB_HCA"] != "mlx5_1" {
+		t.Errorf("the task reports the RDMA settings %v, want only NCCL_IB_HCA", got)
+	}
+}

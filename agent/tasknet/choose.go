@@ -40,6 +40,7 @@ const (
 	sourceJob         = "the job"
 	sourceFlags       = "the agent's settings"
 	sourceTaskNetwork = "--task-network"
+	sourceUser        = "the user's NCCL configuration"
 	sourceAgent       = "the agent's address"
 )
 
@@ -60,8 +61,10 @@ func (h Host) Choose(job, user Settings) Choice {
 		c.NCCLInterface, c.Source = h.Flags[names], sourceFlags
 	case isTaskNetwork:
 		c.Source = sourceTaskNetwork
-	case cmp.Or(user[names], h.Conf[names]) != "":
-		c.NCCLInterface, c.Source = cmp.Or(user[names], h.Conf[names]), HostConfPath
+	case user[names] != "":
+		c.NCCLInterface, c.Source = user[names], sourceUser
+	case h.Conf[names] != "":
+		c.NCCLInterface, c.Source = h.Conf[names], HostConfPath
 	default:
 		c.Source = sourceAgent
 	}

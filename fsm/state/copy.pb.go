@@ -660,6 +660,7 @@ func CopyTask(m *pb.Task) *pb.Task {
 		UnstoredFiles: m.UnstoredFiles,
 		PartialSave:   m.PartialSave,
 		DefaultUser:   m.DefaultUser,
+		Network:       m.Network,
 		ProgramFailed: m.ProgramFailed,
 	}
 }

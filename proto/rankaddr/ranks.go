@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // Host returns the host at which tasks on other nodes reach the tasks on n. That is the node's
@@ -24,7 +25,8 @@ func Host(n *pb.Node) string {
 
 // AppendTaskHosts appends every host at which the tasks on n may listen for other tasks, for a network policy.
 // NCCL can use another address than Host, and Gloo can fall back to the agent's address. n may be nil.
-func AppendTaskHosts(hosts []string, n *pb.Node) []string {
+// selectsInterface is the result of SelectsInterface for the tasks' job.
+func AppendTaskHosts(hosts []string, n *pb.Node, selectsInterface bool) []string {
 	own := Host(n)
 	if own == "" {
 		return hosts
@@ -38,7 +40,28 @@ func AppendTaskHosts(hosts []string, n *pb.Node) []string {
 			hosts = append(hosts, i.Address)
 		}
 	}
+	if selectsInterface {
+		hosts = append(hosts, n.TaskNetwork.GetSelectableAddresses()...)
+	}
 	return hosts
+}
+
+// interfaceVariables change the address on which a task listens.
+var interfaceVariables = []string{
+	taskconventions.EnvNCCLInterface, taskconventions.EnvNCCLFamily, taskconventions.EnvNCCLConfFile, taskconventions.EnvGlooInterface,
+}
+
+// SelectsInterface reports whether a job may use another interface than its nodes' default. The environment
+// of a Slurm job is not in its spec, so every such job may.
+func SelectsInterface(spec *pb.JobSpec) bool {
+	for _, role := range spec.GetRoles() {
+		for _, name := range interfaceVariables {
+			if role.Env[name] != "" {
+				return true
+			}
+		}
+	}
+	return spec.GetSlurm() != nil
 }
 
 // Join returns the address of a port on host, like net.JoinHostPort.

@@ -31,7 +31,11 @@ func gangPeers(st *state.State, t *pb.Task, framework pb.Framework) []*pb.Peer {
 	var peers []*pb.Peer
 	for other := range st.JobTasks(t.JobId, t.Epoch) {
 		if role := roles[other.Role]; !role.GetAuxiliary() {
-			peers = append(peers, &pb.Peer{Role: other.Role, Index: other.Index, Host: taskHost(st, other), Port: namedPort(st, other, role, name)})
+			peer := &pb.Peer{Role: other.Role, Index: other.Index, Host: taskHost(st, other), Port: namedPort(st, other, role, name)}
+			if all := st.Node(other.NodeId).GetTaskNetwork().GetInterfaces(); len(all) > 0 && framework == pb.Framework_FRAMEWORK_RAY {
+				peer.Interface = all[0].Name
+			}
+			peers = append(peers, peer)
 		}
 	}
 	return peers

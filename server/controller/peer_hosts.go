@@ -92,8 +92,9 @@ func (c *Controller) peerHosts(s *session, j *pb.Job) *pb.PeerHosts {
 func listPeerHosts(st *state.State, key peerHostsKey) *pb.PeerHosts {
 	var hosts []string
 	addHosts := func(j *pb.Job) {
+		selectsInterface := rankaddr.SelectsInterface(j.GetSpec())
 		for t := range st.JobTasks(j.GetId(), placedEpoch(j)) {
-			hosts = rankaddr.AppendTaskHosts(hosts, st.Node(t.NodeId))
+			hosts = rankaddr.AppendTaskHosts(hosts, st.Node(t.NodeId), selectsInterface)
 		}
 	}
 	if key.includesMain {
@@ -104,6 +105,11 @@ func listPeerHosts(st *state.State, key peerHostsKey) *pb.PeerHosts {
 	}
 	slices.Sort(hosts)
 	return &pb.PeerHosts{Hosts: slices.Compact(hosts)}
+}
+
+// haveSameTaskHosts reports whether two records of a node give the same entries to the lists.
+func haveSameTaskHosts(a, b *pb.Node) bool {
+	return a == b || slices.Equal(rankaddr.AppendTaskHosts(nil, a, true), rankaddr.AppendTaskHosts(nil, b, true))
 }
 
 // noteMovedJob records that the hosts of j have changed.

@@ -9,7 +9,6 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/rankaddr"
 	"llmos/server/scheduler"
 )
 
@@ -120,7 +119,7 @@ func (s *schedulerView) updateNodeEntry(st *state.State, e *nodeEntry, n *pb.Nod
 		found.changedNodeRecords = append(found.changedNodeRecords, n.Id)
 		s.drainedNodes = updateSorted(s.drainedNodes, e, compareNodeIDs, n.Drain != nil || n.Departure != nil)
 	}
-	if e.node != nil && rankaddr.Host(e.node) != rankaddr.Host(n) {
+	if e.node != nil && !haveSameTaskHosts(e.node, n) {
 		for t := range st.NodeTasks(n.Id) {
 			found.noteMovedJob(st.Job(t.JobId))
 		}

@@ -23,6 +23,18 @@ const (
 type placedRole struct {
 	node *pb.Node
 	role *pb.RoleSpec
+	own  *pb.TaskNetwork // see Task.network; may be nil
+}
+
+// network returns the interfaces, the problem and the RDMA settings of the role's tasks.
+func (p placedRole) network() *pb.TaskNetwork { return cmp.Or(p.own, p.node.GetTaskNetwork()) }
+
+// unreportedInterface returns the role's own interface, if no task has reported what that setting selects.
+func (p placedRole) unreportedInterface() string {
+	if p.own != nil {
+		return ""
+	}
+	return p.role.GetEnv()[taskconventions.EnvNCCLInterface]
 }
 
 // setting returns the value of an RDMA variable, and who has set it.
@@ -30,11 +42,15 @@ func (p placedRole) setting(name string) (value, source string) {
 	if value, isSet := p.role.GetEnv()[name]; isSet {
 		return value, "the job"
 	}
-	return p.node.GetTaskNetwork().GetRdmaSettings()[name], "the node"
+	value = p.network().GetRdmaSettings()[name]
+	if value != p.node.GetTaskNetwork().GetRdmaSettings()[name] {
+		return value, "an NCCL configuration file"
+	}
+	return value, "the node"
 }
 
 // ExplainNetwork adds the interfaces and RDMA devices of a job on several nodes to x. The job's services count
-// as part of the job. The description follows the nodes' current reports.
+// as part of the job. For a task with its node's defaults, the description follows the node's current report.
 func ExplainNetwork(st *state.State, job *pb.Job, x *pb.Explanation) {
 	placed := placedRoles(st, job)
 	if !slices.ContainsFunc(placed, func(p placedRole) bool { return p.node != placed[0].node }) {
@@ -44,12 +60,11 @@ func ExplainNetwork(st *state.State, job *pb.Job, x *pb.Explanation) {
 	hasRDMA := slices.ContainsFunc(placed, func(p placedRole) bool { return usesGPUs(p) && len(p.node.GetTaskNetwork().GetRdmaDevices()) > 0 })
 	var networks, warnings nodeGroups
 	for _, p := range placed {
-		network := p.node.TaskNetwork
-		if network == nil { // the agent is from an earlier release
+		if p.node.TaskNetwork == nil { // the agent is from an earlier release
 			continue
 		}
 		networks.add(describeNetwork(p), p.node)
-		if network.Problem != "" && p.role.GetEnv()[taskconventions.EnvNCCLInterface] == "" {
+		if network := p.network(); network.Problem != "" && p.unreportedInterface() == "" {
 			warnings.add(network.Problem+"; "+network.Remedy, p.node)
 		}
 		if problem := findRDMAProblem(p); problem != "" && hasRDMA && usesGPUs(p) {
@@ -78,8 +93,10 @@ func placedRoles(st *state.State, job *pb.Job) (all []placedRole) {
 			if i < 0 || node == nil {
 				continue
 			}
-			if p := (placedRole{node, j.Spec.Roles[i]}); !seen[p] {
+			p := placedRole{node: node, role: j.Spec.Roles[i]}
+			if !seen[p] {
 				seen[p] = true
+				p.own = task.Network
 				all = append(all, p)
 			}
 		}
@@ -88,15 +105,15 @@ func placedRoles(st *state.State, job *pb.Job) (all []placedRole) {
 }
 
 func describeNetwork(p placedRole) string {
-	network := p.node.TaskNetwork
 	var names []string
-	for _, i := range network.Interfaces {
+	for _, i := range p.network().Interfaces {
 		names = append(names, i.Name)
 	}
-	text := fmt.Sprintf("interface %s, from %s", cmp.Or(strings.Join(names, ", "), "none"), network.Source)
-	if own := p.role.GetEnv()[taskconventions.EnvNCCLInterface]; own != "" {
+	text := fmt.Sprintf("interface %s, from %s", cmp.Or(strings.Join(names, ", "), "none"), p.network().Source)
+	if own := p.unreportedInterface(); own != "" {
 		text = fmt.Sprintf("interface %s, from the job", own)
 	}
+	network := p.node.TaskNetwork
 	if len(network.RdmaDevices) == 0 {
 		return text + "; no RDMA devices"
 	}

@@ -65,28 +65,37 @@ func usesContainerRuntime(spec *pb.JobSpec) bool {
 // clusterHostsCache caches the host addresses of all nodes for one state.
 type clusterHostsCache struct {
 	computedFrom *state.State
-	addrs        []string
+	addrs        map[bool][]string // by the result of rankaddr.SelectsInterface
+}
+
+func (c *clusterHostsCache) list(st *state.State, selectsInterface bool) []string {
+	if c.computedFrom != st { // many tasks are sent from the same state
+		*c = clusterHostsCache{computedFrom: st, addrs: map[bool][]string{}}
+	}
+	if c.addrs[selectsInterface] == nil {
+		var hosts []string
+		for n := range st.Nodes() {
+			hosts = rankaddr.AppendTaskHosts(hosts, n, selectsInterface)
+			hosts = append(hosts, rankaddr.Host(&pb.Node{Addr: n.Addr}))
+		}
+		c.addrs[selectsInterface] = sortedUniqueHosts(hosts)
+	}
+	return c.addrs[selectsInterface]
 }
 
 // ReachableHosts returns the hosts that task t may reach under a network policy. It returns nil if
 // the policy allows all hosts.
 func (e *PolicyEnforcer) ReachableHosts(st *state.State, t *pb.Task, reach pb.NetworkReach) []string {
-	switch reach {
-	case pb.NetworkReach_NETWORK_REACH_ALL:
+	if reach == pb.NetworkReach_NETWORK_REACH_ALL {
 		return nil
-	case pb.NetworkReach_NETWORK_REACH_CLUSTER:
-		if e.hosts.computedFrom != st { // many tasks are sent from the same state
-			e.hosts = clusterHostsCache{computedFrom: st}
-			for n := range st.Nodes() {
-				e.hosts.addrs = append(rankaddr.AppendTaskHosts(e.hosts.addrs, n), rankaddr.Host(&pb.Node{Addr: n.Addr}))
-			}
-			e.hosts.addrs = sortedUniqueHosts(e.hosts.addrs)
-		}
-		return e.hosts.addrs
+	}
+	selectsInterface := rankaddr.SelectsInterface(st.Job(t.JobId).GetSpec())
+	if reach == pb.NetworkReach_NETWORK_REACH_CLUSTER {
+		return e.hosts.list(st, selectsInterface)
 	}
 	var own []string
 	for other := range st.JobTasks(t.JobId, t.Epoch) {
-		own = rankaddr.AppendTaskHosts(own, st.Node(other.NodeId))
+		own = rankaddr.AppendTaskHosts(own, st.Node(other.NodeId), selectsInterface)
 	}
 	return sortedUniqueHosts(own)
 }

@@ -2015,7 +2015,9 @@ type TaskReport struct {
 	// With a terminal state: see Job.files_notice.
 	FilesNotice string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
 	// With state SUCCEEDED: see Task.saves_stored.
-	SavesStored   bool `protobuf:"varint,2800,opt,name=saves_stored,json=savesStored,proto3" json:"saves_stored,omitempty"`
+	SavesStored bool `protobuf:"varint,2800,opt,name=saves_stored,json=savesStored,proto3" json:"saves_stored,omitempty"`
+	// See Task.network.
+	Network       *TaskNetwork `protobuf:"bytes,2801,opt,name=network,proto3" json:"network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2216,6 +2218,13 @@ func (x *TaskReport) GetSavesStored() bool {
 		return x.SavesStored
 	}
 	return false
+}
+
+func (x *TaskReport) GetNetwork() *TaskNetwork {
+	if x != nil {
+		return x.Network
+	}
+	return nil
 }
 
 // LoseTasks marks tasks on an unreachable node as lost. The allocations of the tasks remain until
@@ -4206,7 +4215,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xc5\a\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xfd\a\n" +
 	"\n" +
 	"TaskReport\x12\x1e\n" +
 	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x14\n" +
@@ -4236,7 +4245,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x0eoutput_missing\x18\xb8\x12 \x01(\bB\x04\xc0\xf3\x18\tR\routputMissing\x12/\n" +
 	"\ffiles_notice\x18\xb9\x12 \x01(\tB\v\xc0\xf3\x18\t\x80\x99\x19\x80\x80\x80\bR\vfilesNotice\x12(\n" +
 	"\fsaves_stored\x18\xf0\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
-	"R\vsavesStored\"W\n" +
+	"R\vsavesStored\x126\n" +
+	"\anetwork\x18\xf1\x15 \x01(\v2\x15.llmos.v1.TaskNetworkB\x04\xc0\xf3\x18\n" +
+	"R\anetwork\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +
@@ -4469,35 +4480,36 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*MetricSummary)(nil),        // 78: llmos.v1.MetricSummary
 	(*WeightsReport)(nil),        // 79: llmos.v1.WeightsReport
 	(*GpuMeter)(nil),             // 80: llmos.v1.GpuMeter
-	(*JoinToken)(nil),            // 81: llmos.v1.JoinToken
-	(MemberRole)(0),              // 82: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),          // 83: llmos.v1.ArtifactRef
-	(*Queue)(nil),                // 84: llmos.v1.Queue
-	(*SchedulerConfig)(nil),      // 85: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),          // 86: llmos.v1.Reservation
-	(*Drain)(nil),                // 87: llmos.v1.Drain
-	(*Checkpoint)(nil),           // 88: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),          // 89: llmos.v1.ResumePoint
-	(*Fault)(nil),                // 90: llmos.v1.Fault
-	(*Job)(nil),                  // 91: llmos.v1.Job
-	(*Attempt)(nil),              // 92: llmos.v1.Attempt
-	(*Task)(nil),                 // 93: llmos.v1.Task
-	(*NodeAccount)(nil),          // 94: llmos.v1.NodeAccount
-	(*Allocation)(nil),           // 95: llmos.v1.Allocation
-	(*RequestRecord)(nil),        // 96: llmos.v1.RequestRecord
-	(*Event)(nil),                // 97: llmos.v1.Event
-	(*UsageDay)(nil),             // 98: llmos.v1.UsageDay
-	(*Artifact)(nil),             // 99: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),      // 100: llmos.v1.ArtifactVersion
-	(*Person)(nil),               // 101: llmos.v1.Person
-	(*AccessPolicy)(nil),         // 102: llmos.v1.AccessPolicy
-	(*Secret)(nil),               // 103: llmos.v1.Secret
-	(*Enrollment)(nil),           // 104: llmos.v1.Enrollment
-	(*Destination)(nil),          // 105: llmos.v1.Destination
-	(*Notification)(nil),         // 106: llmos.v1.Notification
-	(*NotifySettings)(nil),       // 107: llmos.v1.NotifySettings
-	(*Pool)(nil),                 // 108: llmos.v1.Pool
-	(*PoolHost)(nil),             // 109: llmos.v1.PoolHost
+	(*TaskNetwork)(nil),          // 81: llmos.v1.TaskNetwork
+	(*JoinToken)(nil),            // 82: llmos.v1.JoinToken
+	(MemberRole)(0),              // 83: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),          // 84: llmos.v1.ArtifactRef
+	(*Queue)(nil),                // 85: llmos.v1.Queue
+	(*SchedulerConfig)(nil),      // 86: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),          // 87: llmos.v1.Reservation
+	(*Drain)(nil),                // 88: llmos.v1.Drain
+	(*Checkpoint)(nil),           // 89: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),          // 90: llmos.v1.ResumePoint
+	(*Fault)(nil),                // 91: llmos.v1.Fault
+	(*Job)(nil),                  // 92: llmos.v1.Job
+	(*Attempt)(nil),              // 93: llmos.v1.Attempt
+	(*Task)(nil),                 // 94: llmos.v1.Task
+	(*NodeAccount)(nil),          // 95: llmos.v1.NodeAccount
+	(*Allocation)(nil),           // 96: llmos.v1.Allocation
+	(*RequestRecord)(nil),        // 97: llmos.v1.RequestRecord
+	(*Event)(nil),                // 98: llmos.v1.Event
+	(*UsageDay)(nil),             // 99: llmos.v1.UsageDay
+	(*Artifact)(nil),             // 100: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),      // 101: llmos.v1.ArtifactVersion
+	(*Person)(nil),               // 102: llmos.v1.Person
+	(*AccessPolicy)(nil),         // 103: llmos.v1.AccessPolicy
+	(*Secret)(nil),               // 104: llmos.v1.Secret
+	(*Enrollment)(nil),           // 105: llmos.v1.Enrollment
+	(*Destination)(nil),          // 106: llmos.v1.Destination
+	(*Notification)(nil),         // 107: llmos.v1.Notification
+	(*NotifySettings)(nil),       // 108: llmos.v1.NotifySettings
+	(*Pool)(nil),                 // 109: llmos.v1.Pool
+	(*PoolHost)(nil),             // 110: llmos.v1.PoolHost
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4575,53 +4587,54 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	78,  // 72: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
 	79,  // 73: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
 	80,  // 74: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
-	81,  // 75: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	82,  // 76: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	83,  // 77: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	84,  // 78: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	85,  // 79: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	86,  // 80: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	87,  // 81: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	88,  // 82: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	88,  // 83: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	89,  // 84: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	90,  // 85: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35,  // 86: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	90,  // 87: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	90,  // 88: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	64,  // 89: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	91,  // 90: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	92,  // 91: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	93,  // 92: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	69,  // 93: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	94,  // 94: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	95,  // 95: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	84,  // 96: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	81,  // 97: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	96,  // 98: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	97,  // 99: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38,  // 100: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	98,  // 101: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	86,  // 102: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	85,  // 103: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	88,  // 104: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	99,  // 105: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	100, // 106: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	73,  // 107: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	101, // 108: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	102, // 109: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	103, // 110: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	104, // 111: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	105, // 112: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
-	106, // 113: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
-	107, // 114: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
-	108, // 115: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
-	109, // 116: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
-	117, // [117:117] is the sub-list for method output_type
-	117, // [117:117] is the sub-list for method input_type
-	117, // [117:117] is the sub-list for extension type_name
-	117, // [117:117] is the sub-list for extension extendee
-	0,   // [0:117] is the sub-list for field type_name
+	81,  // 75: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
+	82,  // 76: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	83,  // 77: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	84,  // 78: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	85,  // 79: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	86,  // 80: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	87,  // 81: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	88,  // 82: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	89,  // 83: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	89,  // 84: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	90,  // 85: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	91,  // 86: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35,  // 87: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	91,  // 88: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	91,  // 89: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	64,  // 90: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	92,  // 91: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	93,  // 92: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	94,  // 93: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	69,  // 94: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	95,  // 95: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	96,  // 96: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	85,  // 97: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	82,  // 98: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	97,  // 99: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	98,  // 100: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38,  // 101: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	99,  // 102: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	87,  // 103: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	86,  // 104: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	89,  // 105: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	100, // 106: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	101, // 107: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	73,  // 108: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	102, // 109: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	103, // 110: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	104, // 111: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	105, // 112: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	106, // 113: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
+	107, // 114: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
+	108, // 115: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
+	109, // 116: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
+	110, // 117: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
+	118, // [118:118] is the sub-list for method output_type
+	118, // [118:118] is the sub-list for method input_type
+	118, // [118:118] is the sub-list for extension type_name
+	118, // [118:118] is the sub-list for extension extendee
+	0,   // [0:118] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }

@@ -3131,7 +3131,9 @@ type Peer struct {
 	// Hostname or address at which other nodes reach the task's node.
 	Host string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	// The task's port that is named after the framework. 0 if the task has no such port.
-	Port          int32 `protobuf:"varint,4,opt,name=port,proto3" json:"port,omitempty"`
+	Port int32 `protobuf:"varint,4,opt,name=port,proto3" json:"port,omitempty"`
+	// For Ray, the interface that NCCL uses on the task's node by default. May be empty.
+	Interface     string `protobuf:"bytes,5,opt,name=interface,proto3" json:"interface,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3192,6 +3194,13 @@ func (x *Peer) GetPort() int32 {
 		return x.Port
 	}
 	return 0
+}
+
+func (x *Peer) GetInterface() string {
+	if x != nil {
+		return x.Interface
+	}
+	return ""
 }
 
 // Acknowledge confirms that the Reports message with this sequence number is committed.
@@ -4854,12 +4863,13 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\acontent\x18\x03 \x01(\v2\x11.llmos.v1.HoldingR\acontent\x12\x12\n" +
 	"\x04part\x18\x04 \x01(\x05R\x04part\x12\x14\n" +
 	"\x05parts\x18\x05 \x01(\x05R\x05parts\x12%\n" +
-	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseR\x03use\"X\n" +
+	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseR\x03use\"v\n" +
 	"\x04Peer\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x05R\x05index\x12\x12\n" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x12\n" +
-	"\x04port\x18\x04 \x01(\x05R\x04port\"P\n" +
+	"\x04port\x18\x04 \x01(\x05R\x04port\x12\x1c\n" +
+	"\tinterface\x18\x05 \x01(\tR\tinterface\"P\n" +
 	"\vAcknowledge\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12/\n" +
 	"\aunknown\x18\x8e\a \x03(\v2\x14.llmos.v1.CheckpointR\aunknown\"}\n" +

@@ -5518,6 +5518,8 @@ type Task struct {
 	PartialSave bool `protobuf:"varint,2802,opt,name=partial_save,json=partialSave,proto3" json:"partial_save,omitempty"`
 	// Node.task_user when the task was placed. Empty if the role names a user.
 	DefaultUser string `protobuf:"bytes,2803,opt,name=default_user,json=defaultUser,proto3" json:"default_user,omitempty"`
+	// The task's interfaces, problem and RDMA settings, if they differ from those of Node.task_network.
+	Network *TaskNetwork `protobuf:"bytes,2804,opt,name=network,proto3" json:"network,omitempty"`
 	// The task's program ended with a nonzero status. If false, a nonzero exit_code was set by llmos,
 	// or was reported by an agent of an earlier release.
 	ProgramFailed bool `protobuf:"varint,950,opt,name=program_failed,json=programFailed,proto3" json:"program_failed,omitempty"`
@@ -5721,6 +5723,13 @@ func (x *Task) GetDefaultUser() string {
 		return x.DefaultUser
 	}
 	return ""
+}
+
+func (x *Task) GetNetwork() *TaskNetwork {
+	if x != nil {
+		return x.Network
+	}
+	return nil
 }
 
 func (x *Task) GetProgramFailed() bool {
@@ -6476,9 +6485,11 @@ type TaskNetwork struct {
 	RdmaProblem        string                 `protobuf:"bytes,6,opt,name=rdma_problem,json=rdmaProblem,proto3" json:"rdma_problem,omitempty"`                        // Why tasks cannot use an adapter.
 	RdmaLibraryProblem string                 `protobuf:"bytes,7,opt,name=rdma_library_problem,json=rdmaLibraryProblem,proto3" json:"rdma_library_problem,omitempty"` // Why tasks without an image cannot use an adapter.
 	// The node's values of NCCL_IB_DISABLE, NCCL_IB_HCA and NCCL_NET.
-	RdmaSettings  map[string]string `protobuf:"bytes,8,rep,name=rdma_settings,json=rdmaSettings,proto3" json:"rdma_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RdmaSettings map[string]string `protobuf:"bytes,8,rep,name=rdma_settings,json=rdmaSettings,proto3" json:"rdma_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The node's addresses on which a job that selects its own interface can listen.
+	SelectableAddresses []string `protobuf:"bytes,9,rep,name=selectable_addresses,json=selectableAddresses,proto3" json:"selectable_addresses,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *TaskNetwork) Reset() {
@@ -6563,6 +6574,13 @@ func (x *TaskNetwork) GetRdmaLibraryProblem() string {
 func (x *TaskNetwork) GetRdmaSettings() map[string]string {
 	if x != nil {
 		return x.RdmaSettings
+	}
+	return nil
+}
+
+func (x *TaskNetwork) GetSelectableAddresses() []string {
+	if x != nil {
+		return x.SelectableAddresses
 	}
 	return nil
 }
@@ -10462,7 +10480,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12$\n" +
 	"\treference\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\treference\x12\x18\n" +
 	"\alookups\x18\x03 \x01(\x05R\alookups\x12\x10\n" +
-	"\x03own\x18\x04 \x01(\bR\x03own\"\x90\x06\n" +
+	"\x03own\x18\x04 \x01(\bR\x03own\"\xc8\x06\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x14\n" +
@@ -10496,7 +10514,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\fpartial_save\x18\xf2\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
 	"R\vpartialSave\x12(\n" +
 	"\fdefault_user\x18\xf3\x15 \x01(\tB\x04\xc0\xf3\x18\n" +
-	"R\vdefaultUser\x12,\n" +
+	"R\vdefaultUser\x126\n" +
+	"\anetwork\x18\xf4\x15 \x01(\v2\x15.llmos.v1.TaskNetworkB\x04\xc0\xf3\x18\n" +
+	"R\anetwork\x12,\n" +
 	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\"\xe0\x04\n" +
 	"\x06Device\x12\x15\n" +
 	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1a\n" +
@@ -10607,7 +10627,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"R\vtaskNetwork\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdc\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x04\n" +
 	"\vTaskNetwork\x12>\n" +
 	"\n" +
 	"interfaces\x18\x01 \x03(\v2\x17.llmos.v1.TaskInterfaceB\x05\x88\x99\x19\x80 R\n" +
@@ -10620,7 +10640,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\frdma_problem\x18\x06 \x01(\tB\x06\x80\x99\x19\x80\x80@R\vrdmaProblem\x128\n" +
 	"\x14rdma_library_problem\x18\a \x01(\tB\x06\x80\x99\x19\x80\x80@R\x12rdmaLibraryProblem\x12X\n" +
 	"\rrdma_settings\x18\b \x03(\v2'.llmos.v1.TaskNetwork.RdmaSettingsEntryB\n" +
-	"\x80\x99\x19\x80\x80@\x88\x99\x19@R\frdmaSettings\x1a?\n" +
+	"\x80\x99\x19\x80\x80@\x88\x99\x19@R\frdmaSettings\x12=\n" +
+	"\x14selectable_addresses\x18\t \x03(\tB\n" +
+	"\x80\x99\x19\x80 \x88\x99\x19\x80 R\x13selectableAddresses\x1a?\n" +
 	"\x11RdmaSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
@@ -11361,58 +11383,59 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	14,  // 77: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
 	17,  // 78: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
 	16,  // 79: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	18,  // 80: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	19,  // 81: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	58,  // 82: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	97,  // 83: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	69,  // 84: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	67,  // 85: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	68,  // 86: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	66,  // 87: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	65,  // 88: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	64,  // 89: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	63,  // 90: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	11,  // 91: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	62,  // 92: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	123, // 93: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	124, // 94: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	123, // 95: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
-	60,  // 96: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
-	61,  // 97: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
-	98,  // 98: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
-	70,  // 99: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	72,  // 100: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	125, // 101: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	76,  // 102: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	75,  // 103: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	126, // 104: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	20,  // 105: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	127, // 106: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	128, // 107: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	21,  // 108: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	34,  // 109: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	22,  // 110: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	81,  // 111: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	99,  // 112: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	81,  // 113: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	129, // 114: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	100, // 115: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	87,  // 116: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	110, // 117: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	130, // 118: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	88,  // 119: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	88,  // 120: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	131, // 121: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	68,  // 122: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	91,  // 123: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	92,  // 124: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	90,  // 125: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	94,  // 126: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	127, // [127:127] is the sub-list for method output_type
-	127, // [127:127] is the sub-list for method input_type
-	127, // [127:127] is the sub-list for extension type_name
-	127, // [127:127] is the sub-list for extension extendee
-	0,   // [0:127] is the sub-list for field type_name
+	60,  // 80: llmos.v1.Task.network:type_name -> llmos.v1.TaskNetwork
+	18,  // 81: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	19,  // 82: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	58,  // 83: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	97,  // 84: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	69,  // 85: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	67,  // 86: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	68,  // 87: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	66,  // 88: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	65,  // 89: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	64,  // 90: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	63,  // 91: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	11,  // 92: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	62,  // 93: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	123, // 94: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	124, // 95: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	123, // 96: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
+	60,  // 97: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
+	61,  // 98: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
+	98,  // 99: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
+	70,  // 100: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	72,  // 101: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	125, // 102: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	76,  // 103: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	75,  // 104: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	126, // 105: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	20,  // 106: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	127, // 107: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	128, // 108: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	21,  // 109: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	34,  // 110: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	22,  // 111: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	81,  // 112: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	99,  // 113: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	81,  // 114: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	129, // 115: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	100, // 116: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	87,  // 117: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	110, // 118: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	130, // 119: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	88,  // 120: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	88,  // 121: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	131, // 122: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	68,  // 123: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	91,  // 124: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	92,  // 125: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	90,  // 126: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	94,  // 127: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	128, // [128:128] is the sub-list for method output_type
+	128, // [128:128] is the sub-list for method input_type
+	128, // [128:128] is the sub-list for extension type_name
+	128, // [128:128] is the sub-list for extension extendee
+	0,   // [0:128] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }

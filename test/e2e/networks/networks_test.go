@@ -163,3 +163,31 @@ func TestUnusableAddressIsReported(t *testing.T) {
 		t.Errorf("llmos agent --check printed %s, want %q", out, problem)
 	}
 }
+
+func TestClosedQueueReachesTheInterfaceThatAJobSelects(t *testing.T) {
+	c := startCluster(t, layout{setup: plainNIC + "nic eth1 br1 10.88.0.$N/24"})
+	c.MustRun("queue", "set", "default", "--network", "none")
+	const connect = "command: for n in 1 2 3; do bash -c \"</dev/tcp/10.88.0.$n/1\" 2>&1; done; echo tried; sleep 600\n"
+	const threeNodes = "count: 3\none_per_node: true\nresources: {gpus: 1}\n"
+	c.submit("name: default\n" + threeNodes + connect)
+	c.submit("name: own\nenv: {NCCL_SOCKET_IFNAME: eth1}\n" + threeNodes + connect)
+	for job, want := range map[string]string{"default": "Operation not permitted", "own": "Connection refused"} {
+		wait.For(t, "the output of all ranks", func() bool { return strings.Count(c.WaitForLog(job, "tried"), "tried") == hostCount })
+		if log := c.MustRun("logs", job); strings.Count(log, "/1: "+want) != hostCount*hostCount {
+			t.Errorf("job %s printed %s, want %q for every connection", job, log, want)
+		}
+	}
+}
+
+func TestWhyShowsWhatTheSettingOfAJobSelects(t *testing.T) {
+	c := startCluster(t, layout{setup: localBridge + plainNIC})
+	c.submit("name: train\nenv: {NCCL_SOCKET_IFNAME: ^lo}\ncommand: sleep 600\n" + twoNodes)
+	c.WaitForOutput("the job lets NCCL use br-3f2a (172.18.0.1), which other hosts cannot reach", "why", "train")
+	c.WaitForOutput("interface br-3f2a, eth0, from the job", "why", "train")
+}
+
+func TestSlurmScriptThatSelectsAnInterfaceLosesTheNodesFamily(t *testing.T) {
+	l := layout{setup: plainNIC + "nic eth1 br1 192.168.$N.1/24 fd88::$N/64", taskNetwork: "fd88::/64", chosen: "10.77.0.0/24"}
+	kind := taskKind{name: "step", listeners: 2, script: "NCCL_SOCKET_IFNAME=eth0 srun python3 $DIR/listen.py $DIR/$NAME"}
+	startCluster(t, l).checkKind(t, l, kind, "")
+}
