@@ -274,9 +274,6 @@ func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 	everySave := m.writesEverySave(leader, previous, rank, parts, len(shared) > 0)
 	required := (len(shared) > 0 || everySave) && m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST
 	matches := func(c *pb.Checkpoint) bool {
-		if slices.ContainsFunc(c.Tree.Saves, func(save *pb.TreeSave) bool { return save.Restored && save.SavedMs > leader.SavedMs }) {
-			return false // the part has dropped restored saves that this recovery point keeps
-		}
 		if slices.ContainsFunc(shared, func(save *pb.TreeSave) bool { return !isSameSave(save, saveOfSeries(c, save.Series)) }) {
 			return false
 		}
@@ -284,14 +281,24 @@ func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 	}
 	// A rank that must mark each of its saves has not finished a save that is only quiet.
 	needsEvidence := rank < m.trainingTasks && leader.Tree.Explicit && !leader.Tree.RestoredEntry
+	var onlyShard *pb.TreeMember
 	for _, c := range parts {
 		if c.Tree.State == pb.TreeState_TREE_STATE_WRITING {
 			if slices.ContainsFunc(shared, func(save *pb.TreeSave) bool { return isSameSave(save, saveOfSeries(c, save.Series)) }) {
 				break // the rank's earlier parts lack some files of the save
 			}
 		} else if matches(c) && (!needsEvidence || c.Tree.State == pb.TreeState_TREE_STATE_FINISHED) {
-			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision, Required: required}
+			member := &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision, Required: required}
+			if !hasDroppedSavesOf(c, leader) {
+				return member
+			}
+			if !leader.Tree.RestoredEntry && hasPrimarySave(c, leader) {
+				onlyShard = member
+			}
 		}
+	}
+	if onlyShard != nil { // the shard of the save matters more than the older saves
+		return onlyShard
 	}
 	if required && !m.hasLeftEarlier(leader, rank, parts) {
 		return &pb.TreeMember{Rank: rank, Required: true}
@@ -302,6 +309,11 @@ func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 		}
 	}
 	return m.keeperMember(rank, parts)
+}
+
+// hasDroppedSavesOf reports whether a part has dropped restored saves that the recovery point of leader keeps.
+func hasDroppedSavesOf(c, leader *pb.Checkpoint) bool {
+	return slices.ContainsFunc(c.Tree.Saves, func(save *pb.TreeSave) bool { return save.Restored && save.SavedMs > leader.SavedMs })
 }
 
 // keeperMember returns the member of a keeper that has no part from the time of a save, or nil for any

@@ -146,8 +146,9 @@ func (p *treePlanner) isSaveFinished(it *treeItem) bool {
 	case it.isExplicit():
 		return true
 	case e.ChangeTime.After(e.WriteTime) && !it.extends():
-		// The entry was renamed while the agent was not watching its directory.
-		return ended || p.isSettled(it, shortSettleDelay)
+		// The entry was renamed while the agent was not watching its directory. It must not be stored
+		// after its successor, because it would then be in no recovery point.
+		return ended || p.isSettled(it, shortSettleDelay) || p.isFollowed(it) && p.isClosed(it)
 	case e.IncompleteReason != "", it.WrittenFiles == 0 && it.stored == nil:
 		return false
 	case p.obs.Task == TaskSucceeded:
