@@ -42,6 +42,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	}
 	next := state.CopyArtifactVersion(input)
 	next.User, next.NodeIds, next.Pin, next.Array, next.Store = c.User, []string{c.NodeId}, nil, "", nil
+	next.ArrayPart = nil
 	if input.JobId != "" && a.isWrittenFilesArtifact(input.Artifact) {
 		return a.publishWrittenFiles(c.NodeId, next)
 	}
@@ -66,6 +67,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 		return f
 	}
 	next.Origin = a.versionOrigin(by.actor, task)
+	next.ArrayPart = a.newArrayPart(task, input.Artifact)
 	if next.BuildInputs, f = a.checkBuildInputs(input, task); f != nil {
 		return f
 	}
@@ -197,7 +199,7 @@ func (a *applier) inUseReason(v *pb.ArtifactVersion) string {
 	if v.Pin != nil {
 		return "the version is pinned" + a.txn.ByUserSuffix(v.Pin.User)
 	}
-	if job := a.txn.FirstJobUsingArtifact(v.Artifact, v.Version); job != "" {
+	if job := a.txn.FirstJobUsingVersion(v); job != "" {
 		return "job " + job + " uses the version as an input"
 	}
 	return ""

@@ -11,6 +11,7 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/arrayoutput"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
@@ -43,7 +44,7 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 			if a.isUpstreamInput(spec, in.Artifact) {
 				continue
 			}
-			if f := a.pinInput(in, in.Artifact, who); f != nil {
+			if f := a.resolveInput(in, who); f != nil {
 				return nil, subjobs.WrapRoleFault(spec, i, withField(f, fmt.Sprintf("inputs[%d].artifact", k)))
 			}
 		}
@@ -66,12 +67,32 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 	return next, nil
 }
 
-// pinInput sets an input to the exact version that ref refers to.
-func (a *applier) pinInput(in *pb.InputSpec, ref *pb.ArtifactRef, who actor) *pb.Fault {
-	v, f := a.resolveArtifactRef(ref, who)
+// resolveInput pins an input that no dependency writes.
+func (a *applier) resolveInput(in *pb.InputSpec, who actor) *pb.Fault {
+	v, f := a.resolveArtifactRef(in.Artifact, who)
 	if f != nil {
 		return f
 	}
+	if arrayoutput.IsNamedBy(in.Artifact, v) {
+		readWholeArray(in)
+	}
+	if state.IsArrayInput(in) {
+		if f := a.checkArrayOutput(v); f != nil {
+			return f
+		}
+	}
+	return a.pinInput(in, v, in.Artifact.Tag)
+}
+
+// readWholeArray gives an input the default layout, unless it has a layout or is no data.
+func readWholeArray(in *pb.InputSpec) {
+	if in.Use == pb.InputUse_INPUT_USE_UNSPECIFIED {
+		in.Layout = cmp.Or(in.Layout, pb.InputLayout_INPUT_LAYOUT_MERGED)
+	}
+}
+
+// pinInput sets an input to an exact version.
+func (a *applier) pinInput(in *pb.InputSpec, v *pb.ArtifactVersion, tag string) *pb.Fault {
 	if len(v.NodeIds) == 0 && v.Store.GetStoredMs() > 0 && a.txn.Supports(stateversion.RemovalLoss) {
 		hint := fmt.Sprintf("download the version with llmos data pull --store, and then run: llmos data push PATH %s", v.Artifact)
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, hint, "version %d of artifact %s is only in the store: no node has a copy", v.Version, v.Artifact)
@@ -80,7 +101,7 @@ func (a *applier) pinInput(in *pb.InputSpec, ref *pb.ArtifactRef, who actor) *pb
 		return a.storableError(pb.ErrorKind_ERROR_KIND_CONFLICT, fmt.Sprintf("push the artifact again: llmos data push PATH %s", v.Artifact),
 			"version %d of artifact %s is lost: no node has a copy", v.Version, v.Artifact)
 	}
-	in.Artifact = &pb.ArtifactRef{Name: v.Artifact, Tag: ref.Tag, Version: v.Version, ManifestSha256: v.ManifestSha256}
+	in.Artifact = &pb.ArtifactRef{Name: v.Artifact, Tag: tag, Version: v.Version, ManifestSha256: v.ManifestSha256}
 	return nil
 }
 
@@ -88,12 +109,20 @@ func (a *applier) pinInput(in *pb.InputSpec, ref *pb.ArtifactRef, who actor) *pb
 func (a *applier) checkInputsReachable(job *pb.Job) *pb.Fault {
 	for in := range state.JobInputs(job.Spec) {
 		v := a.txn.ArtifactVersion(in.Artifact.Name, in.Artifact.Version)
-		if !slices.ContainsFunc(v.GetNodeIds(), func(id string) bool { return a.txn.Node(id).GetState() == pb.NodeState_NODE_STATE_READY }) {
+		if v != nil && state.IsArrayInput(in) {
+			if f := a.checkArrayOutputReachable(job, v); f != nil {
+				return f
+			}
+		} else if !a.isOnReadyNode(v) {
 			return state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node with a copy is reachable, or push the same files again",
 				"no reachable node has version %d of artifact %s, which is an input of job %s", in.Artifact.Version, in.Artifact.Name, job.Id)
 		}
 	}
 	return nil
+}
+
+func (a *applier) isOnReadyNode(v *pb.ArtifactVersion) bool {
+	return slices.ContainsFunc(v.GetNodeIds(), func(id string) bool { return a.txn.Node(id).GetState() == pb.NodeState_NODE_STATE_READY })
 }
 
 // authorizeOutput returns the actor and the source description for an artifact version that a task
@@ -159,6 +188,10 @@ func checkInputsAndOutputs(path string, role *pb.RoleSpec) *pb.Fault {
 		}
 		if len(in.Path) > maxTextBytes || in.Shard < 0 || in.Shard > pb.InputShard_INPUT_SHARD_BY_RANK {
 			return invalidFieldError(field, "invalid input: the path is too long (%d bytes) or the shard mode %d is unknown", len(in.Path), in.Shard)
+		}
+		isData := in.Use == pb.InputUse_INPUT_USE_UNSPECIFIED
+		if state.IsArrayInput(in) && (in.Layout < 0 || in.Layout > pb.InputLayout_INPUT_LAYOUT_BY_INDEX || !isData) {
+			return invalidFieldError(field+".layout", "invalid input: the layout %d is unknown, or the input is code or an environment", in.Layout)
 		}
 	}
 	for i, out := range role.Outputs {

@@ -54,7 +54,11 @@ func (a *applier) recordUse(v *pb.ArtifactVersion) {
 func (a *applier) recordInputUse(job *pb.Job) {
 	for _, role := range a.rolesWithInputs(job.Spec) {
 		for _, in := range role.Inputs {
-			a.recordUse(a.txn.ArtifactVersion(in.Artifact.GetName(), in.Artifact.GetVersion()))
+			v := a.txn.ArtifactVersion(in.Artifact.GetName(), in.Artifact.GetVersion())
+			a.recordUse(v)
+			if state.IsArrayInput(in) {
+				a.recordArrayOutputUse(v)
+			}
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -10,6 +11,7 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
 )
@@ -112,21 +114,87 @@ func cutNumberSuffix(name string) (before string, n int32, ok bool) {
 // outputIndex maps an artifact name and the ID of a job or an array to the newest version that the
 // job or the array has published. It is a cache for one command, which saves each of an array's
 // tasks from scanning the versions of all others.
-type outputIndex map[string]map[string]uint64
+type outputIndex map[string]*artifactOutputs
+
+// artifactOutputs is the entry of one artifact in an outputIndex.
+type artifactOutputs struct {
+	newest      map[string]uint64    // by job or array
+	newestParts map[string]uint64    // by array output, which includes the array's reruns
+	checked     map[uint64]*pb.Fault // the results of checkArrayOutput, by version
+}
 
 // newestVersion returns the newest version of an artifact that a job has published, or 0. For a
 // shared output of a sweep, the versions of diverged runs do not count.
 func (i outputIndex) newestVersion(a *applier, name, jobID string) uint64 {
 	if i[name] == nil {
-		i[name] = map[string]uint64{}
+		entry := &artifactOutputs{newest: map[string]uint64{}, newestParts: map[string]uint64{}, checked: map[uint64]*pb.Fault{}}
 		for _, v := range a.txn.ArtifactVersions(name) {
-			i[name][v.JobId] = v.Version
+			entry.newest[v.JobId] = v.Version
 			if !a.isRankedOutput(a.txn.Job(v.Array), name) || !a.hasDiverged(a.txn.Job(v.JobId)) {
-				i[name][v.Array] = v.Version
+				entry.newest[v.Array] = v.Version
+			}
+			if v.ArrayPart != nil {
+				entry.newestParts[v.ArrayPart.Array] = v.Version
 			}
 		}
+		i[name] = entry
 	}
-	return i[name][jobID]
+	return i[name].newest[jobID]
+}
+
+// newestPart returns the newest version in the output of an array and of its reruns. It returns 0 unless
+// jobID is an array with such an output.
+func (i outputIndex) newestPart(a *applier, name, jobID string) uint64 {
+	own := a.txn.ArtifactVersion(name, i.newestVersion(a, name, jobID))
+	if own == nil {
+		return i[name].newestParts[jobID] // only reruns have succeeded
+	}
+	if own.Array != jobID || own.ArrayPart == nil {
+		return 0
+	}
+	return i[name].newestParts[own.ArrayPart.Array]
+}
+
+// checkArrayOutput is like applier.checkArrayOutput, for a version that newestVersion has indexed.
+func (i outputIndex) checkArrayOutput(a *applier, v *pb.ArtifactVersion) *pb.Fault {
+	entry := i[v.Artifact]
+	if _, isChecked := entry.checked[v.Version]; !isChecked {
+		entry.checked[v.Version] = a.checkArrayOutput(v)
+	}
+	return proto.CloneOf(entry.checked[v.Version])
+}
+
+// upstreamVersion is the version that an upstream input gets.
+type upstreamVersion struct {
+	ref     *pb.ArtifactRef
+	isArray bool // the version stands for the output of a whole array
+}
+
+// bindInput pins an upstream input.
+func (a *applier) bindInput(in *pb.InputSpec, found upstreamVersion, who actor, outputs outputIndex) *pb.Fault {
+	if found.ref.Version == 0 { // no dependency writes the input
+		return a.resolveInput(in, who)
+	}
+	if in.Path == "" && found.ref.Name != in.Artifact.Name {
+		in.Path = in.Artifact.Name // the same directory for every array index
+	}
+	v, f := a.resolveArtifactRef(found.ref, who)
+	if f != nil {
+		return f
+	}
+	if found.isArray && arrayoutput.HasSeveralParts(v) {
+		readWholeArray(in)
+	}
+	if state.IsArrayInput(in) && !found.isArray {
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "remove the input's layout",
+			"input %s has a layout, but is the output of one job or of a sweep", v.Artifact)
+	}
+	if state.IsArrayInput(in) {
+		if f := outputs.checkArrayOutput(a, v); f != nil {
+			return f
+		}
+	}
+	return a.pinInput(in, v, "")
 }
 
 // bindUpstreamInputs resolves each unresolved input of a job unless a job in job.BlockedBy still
@@ -142,16 +210,12 @@ func (a *applier) bindUpstreamInputs(job *pb.Job, outputs outputIndex) *pb.Fault
 			if in.Artifact.GetVersion() > 0 {
 				continue
 			}
-			ref, f := a.findUpstreamVersion(job, in.Artifact, outputs)
-			if ref != nil {
+			found, f := a.findUpstreamVersion(job, in.Artifact, outputs)
+			if found.ref != nil {
 				if job.Spec == shared {
 					job.Spec = proto.CloneOf(shared)
 				}
-				bound := a.rolesWithInputs(job.Spec)[i].Inputs[k]
-				if bound.Path == "" && ref.Name != in.Artifact.Name {
-					bound.Path = in.Artifact.Name // the same directory for every array index
-				}
-				f = a.pinInput(bound, ref, jobActor(job))
+				f = a.bindInput(a.rolesWithInputs(job.Spec)[i].Inputs[k], found, jobActor(job), outputs)
 			}
 			if f != nil {
 				return subjobs.WrapRoleFault(shared, i, withField(f, fmt.Sprintf("inputs[%d].artifact", k)))
@@ -164,11 +228,12 @@ func (a *applier) bindUpstreamInputs(job *pb.Job, outputs outputIndex) *pb.Fault
 	return a.passInputsToServices(job)
 }
 
-// findUpstreamVersion returns the version that a job's dependencies published for an input, or nil
-// if one of them has not finished. Of several versions, it returns the newest. It returns ref itself
+// findUpstreamVersion returns the version that a job's dependencies published for an input, or no
+// reference if one of them has not finished. Of several versions, it returns the newest. It returns ref itself
 // if no dependency writes the input any more, as after a change of the dependencies.
-func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs outputIndex) (*pb.ArtifactRef, *pb.Fault) {
-	found, producerID := &pb.ArtifactRef{}, ""
+func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs outputIndex) (upstreamVersion, *pb.Fault) {
+	var found upstreamVersion
+	producerID := ""
 	for _, d := range job.Spec.After {
 		name, id := a.upstreamOutputName(d, ref, job.ArrayIndex), d.Job
 		if d.Each {
@@ -178,22 +243,24 @@ func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs 
 			continue
 		}
 		if slices.Contains(job.BlockedBy, id) {
-			return nil, nil
+			return upstreamVersion{}, nil
 		}
 		var f *pb.Fault
 		producerID, f = a.selectProducer(id, name)
 		if f != nil {
-			return nil, f
+			return upstreamVersion{}, f
 		}
-		if version := outputs.newestVersion(a, name, producerID); version > found.Version {
-			found.Name, found.Version = name, version
+		part := outputs.newestPart(a, name, producerID)
+		version := cmp.Or(part, outputs.newestVersion(a, name, producerID))
+		if version > found.ref.GetVersion() {
+			found = upstreamVersion{ref: &pb.ArtifactRef{Name: name, Version: version}, isArray: part > 0}
 		}
 	}
 	switch {
 	case producerID == "":
-		return ref, nil
-	case found.Version == 0:
-		return nil, conflictError(fmt.Sprintf("run %s again, or name an existing version, such as %s@1", producerID, ref.Name),
+		return upstreamVersion{ref: ref}, nil
+	case found.ref == nil:
+		return upstreamVersion{}, conflictError(fmt.Sprintf("run %s again, or name an existing version, such as %s@1", producerID, ref.Name),
 			"input %s is missing: job %s did not publish it, or its version was deleted", ref.Name, producerID)
 	}
 	return found, nil

@@ -32,6 +32,7 @@ var purePackages = []string{
 	"proto/compat",
 	"proto/util/humanize",
 	"proto/importsource",
+	"proto/arrayoutput",
 	"proto/indices",
 	"proto/inference",
 	"proto/util/lazyregexp",

@@ -33,9 +33,10 @@ type inputStaging struct {
 	isUpdate    bool   // the caller syncs the content later
 	dir         string
 	uid, gid    int
-	isProtected bool   // a mount keeps the task from writing to the files
-	scope       string // the tasks that share a copy, if a copy is needed; empty for a private copy
-	recycled    string // the directory with recycled code files, or ""
+	isProtected bool          // a mount keeps the task from writing to the files
+	scope       string        // the tasks that share a copy, if a copy is needed; empty for a private copy
+	recycled    string        // the directory with recycled code files, or ""
+	files       chunk.FileSet // the files of a part of an array's output; nil for all
 }
 
 // ownerScope returns the scope of the copies that the jobs of one owner in one queue share.
@@ -45,7 +46,7 @@ func ownerScope(a *pb.Assignment) string { return "owner " + a.GetQueue() + " " 
 func (mgr *Manager) chooseInputAccess(a *pb.Assignment, i int, s *inputStaging, spec *exec.Spec) error {
 	in := a.Inputs[i]
 	isData := in.GetUse() == pb.InputUse_INPUT_USE_UNSPECIFIED && in.GetPath() != taskconventions.WorkspaceInput && !taskdir.IsWrittenFilesInput(in)
-	if !isData || s.uid > 0 || in.GetContent().GetCheckpoint().GetSizeBytes() < minSharedInputBytes {
+	if !isData || s.uid > 0 || inputBytes(a, in) < minSharedInputBytes {
 		return nil
 	}
 	switch {

@@ -51,6 +51,7 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	slots, errs := make(chan struct{}, maxConcurrentInputs), make([]error, len(a.Inputs))
+	warnings := make([]string, len(a.Inputs))
 	var all sync.WaitGroup
 	for i, in := range a.Inputs {
 		if mgr.sharesEnvironment(in) {
@@ -65,12 +66,18 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 		all.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			if errs[i] = mgr.stageInputWithRetry(ctx, in, staging); errs[i] != nil {
+			if isArrayInput(in) {
+				warnings[i], errs[i] = mgr.stageArrayInput(ctx, a, in, staging)
+			} else {
+				errs[i] = mgr.stageInputWithRetry(ctx, in, staging)
+			}
+			if errs[i] != nil {
 				cancel()
 			}
 		})
 	}
 	all.Wait()
+	spec.InputWarnings = slices.DeleteFunc(warnings, func(text string) bool { return text == "" })
 	// The first failure cancels the other inputs, so prefer an error that is not a cancellation.
 	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 	if i := slices.IndexFunc(errs, func(err error) bool { return !errors.Is(err, context.Canceled) }); i >= 0 {
@@ -81,6 +88,11 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 
 // stageInputWithRetry stages one input, fetching it first if the local copy is missing or corrupt.
 func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInput, s inputStaging) error {
+	return mgr.retryInput(ctx, in, func(d checkpoint.Digest) error { return mgr.stageInputOnce(ctx, in, d, s) })
+}
+
+// retryInput calls read with the digest of an input, until it succeeds or cannot succeed.
+func (mgr *Manager) retryInput(ctx context.Context, in *pb.AssignedInput, read func(checkpoint.Digest) error) error {
 	d, err := checkpoint.ParseDigest(in.GetContent().GetCheckpoint().GetManifestSha256())
 	if err != nil || !filepath.IsLocal(in.GetPath()) {
 		return fmt.Errorf("cannot stage input %s at %q: %w", in.GetName(), in.GetPath(), errors.Join(err))
@@ -90,7 +102,7 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 	damaged := false
 	retry := backoff.New(minStageRetryDelay, maxInputRetryDelay)
 	for {
-		if err = mgr.stageInputOnce(ctx, in, d, s); err == nil {
+		if err = read(d); err == nil {
 			return nil
 		}
 		if errors.Is(err, checkpoint.ErrNoSpace) && mgr.EvictIdleEnvironments() {
@@ -112,7 +124,10 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, s inputStaging) error {
 	o := chunk.StageOptions{UID: s.uid, GID: s.gid, Access: chunk.ReadOnly, RequestedAt: time.Now(), Series: s.series}
 	var err error
-	if o.Files, err = mgr.selectShard(ctx, in, d); err != nil {
+	if o.Files = s.files; o.Files == nil {
+		o.Files, err = mgr.selectShard(ctx, in, d)
+	}
+	if err != nil {
 		return err
 	}
 	if s.isUpdate {

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"path"
 	"strings"
+
+	pb "llmos/proto/llmos/v1"
 )
 
 // This file divides the files of an input among the tasks of a role. The result depends only on the
@@ -51,20 +53,75 @@ func assignFilesToShards(files []inputFile, index []byte, parts int) []int {
 			total += f.Size
 		}
 	}
-	part, shardBytes := 0, int64(0) // current shard and its size so far
-	for n, i := range divided {
-		size, left := files[i].Size, len(divided)-n
-		// Start the next shard if the current shard is closer to its target size without this file,
-		// or if the remaining files are needed to give every shard at least one.
-		share := total / int64(parts-part)
-		if part+1 < parts && shardBytes > 0 && (shardBytes+size-share > share-shardBytes || left < parts-part) {
-			total -= shardBytes
-			part, shardBytes = part+1, 0
-		}
-		shardOf[i] = part
-		shardBytes += max(size, 1) // count an empty file, so that the shard is not considered empty
+	divider := shardDivider{parts: parts, bytesLeft: total, filesLeft: len(divided)}
+	for _, i := range divided {
+		shardOf[i] = divider.next(files[i].Size)
 	}
 	return shardOf
+}
+
+// shardDivider divides a sequence of files into consecutive shards of similar size.
+type shardDivider struct {
+	parts     int
+	bytesLeft int64 // in the current shard and the later ones
+	filesLeft int
+
+	part       int // the current shard
+	shardBytes int64
+}
+
+// next returns the shard of the next file.
+func (d *shardDivider) next(size int64) int {
+	// Start the next shard if the current shard is closer to its target size without this file,
+	// or if the remaining files are needed to give every shard at least one.
+	share := d.bytesLeft / int64(d.parts-d.part)
+	isFull := d.shardBytes+size-share > share-d.shardBytes || d.filesLeft < d.parts-d.part
+	if d.part+1 < d.parts && d.shardBytes > 0 && isFull {
+		d.bytesLeft -= d.shardBytes
+		d.part++
+		d.shardBytes = 0
+	}
+	d.filesLeft--
+	d.shardBytes += max(size, 1) // count an empty file, so that the shard is not considered empty
+	return d.part
+}
+
+// partRange is the range of a part's files that belongs to one shard.
+type partRange struct {
+	part     *pb.ArrayOutputPart
+	from, to int64
+}
+
+// contains reports whether the range has one of the files in the part's manifest. The manifest of packed
+// content has fewer files than the part.
+func (r partRange) contains(file, files int) bool {
+	at := int64(file) * int64(r.part.Files) / int64(files)
+	return r.from <= at && at < r.to
+}
+
+// shardOfParts returns the files of one shard of an array's output. It needs no manifest, because it
+// takes all files of a part to have the same size.
+func shardOfParts(parts []*pb.ArrayOutputPart, shard, shards int) (ranges []partRange) {
+	divider := shardDivider{parts: shards}
+	for _, part := range parts {
+		divider.bytesLeft += part.SizeBytes
+		divider.filesLeft += int(part.Files)
+	}
+	for _, part := range parts {
+		r := partRange{part: part}
+		for file := range int64(part.Files) {
+			switch own := divider.next(part.SizeBytes / int64(part.Files)); {
+			case own < shard:
+				r.from = file + 1
+			case own == shard:
+				r.to = file + 1
+			}
+		}
+		if r.from < r.to {
+			ranges = append(ranges, r)
+		}
+	}
+	return ranges
 }
 
 // indexedWeightFiles returns the paths of the files that the index lists, or nil if none of them

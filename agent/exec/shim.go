@@ -228,6 +228,9 @@ func (s *shim) executeTask() Exit {
 		}
 		defer stopForwarding()
 	}
+	for _, text := range s.spec.InputWarnings {
+		s.logNotice("warning: " + text)
+	}
 	if s.spec.Image != "" && s.spec.ApptainerPath == "" {
 		return s.executeContainer()
 	}

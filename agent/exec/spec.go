@@ -158,7 +158,9 @@ type Spec struct {
 
 	HasCode bool `json:"code,omitempty"` // HomeDir contains uploaded code, so it overrides an image's working directory
 
-	HasStableWorkdir  bool `json:"stable_workdir,omitempty"`   // HomeDir is also mounted at StableWorkdir; requires an empty Workdir
+	HasStableWorkdir bool     `json:"stable_workdir,omitempty"` // HomeDir is also mounted at StableWorkdir; requires an empty Workdir
+	InputWarnings    []string `json:"input_warnings,omitempty"` // written to the task's log at the start
+
 	HasStableNCCLConf bool `json:"stable_nccl_conf,omitempty"` // NCCLConf is also mounted at StableNCCLConf
 
 	Environment EnvironmentMount `json:"environment,omitzero"`

@@ -112,7 +112,7 @@ func processSpec(a *pb.Assignment) *pb.Assignment {
 }
 
 func isSameInput(a, b *pb.AssignedInput) bool {
-	return a.GetPath() == b.GetPath() && a.GetName() == b.GetName() && a.GetPart() == b.GetPart() && a.GetParts() == b.GetParts()
+	return a.GetPath() == b.GetPath() && a.GetName() == b.GetName() && a.GetPart() == b.GetPart() && a.GetParts() == b.GetParts() && a.GetLayout() == b.GetLayout()
 }
 
 // isReusedBySameJob reports whether a task of a's job inherits the parked processes of o. Their

@@ -195,13 +195,10 @@ func (t *Txn) NodeArtifacts(nodeID string) []*pb.ArtifactVersion {
 	return t.nodeArtifacts.ValuesWithPrefix(nulTerminatedKey(nodeID), -1)
 }
 
-// FirstJobUsingArtifact returns the ID of an unfinished job that uses a version as an input, or ""
+// FirstJobUsingVersion returns the ID of an unfinished job that uses a version as an input, or ""
 // if there is no such job.
-func (t *Txn) FirstJobUsingArtifact(name string, version uint64) string {
-	for _, id := range t.inputJobs.ValuesWithPrefix(artifactVersionKey(name, version), 1) {
-		return id
-	}
-	return ""
+func (t *Txn) FirstJobUsingVersion(v *pb.ArtifactVersion) string {
+	return firstJobUsingVersion(t.inputJobs.Root(), v, t.ArtifactVersion)
 }
 
 // PutArtifact creates or updates an artifact and sets its ModifyIndex.
@@ -263,6 +260,9 @@ func (t *Txn) forEachInputKey(j *pb.Job, do func(key []byte)) {
 	for _, spec := range []*pb.JobSpec{j.Spec, j.Serving.GetPrevious(), j.Spec.GetEachCheckpoint()} {
 		for in := range JobInputs(spec) {
 			use(in.GetArtifact())
+			if IsArrayInput(in) {
+				use(&pb.ArtifactRef{Name: arrayInputName(in.Artifact.GetName()), Version: in.Artifact.GetVersion()})
+			}
 		}
 	}
 	for _, v := range weightVersionsOf(j) {

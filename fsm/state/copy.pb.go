@@ -95,6 +95,7 @@ func CopyArtifactVersion(m *pb.ArtifactVersion) *pb.ArtifactVersion {
 		Store:          m.Store,
 		Origin:         m.Origin,
 		BuildInputs:    m.BuildInputs,
+		ArrayPart:      m.ArrayPart,
 	}
 }
 

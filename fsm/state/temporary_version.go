@@ -20,8 +20,5 @@ func IsFromBestRun(r TaskReader, v *pb.ArtifactVersion) bool {
 
 // IsVersionInUse reports whether an artifact version is an input of an unfinished job.
 func (s *State) IsVersionInUse(v *pb.ArtifactVersion) bool {
-	for range s.inputJobs.Root().WithPrefix(artifactVersionKey(v.Artifact, v.Version)) {
-		return true
-	}
-	return false
+	return firstJobUsingVersion(s.inputJobs.Root(), v, s.ArtifactVersion) != ""
 }

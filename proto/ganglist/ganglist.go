@@ -13,7 +13,7 @@ import (
 
 // IsEmpty reports whether a list has no entries.
 func IsEmpty(list *pb.GangList) bool {
-	return len(list.ResumeParts)+len(list.Peers)+len(list.KeeperRanks)+len(list.RoleAddresses)+len(list.Reachable) == 0
+	return len(list.ResumeParts)+len(list.Peers)+len(list.KeeperRanks)+len(list.RoleAddresses)+len(list.Reachable)+len(list.ArrayOutputs) == 0
 }
 
 // Encode returns the serialized form of a list. The result is never nil.
@@ -52,6 +52,7 @@ func Expand(a *pb.Assignment, list *pb.GangList) {
 	a.GangList = nil
 	a.RoleAddresses = list.RoleAddresses
 	a.Reachable = list.Reachable
+	a.ArrayOutputs = list.ArrayOutputs
 	for _, p := range list.Peers {
 		if p.Framework == a.Framework {
 			a.Peers = p.Peers

@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -24,6 +25,11 @@ func Needs(a *pb.Assignment) []Ref {
 	}
 	for _, in := range a.GetInputs() {
 		add(in.Content, kindOfInput(in))
+	}
+	for _, output := range a.GetArrayOutputs() {
+		for _, part := range output.Parts {
+			add(arrayoutput.Holding(output, part), ArtifactVersion)
+		}
 	}
 	add(a.GetWeights().GetTarget().GetContent(), Weights)
 	add(a.GetWeights().GetNext().GetContent(), Weights)

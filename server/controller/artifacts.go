@@ -18,7 +18,7 @@ func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb
 		}
 		for _, in := range role.Inputs {
 			ref := in.Artifact
-			assigned := &pb.AssignedInput{Path: in.Path, Name: fmt.Sprintf("%s@%d", ref.GetName(), ref.GetVersion()), Use: in.Use}
+			assigned := &pb.AssignedInput{Path: in.Path, Name: inputName(ref), Use: in.Use, Layout: in.Layout}
 			if in.Shard == pb.InputShard_INPUT_SHARD_BY_RANK {
 				assigned.Part, assigned.Parts = t.Index, state.AttemptRoleCounts(j.Spec, a)[i]
 			}
@@ -27,6 +27,10 @@ func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb
 		}
 	}
 	return out
+}
+
+func inputName(ref *pb.ArtifactRef) string {
+	return fmt.Sprintf("%s@%d", ref.GetName(), ref.GetVersion())
 }
 
 // taskOutputs returns the outputs that a task must publish on success, with the artifact names that

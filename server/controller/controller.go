@@ -148,6 +148,7 @@ type Controller struct {
 	transfers         transferState
 	nodeLists         nodeListCache
 	gangs             gangCache
+	arrayInputs       map[string]arrayInputs // by the names of the inputs
 	peerLists         peerHostsCache
 	pastUsageCache    decayedUsageCache
 	sizing            elasticSizingState

@@ -60,7 +60,11 @@ func (c *Controller) findGang(j *pb.Job, t *pb.Task, reach pb.NetworkReach) *gan
 	}
 	attempt := c.st.Attempt(t.JobId, t.Epoch)
 	gang := &gangInfo{id: id, resume: c.findResumeSource(j, attempt), isLarge: attempt.GetWorldSize() > c.cfg.MaxInlineGang}
+	arrays := c.findArrayInputs(j.GetSpec())
+	gang.isLarge = gang.isLarge || arrays.isLarge()
+	gang.needs = arrays.needs
 	gang.list = &pb.GangList{
+		ArrayOutputs:  arrays.outputs,
 		ResumeParts:   c.sharedResumeParts(gang.resume),
 		LostResume:    gang.resume.lostPoint(),
 		Peers:         peersByFramework(c.st, j.GetSpec(), t),
@@ -69,10 +73,8 @@ func (c *Controller) findGang(j *pb.Job, t *pb.Task, reach pb.NetworkReach) *gan
 		Reachable:     c.guard.ReachableHosts(c.st, t, reach),
 	}
 	if parts := gang.list.ResumeParts; len(parts) > 0 {
-		gang.needs = make(map[string]stored.Ref, len(parts))
-		for _, ref := range stored.Needs(&pb.Assignment{ResumeParts: parts}) {
-			gang.needs[ref.Digest] = ref
-		}
+		gang.needs = needsByDigest(&pb.Assignment{ResumeParts: parts})
+		maps.Copy(gang.needs, arrays.needs)
 	}
 	if previous != nil && maps.Equal(previous.needs, gang.needs) {
 		gang.needs = previous.needs // each task keeps its map, so all tasks must share one
@@ -85,6 +87,15 @@ func (c *Controller) findGang(j *pb.Job, t *pb.Task, reach pb.NetworkReach) *gan
 		c.gangs[id] = gang
 	}
 	return gang
+}
+
+func needsByDigest(a *pb.Assignment) map[string]stored.Ref {
+	refs := stored.Needs(a)
+	needs := make(map[string]stored.Ref, len(refs))
+	for _, ref := range refs {
+		needs[ref.Digest] = ref
+	}
+	return needs
 }
 
 // removeExpired frees the memory of the expired gangs. An attempt that has not ended keeps its needs.
@@ -103,6 +114,9 @@ func (cache gangCache) removeExpired(st *state.State, now time.Duration) {
 
 // assignGangList adds the gang's list to an assignment, or a reference to the list.
 func (c *Controller) assignGangList(s *session, a *pb.Assignment, gang *gangInfo) {
+	if !s.acceptsGangLists() {
+		refuseArrayInputs(a)
+	}
 	if !gang.isLarge || !s.acceptsGangLists() || ganglist.IsEmpty(gang.list) {
 		ganglist.Expand(a, gang.list)
 		return

@@ -62,6 +62,7 @@ func (l *housekeepingLoop) run(c *Controller) {
 	if due {
 		l.collectAt = c.now + c.cfg.CollectInterval
 		c.gangs.removeExpired(c.st, c.now)
+		c.removeExpiredArrayInputs()
 		before, old, named := c.findExpiredJobs()
 		l.finishedJobs, l.moreToCollect = finished, old > maxRecordsPerCollect
 		overdue := index > l.quietIndex && c.now-l.lastCollectAt >= c.cfg.VerifyInterval

@@ -27,6 +27,9 @@ var (
 	tagPattern      = lazyregexp.New(`^[A-Za-z0-9_][A-Za-z0-9._-]*$`)
 )
 
+// inputLayoutNames has the name of each pb.InputLayout.
+var inputLayoutNames = []string{"", "merged", "by-index"}
+
 // ParseArtifact parses an artifact reference: llama (latest version), llama:v3 (tag), llama@7
 // (version number) or llama@sha256:3fa9... (content digest).
 func ParseArtifact(text string) (*pb.ArtifactRef, error) {
@@ -99,13 +102,15 @@ func (d *decoder) decodeInputs(n *yamlNode, field string, into *[]*pb.InputSpec)
 			d.decodeInputSource(n, at, in)
 			return
 		}
-		dir, shard, use := "", "", ""
+		var dir, shard, use, layout string
 		d.decodeMapping(n, at+".", []fieldRule{
 			{"artifact", func(n *yamlNode, field string) { d.decodeInputSource(n, field, in) }},
 			{"path", d.stringReader(&dir)},
 			{"shard", d.enumReader(&shard, "by-rank", "none")},
 			{"use", d.enumReader(&use, inputUseNames...)},
+			{"layout", d.enumReader(&layout, inputLayoutNames[1:]...)},
 		})
+		in.Layout = pb.InputLayout(max(slices.Index(inputLayoutNames, layout), 0))
 		in.Use = pb.InputUse(max(slices.Index(inputUseNames, use), 0))
 		in.Path = cmp.Or(strings.TrimPrefix(dir, inputsRoot), in.Path)
 		if shard == "by-rank" {

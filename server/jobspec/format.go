@@ -313,6 +313,9 @@ func inputMapping(in *pb.InputSpec) (m yamlMapping) {
 	if in.Use > 0 && int(in.Use) < len(inputUseNames) {
 		m.text("use", inputUseNames[in.Use])
 	}
+	if in.Layout > 0 && int(in.Layout) < len(inputLayoutNames) {
+		m.text("layout", inputLayoutNames[in.Layout])
+	}
 	return m
 }
 

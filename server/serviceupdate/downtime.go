@@ -135,8 +135,9 @@ func replicaTemplate(spec *pb.JobSpec) *pb.JobSpec {
 	v := spec.Service
 	v.ReplicasMin, v.ReplicasMax, v.Models, v.Rollout, v.Scale, v.Traffic, v.DrainMs = 0, 0, nil, nil, nil, nil, 0
 	for _, r := range spec.Roles {
-		for _, in := range r.Inputs { // ignore artifact versions, which the server resolves
+		for _, in := range r.Inputs { // ignore the versions and the default layout, which the server resolves
 			in.Artifact = &pb.ArtifactRef{Name: in.GetArtifact().GetName(), Tag: in.GetArtifact().GetTag()}
+			in.Layout = max(in.Layout, pb.InputLayout_INPUT_LAYOUT_MERGED)
 		}
 	}
 	return spec

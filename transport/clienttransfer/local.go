@@ -114,6 +114,9 @@ type PullRequest struct {
 	// Include, if set, selects the files of a directory for a new destination. Packed content is
 	// downloaded completely, because its manifest does not list the files.
 	Include func(path string) bool
+
+	Manifest   *chunk.Manifest // the content's manifest, if the caller has it
+	BatchBytes int64           // the total size of the downloads of which this is one; decides on a direct connection
 }
 
 // Pull downloads content to DestDir/Name. Files are moved to the destination only after the
@@ -193,6 +196,9 @@ func (r *PullRequest) pullNew(ctx context.Context) error {
 
 // fetchCheckedManifest returns the content's manifest if this platform can store its paths.
 func (r *PullRequest) fetchCheckedManifest(ctx context.Context) (m *chunk.Manifest, err error) {
+	if r.Manifest != nil {
+		return r.Manifest, r.Manifest.CheckLocalNames()
+	}
 	if err := RetryTransient(ctx, func() (err error) { m, err = FetchManifest(ctx, r.Digest, r.OpenStream); return err }); err != nil {
 		return nil, err
 	}

@@ -108,7 +108,7 @@ func (r *PullRequest) fetchSubset(ctx context.Context, part *chunk.Manifest, ind
 	defer c.Close()
 	missing := c.MissingChunks()
 	t := &directTransfer{creds: r.Creds, manifest: part, progress: newProgressTracker(part, missing, r.OnProgress)}
-	if sizeOfRanges(part, missing) >= minDirectBytes {
+	if max(sizeOfRanges(part, missing), r.BatchBytes) >= minDirectBytes {
 		t.offer = r.fetchOffer(ctx)
 	}
 	t.request = func(_ *directConn, i int) (*pb.ContentChunk, error) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"llmos/proto/arrayoutput"
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
@@ -187,7 +189,10 @@ download, run the same command again.
 
 Use --force to update an existing local copy. With --force, llmos downloads and overwrites only the
 files that differ. Local files that are not part of the artifact are kept, unless you also set
---delete.`,
+--delete.
+
+If the indices of a job array have published the artifact, the command downloads the files of all
+indices. NAME@VERSION selects the files of one index.`,
 		Example: "  llmos data pull my-model\n  llmos data pull llama:v3 /models\n  llmos data pull --force llama /models",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := parseArtifactArg(args[0])
@@ -207,6 +212,9 @@ files that differ. Local files that are not part of the artifact are kept, unles
 			if p.store == "" {
 				return a.pullArtifact(cmd.Context(), &c, &p, ref, dest)
 			}
+			if p.byIndex {
+				return invalidInputf("--by-index cannot be used with --store").Hint("download each version with %s@VERSION", ref.Name)
+			}
 			if ref.Tag != "" || len(ref.ManifestSha256) > 0 {
 				return invalidInputf("a store identifies versions only by number").Hint("use %s for the newest version, or %s@VERSION", ref.Name, ref.Name)
 			}
@@ -218,6 +226,7 @@ files that differ. Local files that are not part of the artifact are kept, unles
 	p.addFlag(cmd)
 	cmd.Flags().BoolVar(&p.force, "force", false, "update an existing local copy by overwriting the files that differ")
 	cmd.Flags().BoolVar(&p.delete, "delete", false, "with --force, delete local files that are not part of the artifact")
+	cmd.Flags().BoolVar(&p.byIndex, "by-index", false, "download the output of a job array with a directory for each index")
 	return cmd
 }
 
@@ -225,6 +234,7 @@ files that differ. Local files that are not part of the artifact are kept, unles
 type dataPullFlags struct {
 	asQueueFlag
 	force, delete bool
+	byIndex       bool
 	tree          bool // download a checkpoint's whole directory
 	store         string
 	name          string                 // name of an existing destination; empty means the content's name
@@ -252,15 +262,25 @@ func (a *app) downloadArtifact(ctx context.Context, s *session, timeout time.Dur
 	if v == nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact version %s", jobspec.FormatArtifact(ref)).Hint("to list the versions, run: llmos data ls %s", ref.Name)
 	}
+	source := func(v *pb.ArtifactVersion) contentSource { return artifactSource(s, v, p.queue, list.Index) }
+	if p.byIndex || arrayoutput.IsNamedBy(ref, v) {
+		output := arrayoutput.Collect(v, slices.Values(list.Artifacts[0].Versions))
+		return s.diagnoseError(a.pullArrayOutput(ctx, output, source, p, dest))
+	}
+	return s.diagnoseError(a.pullContent(ctx, v.ManifestSha256, source(v), p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
+}
+
+// artifactSource returns the source of a version that exists at the given state index.
+func artifactSource(s *session, v *pb.ArtifactVersion, queue string, index uint64) contentSource {
 	exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
 	source := contentSource{creds: s.creds}
 	source.read = func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: p.queue, Index: list.Index, Manifest: manifest, Chunks: chunks})
+		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: queue, Index: index, Manifest: manifest, Chunks: chunks})
 	}
 	source.offer = func(ctx context.Context) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: p.queue, Index: list.Index, Direct: true})
+		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: queue, Index: index, Direct: true})
 	}
-	return s.diagnoseError(a.pullContent(ctx, v.ManifestSha256, source, p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
+	return source
 }
 
 // contentSource is the origin of a download. offer and creds are optional, and enable direct connections.

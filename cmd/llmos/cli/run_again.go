@@ -100,6 +100,9 @@ func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.Job
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
 		return nil, err
 	}
+	if err := linkRerunOutputs(ctx, s, id, cmd.Flags().Lookup("array").Value.String(), spec); err != nil {
+		return nil, s.diagnoseError(err)
+	}
 	if cmd.Flags().Changed("after") && slices.ContainsFunc(subjobs.Roles(spec), func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
 		if err := submit.UnpinUpstreamInputs(ctx, s, spec); err != nil {
 			return nil, s.diagnoseError(err)

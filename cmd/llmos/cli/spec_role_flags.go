@@ -224,6 +224,9 @@ func (e *roleEditor) mergeInputs() {
 		for _, old := range e.role.Inputs {
 			if target(old) == target(in) { // the flag has no syntax for these fields
 				in.Shard, in.Use = old.Shard, old.Use
+				if old.Layout == pb.InputLayout_INPUT_LAYOUT_BY_INDEX { // the servers set the default layout
+					in.Layout = old.Layout
+				}
 			}
 		}
 		inputs = append(inputs, in)

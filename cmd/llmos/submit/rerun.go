@@ -168,6 +168,9 @@ func UnpinUpstreamInputs(ctx context.Context, c JobQuerier, spec *pb.JobSpec) er
 			for _, in := range role.Inputs {
 				if ref := in.Artifact; writesArtifact(view.GetJob().GetSpec(), ref) {
 					in.Artifact = &pb.ArtifactRef{Name: ref.Name, Tag: ref.Tag}
+					if in.Layout == pb.InputLayout_INPUT_LAYOUT_MERGED { // the new dependency need not be an array
+						in.Layout = pb.InputLayout_INPUT_LAYOUT_UNSPECIFIED
+					}
 				}
 			}
 		}

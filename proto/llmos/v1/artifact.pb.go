@@ -24,6 +24,56 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// InputLayout selects where a task finds the files of an array's indices.
+type InputLayout int32
+
+const (
+	InputLayout_INPUT_LAYOUT_UNSPECIFIED InputLayout = 0
+	InputLayout_INPUT_LAYOUT_MERGED      InputLayout = 1 // One directory has all files. Of several files with one path, the newest stays.
+	InputLayout_INPUT_LAYOUT_BY_INDEX    InputLayout = 2 // Each index has a directory that is named after the index.
+)
+
+// Enum value maps for InputLayout.
+var (
+	InputLayout_name = map[int32]string{
+		0: "INPUT_LAYOUT_UNSPECIFIED",
+		1: "INPUT_LAYOUT_MERGED",
+		2: "INPUT_LAYOUT_BY_INDEX",
+	}
+	InputLayout_value = map[string]int32{
+		"INPUT_LAYOUT_UNSPECIFIED": 0,
+		"INPUT_LAYOUT_MERGED":      1,
+		"INPUT_LAYOUT_BY_INDEX":    2,
+	}
+)
+
+func (x InputLayout) Enum() *InputLayout {
+	p := new(InputLayout)
+	*p = x
+	return p
+}
+
+func (x InputLayout) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (InputLayout) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_artifact_proto_enumTypes[0].Descriptor()
+}
+
+func (InputLayout) Type() protoreflect.EnumType {
+	return &file_llmos_v1_artifact_proto_enumTypes[0]
+}
+
+func (x InputLayout) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use InputLayout.Descriptor instead.
+func (InputLayout) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{0}
+}
+
 // InputShard selects the files of an input that each task receives.
 type InputShard int32
 
@@ -55,11 +105,11 @@ func (x InputShard) String() string {
 }
 
 func (InputShard) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_artifact_proto_enumTypes[0].Descriptor()
+	return file_llmos_v1_artifact_proto_enumTypes[1].Descriptor()
 }
 
 func (InputShard) Type() protoreflect.EnumType {
-	return &file_llmos_v1_artifact_proto_enumTypes[0]
+	return &file_llmos_v1_artifact_proto_enumTypes[1]
 }
 
 func (x InputShard) Number() protoreflect.EnumNumber {
@@ -68,7 +118,7 @@ func (x InputShard) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InputShard.Descriptor instead.
 func (InputShard) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{0}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
 }
 
 // InputUse selects how a task receives an input.
@@ -106,11 +156,11 @@ func (x InputUse) String() string {
 }
 
 func (InputUse) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_artifact_proto_enumTypes[1].Descriptor()
+	return file_llmos_v1_artifact_proto_enumTypes[2].Descriptor()
 }
 
 func (InputUse) Type() protoreflect.EnumType {
-	return &file_llmos_v1_artifact_proto_enumTypes[1]
+	return &file_llmos_v1_artifact_proto_enumTypes[2]
 }
 
 func (x InputUse) Number() protoreflect.EnumNumber {
@@ -119,7 +169,7 @@ func (x InputUse) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InputUse.Descriptor instead.
 func (InputUse) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{2}
 }
 
 // OutputRanks selects the tasks whose output is published.
@@ -156,11 +206,11 @@ func (x OutputRanks) String() string {
 }
 
 func (OutputRanks) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_artifact_proto_enumTypes[2].Descriptor()
+	return file_llmos_v1_artifact_proto_enumTypes[3].Descriptor()
 }
 
 func (OutputRanks) Type() protoreflect.EnumType {
-	return &file_llmos_v1_artifact_proto_enumTypes[2]
+	return &file_llmos_v1_artifact_proto_enumTypes[3]
 }
 
 func (x OutputRanks) Number() protoreflect.EnumNumber {
@@ -169,7 +219,7 @@ func (x OutputRanks) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OutputRanks.Descriptor instead.
 func (OutputRanks) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
 }
 
 // Artifact is a named, versioned set of files.
@@ -377,7 +427,9 @@ type ArtifactVersion struct {
 	Origin *ArtifactOrigin `protobuf:"bytes,1200,opt,name=origin,proto3" json:"origin,omitempty"`
 	// For a built environment, the parts of the project on which the build depended. Empty if they are
 	// unknown.
-	BuildInputs   []*BuildInput `protobuf:"bytes,1201,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
+	BuildInputs []*BuildInput `protobuf:"bytes,1201,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
+	// Set if the version is the part of one index in the output of an array that is no sweep.
+	ArrayPart     *ArrayPart `protobuf:"bytes,3000,opt,name=array_part,json=arrayPart,proto3" json:"array_part,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -566,6 +618,82 @@ func (x *ArtifactVersion) GetBuildInputs() []*BuildInput {
 	return nil
 }
 
+func (x *ArtifactVersion) GetArrayPart() *ArrayPart {
+	if x != nil {
+		return x.ArrayPart
+	}
+	return nil
+}
+
+// ArrayPart identifies the array output to which an artifact version belongs.
+type ArrayPart struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Array         string                 `protobuf:"bytes,1,opt,name=array,proto3" json:"array,omitempty"`     // ID of the first array. The reruns of an array complete its output.
+	Count         int32                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`    // Number of indices in the complete output.
+	Indices       string                 `protobuf:"bytes,3,opt,name=indices,proto3" json:"indices,omitempty"` // Those indices. Empty if the text would be long.
+	Tag           string                 `protobuf:"bytes,4,opt,name=tag,proto3" json:"tag,omitempty"`         // The tag that the array's jobs set.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArrayPart) Reset() {
+	*x = ArrayPart{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArrayPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArrayPart) ProtoMessage() {}
+
+func (x *ArrayPart) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArrayPart.ProtoReflect.Descriptor instead.
+func (*ArrayPart) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ArrayPart) GetArray() string {
+	if x != nil {
+		return x.Array
+	}
+	return ""
+}
+
+func (x *ArrayPart) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *ArrayPart) GetIndices() string {
+	if x != nil {
+		return x.Indices
+	}
+	return ""
+}
+
+func (x *ArrayPart) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
 // BuildInput is a part of a project that an environment build has used.
 type BuildInput struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -577,7 +705,7 @@ type BuildInput struct {
 
 func (x *BuildInput) Reset() {
 	*x = BuildInput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -589,7 +717,7 @@ func (x *BuildInput) String() string {
 func (*BuildInput) ProtoMessage() {}
 
 func (x *BuildInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -602,7 +730,7 @@ func (x *BuildInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildInput.ProtoReflect.Descriptor instead.
 func (*BuildInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BuildInput) GetName() string {
@@ -635,7 +763,7 @@ type ArtifactOrigin struct {
 
 func (x *ArtifactOrigin) Reset() {
 	*x = ArtifactOrigin{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -647,7 +775,7 @@ func (x *ArtifactOrigin) String() string {
 func (*ArtifactOrigin) ProtoMessage() {}
 
 func (x *ArtifactOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -660,7 +788,7 @@ func (x *ArtifactOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactOrigin.ProtoReflect.Descriptor instead.
 func (*ArtifactOrigin) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ArtifactOrigin) GetQueue() string {
@@ -696,7 +824,7 @@ type ArtifactPin struct {
 
 func (x *ArtifactPin) Reset() {
 	*x = ArtifactPin{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -708,7 +836,7 @@ func (x *ArtifactPin) String() string {
 func (*ArtifactPin) ProtoMessage() {}
 
 func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -721,7 +849,7 @@ func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactPin.ProtoReflect.Descriptor instead.
 func (*ArtifactPin) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ArtifactPin) GetUser() string {
@@ -759,7 +887,7 @@ type ArtifactRef struct {
 
 func (x *ArtifactRef) Reset() {
 	*x = ArtifactRef{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -771,7 +899,7 @@ func (x *ArtifactRef) String() string {
 func (*ArtifactRef) ProtoMessage() {}
 
 func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -784,7 +912,7 @@ func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactRef.ProtoReflect.Descriptor instead.
 func (*ArtifactRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ArtifactRef) GetName() string {
@@ -822,16 +950,19 @@ type InputSpec struct {
 	// is resolved when that job has finished.
 	Artifact *ArtifactRef `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
 	// Path relative to the input directory. Empty means the artifact's name.
-	Path          string     `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Shard         InputShard `protobuf:"varint,3,opt,name=shard,proto3,enum=llmos.v1.InputShard" json:"shard,omitempty"`
-	Use           InputUse   `protobuf:"varint,960,opt,name=use,proto3,enum=llmos.v1.InputUse" json:"use,omitempty"`
+	Path  string     `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Shard InputShard `protobuf:"varint,3,opt,name=shard,proto3,enum=llmos.v1.InputShard" json:"shard,omitempty"`
+	Use   InputUse   `protobuf:"varint,960,opt,name=use,proto3,enum=llmos.v1.InputUse" json:"use,omitempty"`
+	// If set, the input is the output of a whole array, and artifact is the newest version in that output.
+	// The servers set the field if a reference without a version selects the output of an array.
+	Layout        InputLayout `protobuf:"varint,3000,opt,name=layout,proto3,enum=llmos.v1.InputLayout" json:"layout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InputSpec) Reset() {
 	*x = InputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +974,7 @@ func (x *InputSpec) String() string {
 func (*InputSpec) ProtoMessage() {}
 
 func (x *InputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +987,7 @@ func (x *InputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InputSpec.ProtoReflect.Descriptor instead.
 func (*InputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *InputSpec) GetArtifact() *ArtifactRef {
@@ -887,6 +1018,13 @@ func (x *InputSpec) GetUse() InputUse {
 	return InputUse_INPUT_USE_UNSPECIFIED
 }
 
+func (x *InputSpec) GetLayout() InputLayout {
+	if x != nil {
+		return x.Layout
+	}
+	return InputLayout_INPUT_LAYOUT_UNSPECIFIED
+}
+
 // OutputSpec is a file or directory that is published as a new artifact version when a role's tasks
 // succeed.
 type OutputSpec struct {
@@ -905,14 +1043,16 @@ type OutputSpec struct {
 	SizeBytes int64 `protobuf:"varint,351,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// If positive, the new version is temporary and belongs to the job's queue. See
 	// ArtifactVersion.keep_ms.
-	KeepMs        int64 `protobuf:"varint,960,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	KeepMs int64 `protobuf:"varint,960,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	// For the rerun of an array: the ID of the first array, whose output the rerun completes.
+	Completes     string `protobuf:"bytes,3000,opt,name=completes,proto3" json:"completes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OutputSpec) Reset() {
 	*x = OutputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +1064,7 @@ func (x *OutputSpec) String() string {
 func (*OutputSpec) ProtoMessage() {}
 
 func (x *OutputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +1077,7 @@ func (x *OutputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutputSpec.ProtoReflect.Descriptor instead.
 func (*OutputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *OutputSpec) GetArtifact() string {
@@ -989,6 +1129,13 @@ func (x *OutputSpec) GetKeepMs() int64 {
 	return 0
 }
 
+func (x *OutputSpec) GetCompletes() string {
+	if x != nil {
+		return x.Completes
+	}
+	return ""
+}
+
 // PublishArtifact is the Raft command that creates an artifact version, and creates the artifact if
 // needed. If the newest version has identical content, the command reuses that version, so a retry
 // creates no duplicate.
@@ -1008,7 +1155,7 @@ type PublishArtifact struct {
 
 func (x *PublishArtifact) Reset() {
 	*x = PublishArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1167,7 @@ func (x *PublishArtifact) String() string {
 func (*PublishArtifact) ProtoMessage() {}
 
 func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1180,7 @@ func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifact.ProtoReflect.Descriptor instead.
 func (*PublishArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PublishArtifact) GetVersion() *ArtifactVersion {
@@ -1106,7 +1253,7 @@ type HoldArtifact struct {
 
 func (x *HoldArtifact) Reset() {
 	*x = HoldArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +1265,7 @@ func (x *HoldArtifact) String() string {
 func (*HoldArtifact) ProtoMessage() {}
 
 func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,7 +1278,7 @@ func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldArtifact.ProtoReflect.Descriptor instead.
 func (*HoldArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *HoldArtifact) GetNodeId() string {
@@ -1212,7 +1359,7 @@ type ChangeArtifact struct {
 
 func (x *ChangeArtifact) Reset() {
 	*x = ChangeArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +1371,7 @@ func (x *ChangeArtifact) String() string {
 func (*ChangeArtifact) ProtoMessage() {}
 
 func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,7 +1384,7 @@ func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifact.ProtoReflect.Descriptor instead.
 func (*ChangeArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ChangeArtifact) GetArtifact() *ArtifactRef {
@@ -1313,7 +1460,7 @@ type ArtifactScope struct {
 
 func (x *ArtifactScope) Reset() {
 	*x = ArtifactScope{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1325,7 +1472,7 @@ func (x *ArtifactScope) String() string {
 func (*ArtifactScope) ProtoMessage() {}
 
 func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1338,7 +1485,7 @@ func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactScope.ProtoReflect.Descriptor instead.
 func (*ArtifactScope) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ArtifactScope) GetQueue() string {
@@ -1362,7 +1509,7 @@ type RemoveArtifact struct {
 
 func (x *RemoveArtifact) Reset() {
 	*x = RemoveArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1374,7 +1521,7 @@ func (x *RemoveArtifact) String() string {
 func (*RemoveArtifact) ProtoMessage() {}
 
 func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1387,7 +1534,7 @@ func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifact.ProtoReflect.Descriptor instead.
 func (*RemoveArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RemoveArtifact) GetArtifact() *ArtifactRef {
@@ -1436,7 +1583,7 @@ type ListArtifactsRequest struct {
 
 func (x *ListArtifactsRequest) Reset() {
 	*x = ListArtifactsRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1595,7 @@ func (x *ListArtifactsRequest) String() string {
 func (*ListArtifactsRequest) ProtoMessage() {}
 
 func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1608,7 @@ func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsRequest.ProtoReflect.Descriptor instead.
 func (*ListArtifactsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListArtifactsRequest) GetName() string {
@@ -1510,7 +1657,7 @@ type ListArtifactsResponse struct {
 
 func (x *ListArtifactsResponse) Reset() {
 	*x = ListArtifactsResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1522,7 +1669,7 @@ func (x *ListArtifactsResponse) String() string {
 func (*ListArtifactsResponse) ProtoMessage() {}
 
 func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1535,7 +1682,7 @@ func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsResponse.ProtoReflect.Descriptor instead.
 func (*ListArtifactsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListArtifactsResponse) GetArtifacts() []*ArtifactView {
@@ -1574,7 +1721,7 @@ type ResolveInputRequest struct {
 
 func (x *ResolveInputRequest) Reset() {
 	*x = ResolveInputRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1733,7 @@ func (x *ResolveInputRequest) String() string {
 func (*ResolveInputRequest) ProtoMessage() {}
 
 func (x *ResolveInputRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1746,7 @@ func (x *ResolveInputRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveInputRequest.ProtoReflect.Descriptor instead.
 func (*ResolveInputRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ResolveInputRequest) GetQueue() string {
@@ -1644,7 +1791,7 @@ type ResolveInputResponse struct {
 
 func (x *ResolveInputResponse) Reset() {
 	*x = ResolveInputResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1803,7 @@ func (x *ResolveInputResponse) String() string {
 func (*ResolveInputResponse) ProtoMessage() {}
 
 func (x *ResolveInputResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1816,7 @@ func (x *ResolveInputResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveInputResponse.ProtoReflect.Descriptor instead.
 func (*ResolveInputResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ResolveInputResponse) GetArtifact() *ArtifactRef {
@@ -1704,7 +1851,7 @@ type ArtifactView struct {
 
 func (x *ArtifactView) Reset() {
 	*x = ArtifactView{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1863,7 @@ func (x *ArtifactView) String() string {
 func (*ArtifactView) ProtoMessage() {}
 
 func (x *ArtifactView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1876,7 @@ func (x *ArtifactView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactView.ProtoReflect.Descriptor instead.
 func (*ArtifactView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ArtifactView) GetArtifact() *Artifact {
@@ -1755,7 +1902,7 @@ type ChangeArtifactRequest struct {
 
 func (x *ChangeArtifactRequest) Reset() {
 	*x = ChangeArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1767,7 +1914,7 @@ func (x *ChangeArtifactRequest) String() string {
 func (*ChangeArtifactRequest) ProtoMessage() {}
 
 func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1780,7 +1927,7 @@ func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ChangeArtifactRequest) GetChange() *ChangeArtifact {
@@ -1800,7 +1947,7 @@ type ChangeArtifactResponse struct {
 
 func (x *ChangeArtifactResponse) Reset() {
 	*x = ChangeArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +1959,7 @@ func (x *ChangeArtifactResponse) String() string {
 func (*ChangeArtifactResponse) ProtoMessage() {}
 
 func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +1972,7 @@ func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactResponse.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ChangeArtifactResponse) GetIndex() uint64 {
@@ -1853,7 +2000,7 @@ type RemoveArtifactRequest struct {
 
 func (x *RemoveArtifactRequest) Reset() {
 	*x = RemoveArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1865,7 +2012,7 @@ func (x *RemoveArtifactRequest) String() string {
 func (*RemoveArtifactRequest) ProtoMessage() {}
 
 func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1878,7 +2025,7 @@ func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactRequest.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveArtifactRequest) GetArtifact() *ArtifactRef {
@@ -1912,7 +2059,7 @@ type RemoveArtifactResponse struct {
 
 func (x *RemoveArtifactResponse) Reset() {
 	*x = RemoveArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1924,7 +2071,7 @@ func (x *RemoveArtifactResponse) String() string {
 func (*RemoveArtifactResponse) ProtoMessage() {}
 
 func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1937,7 +2084,7 @@ func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactResponse.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RemoveArtifactResponse) GetIndex() uint64 {
@@ -1977,7 +2124,7 @@ type PreparePushRequest struct {
 
 func (x *PreparePushRequest) Reset() {
 	*x = PreparePushRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1989,7 +2136,7 @@ func (x *PreparePushRequest) String() string {
 func (*PreparePushRequest) ProtoMessage() {}
 
 func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2002,7 +2149,7 @@ func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushRequest.ProtoReflect.Descriptor instead.
 func (*PreparePushRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PreparePushRequest) GetName() string {
@@ -2068,7 +2215,7 @@ type PreparePushResponse struct {
 
 func (x *PreparePushResponse) Reset() {
 	*x = PreparePushResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2080,7 +2227,7 @@ func (x *PreparePushResponse) String() string {
 func (*PreparePushResponse) ProtoMessage() {}
 
 func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2093,7 +2240,7 @@ func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushResponse.ProtoReflect.Descriptor instead.
 func (*PreparePushResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PreparePushResponse) GetNodeId() string {
@@ -2142,7 +2289,7 @@ type PublishArtifactRequest struct {
 
 func (x *PublishArtifactRequest) Reset() {
 	*x = PublishArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2154,7 +2301,7 @@ func (x *PublishArtifactRequest) String() string {
 func (*PublishArtifactRequest) ProtoMessage() {}
 
 func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2167,7 +2314,7 @@ func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactRequest.ProtoReflect.Descriptor instead.
 func (*PublishArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PublishArtifactRequest) GetName() string {
@@ -2257,7 +2404,7 @@ type PublishArtifactResponse struct {
 
 func (x *PublishArtifactResponse) Reset() {
 	*x = PublishArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2416,7 @@ func (x *PublishArtifactResponse) String() string {
 func (*PublishArtifactResponse) ProtoMessage() {}
 
 func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +2429,7 @@ func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactResponse.ProtoReflect.Descriptor instead.
 func (*PublishArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PublishArtifactResponse) GetIndex() uint64 {
@@ -2316,7 +2463,7 @@ type SendContentInput struct {
 
 func (x *SendContentInput) Reset() {
 	*x = SendContentInput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +2475,7 @@ func (x *SendContentInput) String() string {
 func (*SendContentInput) ProtoMessage() {}
 
 func (x *SendContentInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +2488,7 @@ func (x *SendContentInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentInput.ProtoReflect.Descriptor instead.
 func (*SendContentInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SendContentInput) GetInput() isSendContentInput_Input {
@@ -2416,7 +2563,7 @@ type SendContentStart struct {
 
 func (x *SendContentStart) Reset() {
 	*x = SendContentStart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2428,7 +2575,7 @@ func (x *SendContentStart) String() string {
 func (*SendContentStart) ProtoMessage() {}
 
 func (x *SendContentStart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2441,7 +2588,7 @@ func (x *SendContentStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentStart.ProtoReflect.Descriptor instead.
 func (*SendContentStart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SendContentStart) GetNodeId() string {
@@ -2493,7 +2640,7 @@ type DirectOffer struct {
 
 func (x *DirectOffer) Reset() {
 	*x = DirectOffer{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2505,7 +2652,7 @@ func (x *DirectOffer) String() string {
 func (*DirectOffer) ProtoMessage() {}
 
 func (x *DirectOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2518,7 +2665,7 @@ func (x *DirectOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectOffer.ProtoReflect.Descriptor instead.
 func (*DirectOffer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DirectOffer) GetToken() []byte {
@@ -2563,7 +2710,7 @@ type ContentUploader struct {
 
 func (x *ContentUploader) Reset() {
 	*x = ContentUploader{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2575,7 +2722,7 @@ func (x *ContentUploader) String() string {
 func (*ContentUploader) ProtoMessage() {}
 
 func (x *ContentUploader) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2588,7 +2735,7 @@ func (x *ContentUploader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentUploader.ProtoReflect.Descriptor instead.
 func (*ContentUploader) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ContentUploader) GetId() string {
@@ -2629,7 +2776,7 @@ type SendContentOutput struct {
 
 func (x *SendContentOutput) Reset() {
 	*x = SendContentOutput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2641,7 +2788,7 @@ func (x *SendContentOutput) String() string {
 func (*SendContentOutput) ProtoMessage() {}
 
 func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2654,7 +2801,7 @@ func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentOutput.ProtoReflect.Descriptor instead.
 func (*SendContentOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SendContentOutput) GetOutput() isSendContentOutput_Output {
@@ -2730,7 +2877,7 @@ type ContentRanges struct {
 
 func (x *ContentRanges) Reset() {
 	*x = ContentRanges{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2742,7 +2889,7 @@ func (x *ContentRanges) String() string {
 func (*ContentRanges) ProtoMessage() {}
 
 func (x *ContentRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2755,7 +2902,7 @@ func (x *ContentRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRanges.ProtoReflect.Descriptor instead.
 func (*ContentRanges) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ContentRanges) GetRanges() []*ContentRange {
@@ -2776,7 +2923,7 @@ type ContentRange struct {
 
 func (x *ContentRange) Reset() {
 	*x = ContentRange{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +2935,7 @@ func (x *ContentRange) String() string {
 func (*ContentRange) ProtoMessage() {}
 
 func (x *ContentRange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +2948,7 @@ func (x *ContentRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRange.ProtoReflect.Descriptor instead.
 func (*ContentRange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ContentRange) GetFrom() int32 {
@@ -2830,7 +2977,7 @@ type ContentChunk struct {
 
 func (x *ContentChunk) Reset() {
 	*x = ContentChunk{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2842,7 +2989,7 @@ func (x *ContentChunk) String() string {
 func (*ContentChunk) ProtoMessage() {}
 
 func (x *ContentChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2855,7 +3002,7 @@ func (x *ContentChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentChunk.ProtoReflect.Descriptor instead.
 func (*ContentChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ContentChunk) GetNumber() int32 {
@@ -2894,7 +3041,7 @@ type ContentStat struct {
 
 func (x *ContentStat) Reset() {
 	*x = ContentStat{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +3053,7 @@ func (x *ContentStat) String() string {
 func (*ContentStat) ProtoMessage() {}
 
 func (x *ContentStat) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +3066,7 @@ func (x *ContentStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentStat.ProtoReflect.Descriptor instead.
 func (*ContentStat) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ContentStat) GetName() string {
@@ -2964,7 +3111,7 @@ type StatContentRequest struct {
 
 func (x *StatContentRequest) Reset() {
 	*x = StatContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2976,7 +3123,7 @@ func (x *StatContentRequest) String() string {
 func (*StatContentRequest) ProtoMessage() {}
 
 func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2989,7 +3136,7 @@ func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatContentRequest.ProtoReflect.Descriptor instead.
 func (*StatContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *StatContentRequest) GetManifestSha256() []byte {
@@ -3042,7 +3189,7 @@ type ReadContentRequest struct {
 
 func (x *ReadContentRequest) Reset() {
 	*x = ReadContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3201,7 @@ func (x *ReadContentRequest) String() string {
 func (*ReadContentRequest) ProtoMessage() {}
 
 func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3214,7 @@ func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadContentRequest.ProtoReflect.Descriptor instead.
 func (*ReadContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ReadContentRequest) GetArtifact() *ArtifactRef {
@@ -3149,7 +3296,7 @@ type ContentPart struct {
 
 func (x *ContentPart) Reset() {
 	*x = ContentPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +3308,7 @@ func (x *ContentPart) String() string {
 func (*ContentPart) ProtoMessage() {}
 
 func (x *ContentPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +3321,7 @@ func (x *ContentPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentPart.ProtoReflect.Descriptor instead.
 func (*ContentPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ContentPart) GetPart() isContentPart_Part {
@@ -3260,7 +3407,7 @@ type ContentFiles struct {
 
 func (x *ContentFiles) Reset() {
 	*x = ContentFiles{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3272,7 +3419,7 @@ func (x *ContentFiles) String() string {
 func (*ContentFiles) ProtoMessage() {}
 
 func (x *ContentFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3285,7 +3432,7 @@ func (x *ContentFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentFiles.ProtoReflect.Descriptor instead.
 func (*ContentFiles) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ContentFiles) GetSums() [][]byte {
@@ -3342,7 +3489,7 @@ type FetchContentRequest struct {
 
 func (x *FetchContentRequest) Reset() {
 	*x = FetchContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3354,7 +3501,7 @@ func (x *FetchContentRequest) String() string {
 func (*FetchContentRequest) ProtoMessage() {}
 
 func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3367,7 +3514,7 @@ func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchContentRequest.ProtoReflect.Descriptor instead.
 func (*FetchContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FetchContentRequest) GetNodeId() string {
@@ -3482,7 +3629,7 @@ type FetchProgress struct {
 
 func (x *FetchProgress) Reset() {
 	*x = FetchProgress{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3494,7 +3641,7 @@ func (x *FetchProgress) String() string {
 func (*FetchProgress) ProtoMessage() {}
 
 func (x *FetchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3507,7 +3654,7 @@ func (x *FetchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchProgress.ProtoReflect.Descriptor instead.
 func (*FetchProgress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FetchProgress) GetBytes() int64 {
@@ -3577,7 +3724,7 @@ type HubSelection struct {
 
 func (x *HubSelection) Reset() {
 	*x = HubSelection{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3589,7 +3736,7 @@ func (x *HubSelection) String() string {
 func (*HubSelection) ProtoMessage() {}
 
 func (x *HubSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3602,7 +3749,7 @@ func (x *HubSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HubSelection.ProtoReflect.Descriptor instead.
 func (*HubSelection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *HubSelection) GetDirectory() string {
@@ -3656,7 +3803,7 @@ type ArtifactProvenance struct {
 
 func (x *ArtifactProvenance) Reset() {
 	*x = ArtifactProvenance{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3815,7 @@ func (x *ArtifactProvenance) String() string {
 func (*ArtifactProvenance) ProtoMessage() {}
 
 func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3828,7 @@ func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
 func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ArtifactProvenance) GetGeneration() uint64 {
@@ -3743,7 +3890,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04made\x18\b \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xe3\x05\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\x9e\x06\n" +
 	"\x0fArtifactVersion\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
@@ -3769,7 +3916,15 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\aused_ms\x18\xc1\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06usedMs\x12:\n" +
 	"\x05store\x18\xd4\a \x01(\v2\x1d.llmos.v1.ArtifactStoreStatusB\x04\xc0\xf3\x18\aR\x05store\x127\n" +
 	"\x06origin\x18\xb0\t \x01(\v2\x18.llmos.v1.ArtifactOriginB\x04\xc0\xf3\x18\bR\x06origin\x12>\n" +
-	"\fbuild_inputs\x18\xb1\t \x03(\v2\x14.llmos.v1.BuildInputB\x04\xc0\xf3\x18\bR\vbuildInputs\"L\n" +
+	"\fbuild_inputs\x18\xb1\t \x03(\v2\x14.llmos.v1.BuildInputB\x04\xc0\xf3\x18\bR\vbuildInputs\x129\n" +
+	"\n" +
+	"array_part\x18\xb8\x17 \x01(\v2\x13.llmos.v1.ArrayPartB\x04\xc0\xf3\x18\n" +
+	"R\tarrayPart\"c\n" +
+	"\tArrayPart\x12\x14\n" +
+	"\x05array\x18\x01 \x01(\tR\x05array\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x18\n" +
+	"\aindices\x18\x03 \x01(\tR\aindices\x12\x10\n" +
+	"\x03tag\x18\x04 \x01(\tR\x03tag\"L\n" +
 	"\n" +
 	"BuildInput\x12\x1a\n" +
 	"\x04name\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\"\n" +
@@ -3787,12 +3942,14 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x17\n" +
 	"\x03tag\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x03tag\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x12.\n" +
-	"\x0fmanifest_sha256\x18\x04 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\"\xb3\x01\n" +
+	"\x0fmanifest_sha256\x18\x04 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\"\xe9\x01\n" +
 	"\tInputSpec\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x1a\n" +
 	"\x04path\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04path\x12*\n" +
 	"\x05shard\x18\x03 \x01(\x0e2\x14.llmos.v1.InputShardR\x05shard\x12+\n" +
-	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseB\x04\xc0\xf3\x18\aR\x03use\"\xf7\x01\n" +
+	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseB\x04\xc0\xf3\x18\aR\x03use\x124\n" +
+	"\x06layout\x18\xb8\x17 \x01(\x0e2\x15.llmos.v1.InputLayoutB\x04\xc0\xf3\x18\n" +
+	"R\x06layout\"\xa1\x02\n" +
 	"\n" +
 	"OutputSpec\x12!\n" +
 	"\bartifact\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\bartifact\x12\x1a\n" +
@@ -3802,7 +3959,9 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\aby_copy\x18\x82\x01 \x01(\bB\x04\xc0\xf3\x18\x06R\x06byCopy\x12$\n" +
 	"\n" +
 	"size_bytes\x18\xdf\x02 \x01(\x03B\x04\xc0\xf3\x18\x06R\tsizeBytes\x12\x1e\n" +
-	"\akeep_ms\x18\xc0\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06keepMs\"\xea\x01\n" +
+	"\akeep_ms\x18\xc0\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06keepMs\x12(\n" +
+	"\tcompletes\x18\xb8\x17 \x01(\tB\t\xc0\xf3\x18\n" +
+	"\x80\x99\x19\x80 R\tcompletes\"\xea\x01\n" +
 	"\x0fPublishArtifact\x123\n" +
 	"\aversion\x18\x01 \x01(\v2\x19.llmos.v1.ArtifactVersionR\aversion\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x10\n" +
@@ -4007,7 +4166,11 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05queue\x18\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05queue\x12\x1a\n" +
 	"\x04user\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04user\x12\x1e\n" +
 	"\x06source\x18\x05 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06source\x12\x16\n" +
-	"\x06copies\x18\x06 \x01(\x05R\x06copies*B\n" +
+	"\x06copies\x18\x06 \x01(\x05R\x06copies*_\n" +
+	"\vInputLayout\x12\x1c\n" +
+	"\x18INPUT_LAYOUT_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13INPUT_LAYOUT_MERGED\x10\x01\x12\x19\n" +
+	"\x15INPUT_LAYOUT_BY_INDEX\x10\x02*B\n" +
 	"\n" +
 	"InputShard\x12\x1b\n" +
 	"\x17INPUT_SHARD_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -4033,107 +4196,111 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_artifact_proto_rawDescData
 }
 
-var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_llmos_v1_artifact_proto_goTypes = []any{
-	(InputShard)(0),                 // 0: llmos.v1.InputShard
-	(InputUse)(0),                   // 1: llmos.v1.InputUse
-	(OutputRanks)(0),                // 2: llmos.v1.OutputRanks
-	(*Artifact)(nil),                // 3: llmos.v1.Artifact
-	(*ArtifactTag)(nil),             // 4: llmos.v1.ArtifactTag
-	(*ArtifactVersion)(nil),         // 5: llmos.v1.ArtifactVersion
-	(*BuildInput)(nil),              // 6: llmos.v1.BuildInput
-	(*ArtifactOrigin)(nil),          // 7: llmos.v1.ArtifactOrigin
-	(*ArtifactPin)(nil),             // 8: llmos.v1.ArtifactPin
-	(*ArtifactRef)(nil),             // 9: llmos.v1.ArtifactRef
-	(*InputSpec)(nil),               // 10: llmos.v1.InputSpec
-	(*OutputSpec)(nil),              // 11: llmos.v1.OutputSpec
-	(*PublishArtifact)(nil),         // 12: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),            // 13: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),          // 14: llmos.v1.ChangeArtifact
-	(*ArtifactScope)(nil),           // 15: llmos.v1.ArtifactScope
-	(*RemoveArtifact)(nil),          // 16: llmos.v1.RemoveArtifact
-	(*ListArtifactsRequest)(nil),    // 17: llmos.v1.ListArtifactsRequest
-	(*ListArtifactsResponse)(nil),   // 18: llmos.v1.ListArtifactsResponse
-	(*ResolveInputRequest)(nil),     // 19: llmos.v1.ResolveInputRequest
-	(*ResolveInputResponse)(nil),    // 20: llmos.v1.ResolveInputResponse
-	(*ArtifactView)(nil),            // 21: llmos.v1.ArtifactView
-	(*ChangeArtifactRequest)(nil),   // 22: llmos.v1.ChangeArtifactRequest
-	(*ChangeArtifactResponse)(nil),  // 23: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactRequest)(nil),   // 24: llmos.v1.RemoveArtifactRequest
-	(*RemoveArtifactResponse)(nil),  // 25: llmos.v1.RemoveArtifactResponse
-	(*PreparePushRequest)(nil),      // 26: llmos.v1.PreparePushRequest
-	(*PreparePushResponse)(nil),     // 27: llmos.v1.PreparePushResponse
-	(*PublishArtifactRequest)(nil),  // 28: llmos.v1.PublishArtifactRequest
-	(*PublishArtifactResponse)(nil), // 29: llmos.v1.PublishArtifactResponse
-	(*SendContentInput)(nil),        // 30: llmos.v1.SendContentInput
-	(*SendContentStart)(nil),        // 31: llmos.v1.SendContentStart
-	(*DirectOffer)(nil),             // 32: llmos.v1.DirectOffer
-	(*ContentUploader)(nil),         // 33: llmos.v1.ContentUploader
-	(*SendContentOutput)(nil),       // 34: llmos.v1.SendContentOutput
-	(*ContentRanges)(nil),           // 35: llmos.v1.ContentRanges
-	(*ContentRange)(nil),            // 36: llmos.v1.ContentRange
-	(*ContentChunk)(nil),            // 37: llmos.v1.ContentChunk
-	(*ContentStat)(nil),             // 38: llmos.v1.ContentStat
-	(*StatContentRequest)(nil),      // 39: llmos.v1.StatContentRequest
-	(*ReadContentRequest)(nil),      // 40: llmos.v1.ReadContentRequest
-	(*ContentPart)(nil),             // 41: llmos.v1.ContentPart
-	(*ContentFiles)(nil),            // 42: llmos.v1.ContentFiles
-	(*FetchContentRequest)(nil),     // 43: llmos.v1.FetchContentRequest
-	(*FetchProgress)(nil),           // 44: llmos.v1.FetchProgress
-	(*HubSelection)(nil),            // 45: llmos.v1.HubSelection
-	(*ArtifactProvenance)(nil),      // 46: llmos.v1.ArtifactProvenance
-	(*ArtifactStoreStatus)(nil),     // 47: llmos.v1.ArtifactStoreStatus
-	(*RightsLimit)(nil),             // 48: llmos.v1.RightsLimit
+	(InputLayout)(0),                // 0: llmos.v1.InputLayout
+	(InputShard)(0),                 // 1: llmos.v1.InputShard
+	(InputUse)(0),                   // 2: llmos.v1.InputUse
+	(OutputRanks)(0),                // 3: llmos.v1.OutputRanks
+	(*Artifact)(nil),                // 4: llmos.v1.Artifact
+	(*ArtifactTag)(nil),             // 5: llmos.v1.ArtifactTag
+	(*ArtifactVersion)(nil),         // 6: llmos.v1.ArtifactVersion
+	(*ArrayPart)(nil),               // 7: llmos.v1.ArrayPart
+	(*BuildInput)(nil),              // 8: llmos.v1.BuildInput
+	(*ArtifactOrigin)(nil),          // 9: llmos.v1.ArtifactOrigin
+	(*ArtifactPin)(nil),             // 10: llmos.v1.ArtifactPin
+	(*ArtifactRef)(nil),             // 11: llmos.v1.ArtifactRef
+	(*InputSpec)(nil),               // 12: llmos.v1.InputSpec
+	(*OutputSpec)(nil),              // 13: llmos.v1.OutputSpec
+	(*PublishArtifact)(nil),         // 14: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),            // 15: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),          // 16: llmos.v1.ChangeArtifact
+	(*ArtifactScope)(nil),           // 17: llmos.v1.ArtifactScope
+	(*RemoveArtifact)(nil),          // 18: llmos.v1.RemoveArtifact
+	(*ListArtifactsRequest)(nil),    // 19: llmos.v1.ListArtifactsRequest
+	(*ListArtifactsResponse)(nil),   // 20: llmos.v1.ListArtifactsResponse
+	(*ResolveInputRequest)(nil),     // 21: llmos.v1.ResolveInputRequest
+	(*ResolveInputResponse)(nil),    // 22: llmos.v1.ResolveInputResponse
+	(*ArtifactView)(nil),            // 23: llmos.v1.ArtifactView
+	(*ChangeArtifactRequest)(nil),   // 24: llmos.v1.ChangeArtifactRequest
+	(*ChangeArtifactResponse)(nil),  // 25: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactRequest)(nil),   // 26: llmos.v1.RemoveArtifactRequest
+	(*RemoveArtifactResponse)(nil),  // 27: llmos.v1.RemoveArtifactResponse
+	(*PreparePushRequest)(nil),      // 28: llmos.v1.PreparePushRequest
+	(*PreparePushResponse)(nil),     // 29: llmos.v1.PreparePushResponse
+	(*PublishArtifactRequest)(nil),  // 30: llmos.v1.PublishArtifactRequest
+	(*PublishArtifactResponse)(nil), // 31: llmos.v1.PublishArtifactResponse
+	(*SendContentInput)(nil),        // 32: llmos.v1.SendContentInput
+	(*SendContentStart)(nil),        // 33: llmos.v1.SendContentStart
+	(*DirectOffer)(nil),             // 34: llmos.v1.DirectOffer
+	(*ContentUploader)(nil),         // 35: llmos.v1.ContentUploader
+	(*SendContentOutput)(nil),       // 36: llmos.v1.SendContentOutput
+	(*ContentRanges)(nil),           // 37: llmos.v1.ContentRanges
+	(*ContentRange)(nil),            // 38: llmos.v1.ContentRange
+	(*ContentChunk)(nil),            // 39: llmos.v1.ContentChunk
+	(*ContentStat)(nil),             // 40: llmos.v1.ContentStat
+	(*StatContentRequest)(nil),      // 41: llmos.v1.StatContentRequest
+	(*ReadContentRequest)(nil),      // 42: llmos.v1.ReadContentRequest
+	(*ContentPart)(nil),             // 43: llmos.v1.ContentPart
+	(*ContentFiles)(nil),            // 44: llmos.v1.ContentFiles
+	(*FetchContentRequest)(nil),     // 45: llmos.v1.FetchContentRequest
+	(*FetchProgress)(nil),           // 46: llmos.v1.FetchProgress
+	(*HubSelection)(nil),            // 47: llmos.v1.HubSelection
+	(*ArtifactProvenance)(nil),      // 48: llmos.v1.ArtifactProvenance
+	(*ArtifactStoreStatus)(nil),     // 49: llmos.v1.ArtifactStoreStatus
+	(*RightsLimit)(nil),             // 50: llmos.v1.RightsLimit
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
-	4,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
-	8,  // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	47, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
-	7,  // 3: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
-	6,  // 4: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
-	48, // 5: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
-	9,  // 6: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
-	0,  // 7: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
-	1,  // 8: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
-	2,  // 9: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
-	5,  // 10: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	48, // 11: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
-	5,  // 12: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	46, // 13: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
-	9,  // 14: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	8,  // 15: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	15, // 16: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	9,  // 17: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	21, // 18: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	9,  // 19: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	1,  // 20: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
-	9,  // 21: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
-	6,  // 22: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
-	3,  // 23: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	5,  // 24: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	14, // 25: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	9,  // 26: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	31, // 27: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	37, // 28: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	33, // 29: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	35, // 30: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	38, // 31: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	32, // 32: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
-	36, // 33: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	9,  // 34: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	35, // 35: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	37, // 36: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	42, // 37: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	32, // 38: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
-	33, // 39: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
-	38, // 40: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	45, // 41: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
-	42, // [42:42] is the sub-list for method output_type
-	42, // [42:42] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	5,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
+	10, // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
+	49, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
+	9,  // 3: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
+	8,  // 4: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
+	7,  // 5: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
+	50, // 6: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	11, // 7: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
+	1,  // 8: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
+	2,  // 9: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
+	0,  // 10: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
+	3,  // 11: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
+	6,  // 12: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
+	50, // 13: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	6,  // 14: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	48, // 15: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	11, // 16: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	10, // 17: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	17, // 18: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	11, // 19: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	23, // 20: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	11, // 21: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	2,  // 22: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
+	11, // 23: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
+	8,  // 24: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
+	4,  // 25: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	6,  // 26: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	16, // 27: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	11, // 28: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	33, // 29: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	39, // 30: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	35, // 31: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	37, // 32: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	40, // 33: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	34, // 34: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
+	38, // 35: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	11, // 36: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	37, // 37: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	39, // 38: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	44, // 39: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	34, // 40: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
+	35, // 41: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
+	40, // 42: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	47, // 43: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -4146,17 +4313,17 @@ func file_llmos_v1_artifact_proto_init() {
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_store_proto_init()
-	file_llmos_v1_artifact_proto_msgTypes[27].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[28].OneofWrappers = []any{
 		(*SendContentInput_Start)(nil),
 		(*SendContentInput_Manifest)(nil),
 		(*SendContentInput_Chunk)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[31].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[32].OneofWrappers = []any{
 		(*SendContentOutput_ManifestWanted)(nil),
 		(*SendContentOutput_ChunksWanted)(nil),
 		(*SendContentOutput_Whole)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[38].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[39].OneofWrappers = []any{
 		(*ContentPart_Manifest)(nil),
 		(*ContentPart_Chunk)(nil),
 		(*ContentPart_Files)(nil),
@@ -4167,8 +4334,8 @@ func file_llmos_v1_artifact_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   44,
+			NumEnums:      4,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1723,7 +1723,8 @@ type Assignment struct {
 	GangList *GangListRef `protobuf:"bytes,2500,opt,name=gang_list,json=gangList,proto3" json:"gang_list,omitempty"`
 	// Set if network limits access and the agent supports the field. The leader sends the assignment again
 	// when the value changes.
-	PeerHosts     *PeerHosts `protobuf:"bytes,2850,opt,name=peer_hosts,json=peerHosts,proto3" json:"peer_hosts,omitempty"`
+	PeerHosts     *PeerHosts     `protobuf:"bytes,2850,opt,name=peer_hosts,json=peerHosts,proto3" json:"peer_hosts,omitempty"`
+	ArrayOutputs  []*ArrayOutput `protobuf:"bytes,3000,rep,name=array_outputs,json=arrayOutputs,proto3" json:"array_outputs,omitempty"` // For the inputs with a layout.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2122,6 +2123,13 @@ func (x *Assignment) GetPeerHosts() *PeerHosts {
 	return nil
 }
 
+func (x *Assignment) GetArrayOutputs() []*ArrayOutput {
+	if x != nil {
+		return x.ArrayOutputs
+	}
+	return nil
+}
+
 // PeerHosts extends Assignment.reachable. A job, the replicas of its services and its spares are peers,
 // which may reach each other under every network policy.
 type PeerHosts struct {
@@ -2185,7 +2193,8 @@ type GangList struct {
 	Reachable     []string          `protobuf:"bytes,6,rep,name=reachable,proto3" json:"reachable,omitempty"`
 	// Set if the checkpoint from which the attempt resumes is lost or incomplete. A task that has not started
 	// must then fail, even if its own part still exists.
-	LostResume    *ResumePoint `protobuf:"bytes,7,opt,name=lost_resume,json=lostResume,proto3" json:"lost_resume,omitempty"`
+	LostResume    *ResumePoint   `protobuf:"bytes,7,opt,name=lost_resume,json=lostResume,proto3" json:"lost_resume,omitempty"`
+	ArrayOutputs  []*ArrayOutput `protobuf:"bytes,8,rep,name=array_outputs,json=arrayOutputs,proto3" json:"array_outputs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2265,6 +2274,13 @@ func (x *GangList) GetReachable() []string {
 func (x *GangList) GetLostResume() *ResumePoint {
 	if x != nil {
 		return x.LostResume
+	}
+	return nil
+}
+
+func (x *GangList) GetArrayOutputs() []*ArrayOutput {
+	if x != nil {
+		return x.ArrayOutputs
 	}
 	return nil
 }
@@ -3039,13 +3055,15 @@ func (x *Standing) GetNestedContainers() bool {
 
 // AssignedInput is an artifact version that a task receives as input.
 type AssignedInput struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"` // Path relative to the input directory.
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // Artifact name and version.
-	Content       *Holding               `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
-	Part          int32                  `protobuf:"varint,4,opt,name=part,proto3" json:"part,omitempty"`   // Index of the shard that the task receives.
-	Parts         int32                  `protobuf:"varint,5,opt,name=parts,proto3" json:"parts,omitempty"` // Number of shards. 0 means that the task receives the entire content.
-	Use           InputUse               `protobuf:"varint,960,opt,name=use,proto3,enum=llmos.v1.InputUse" json:"use,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Path    string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"` // Path relative to the input directory.
+	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // Artifact name and version.
+	Content *Holding               `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
+	Part    int32                  `protobuf:"varint,4,opt,name=part,proto3" json:"part,omitempty"`   // Index of the shard that the task receives.
+	Parts   int32                  `protobuf:"varint,5,opt,name=parts,proto3" json:"parts,omitempty"` // Number of shards. 0 means that the task receives the entire content.
+	Use     InputUse               `protobuf:"varint,960,opt,name=use,proto3,enum=llmos.v1.InputUse" json:"use,omitempty"`
+	// If set, the input is the element of Assignment.array_outputs that has the input's name.
+	Layout        InputLayout `protobuf:"varint,3000,opt,name=layout,proto3,enum=llmos.v1.InputLayout" json:"layout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3122,6 +3140,167 @@ func (x *AssignedInput) GetUse() InputUse {
 	return InputUse_INPUT_USE_UNSPECIFIED
 }
 
+func (x *AssignedInput) GetLayout() InputLayout {
+	if x != nil {
+		return x.Layout
+	}
+	return InputLayout_INPUT_LAYOUT_UNSPECIFIED
+}
+
+// ArrayOutput lists the artifact versions that the indices of an array have published.
+type ArrayOutput struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // See AssignedInput.name.
+	Artifact      string                 `protobuf:"bytes,2,opt,name=artifact,proto3" json:"artifact,omitempty"`
+	Parts         []*ArrayOutputPart     `protobuf:"bytes,3,rep,name=parts,proto3" json:"parts,omitempty"` // Sorted by index.
+	Sources       []*CheckpointSource    `protobuf:"bytes,4,rep,name=sources,proto3" json:"sources,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArrayOutput) Reset() {
+	*x = ArrayOutput{}
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArrayOutput) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArrayOutput) ProtoMessage() {}
+
+func (x *ArrayOutput) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArrayOutput.ProtoReflect.Descriptor instead.
+func (*ArrayOutput) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *ArrayOutput) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ArrayOutput) GetArtifact() string {
+	if x != nil {
+		return x.Artifact
+	}
+	return ""
+}
+
+func (x *ArrayOutput) GetParts() []*ArrayOutputPart {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *ArrayOutput) GetSources() []*CheckpointSource {
+	if x != nil {
+		return x.Sources
+	}
+	return nil
+}
+
+// ArrayOutputPart is the version of one index.
+type ArrayOutputPart struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Index          int32                  `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	Version        uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	ManifestSha256 []byte                 `protobuf:"bytes,3,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
+	SizeBytes      int64                  `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	Files          int32                  `protobuf:"varint,5,opt,name=files,proto3" json:"files,omitempty"`
+	Sources        []int32                `protobuf:"varint,6,rep,packed,name=sources,proto3" json:"sources,omitempty"` // Positions in ArrayOutput.sources.
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *ArrayOutputPart) Reset() {
+	*x = ArrayOutputPart{}
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArrayOutputPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArrayOutputPart) ProtoMessage() {}
+
+func (x *ArrayOutputPart) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArrayOutputPart.ProtoReflect.Descriptor instead.
+func (*ArrayOutputPart) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *ArrayOutputPart) GetIndex() int32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *ArrayOutputPart) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *ArrayOutputPart) GetManifestSha256() []byte {
+	if x != nil {
+		return x.ManifestSha256
+	}
+	return nil
+}
+
+func (x *ArrayOutputPart) GetSizeBytes() int64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *ArrayOutputPart) GetFiles() int32 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *ArrayOutputPart) GetSources() []int32 {
+	if x != nil {
+		return x.Sources
+	}
+	return nil
+}
+
 // Peer is the network address of a task in the same attempt.
 type Peer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3140,7 +3319,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3152,7 +3331,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3165,7 +3344,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Peer) GetRole() string {
@@ -3216,7 +3395,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3407,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3420,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -3270,7 +3449,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3282,7 +3461,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3295,7 +3474,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -3331,7 +3510,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3343,7 +3522,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3356,7 +3535,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -3386,7 +3565,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3577,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3590,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -3451,7 +3630,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3463,7 +3642,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3476,7 +3655,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -3547,7 +3726,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3559,7 +3738,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3572,7 +3751,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -3591,7 +3770,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3603,7 +3782,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3616,7 +3795,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -3629,7 +3808,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3641,7 +3820,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3654,7 +3833,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -3681,7 +3860,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +3872,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +3885,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -3739,7 +3918,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3751,7 +3930,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3764,7 +3943,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -3786,7 +3965,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3798,7 +3977,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3811,7 +3990,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -3837,7 +4016,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +4028,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +4041,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -3913,7 +4092,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3925,7 +4104,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3938,7 +4117,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -4053,7 +4232,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4065,7 +4244,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4078,7 +4257,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -4150,7 +4329,7 @@ type FindServersRequest struct {
 
 func (x *FindServersRequest) Reset() {
 	*x = FindServersRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4162,7 +4341,7 @@ func (x *FindServersRequest) String() string {
 func (*FindServersRequest) ProtoMessage() {}
 
 func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4175,7 +4354,7 @@ func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersRequest.ProtoReflect.Descriptor instead.
 func (*FindServersRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *FindServersRequest) GetTokenId() string {
@@ -4201,7 +4380,7 @@ type FindServersResponse struct {
 
 func (x *FindServersResponse) Reset() {
 	*x = FindServersResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4213,7 +4392,7 @@ func (x *FindServersResponse) String() string {
 func (*FindServersResponse) ProtoMessage() {}
 
 func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4226,7 +4405,7 @@ func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersResponse.ProtoReflect.Descriptor instead.
 func (*FindServersResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *FindServersResponse) GetServerAddrs() []string {
@@ -4252,7 +4431,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4264,7 +4443,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4277,7 +4456,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -4349,7 +4528,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4361,7 +4540,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4374,7 +4553,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -4456,7 +4635,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4468,7 +4647,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4481,7 +4660,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -4505,7 +4684,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4517,7 +4696,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4530,7 +4709,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -4560,7 +4739,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4572,7 +4751,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4585,7 +4764,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -4720,7 +4899,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\apartial\x18\xf0\x15 \x01(\bR\apartialJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xc2\x11\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xff\x11\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4787,12 +4966,13 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x05hooks\x18\xee\x0e \x01(\v2\x15.llmos.v1.HookContextR\x05hooks\x123\n" +
 	"\tgang_list\x18\xc4\x13 \x01(\v2\x15.llmos.v1.GangListRefR\bgangList\x123\n" +
 	"\n" +
-	"peer_hosts\x18\xa2\x16 \x01(\v2\x13.llmos.v1.PeerHostsR\tpeerHosts\x1a=\n" +
+	"peer_hosts\x18\xa2\x16 \x01(\v2\x13.llmos.v1.PeerHostsR\tpeerHosts\x12;\n" +
+	"\rarray_outputs\x18\xb8\x17 \x03(\v2\x15.llmos.v1.ArrayOutputR\farrayOutputs\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\"\n" +
 	"\tPeerHosts\x12\x15\n" +
-	"\x05hosts\x18\xa2\x16 \x03(\tR\x05hosts\"\xbd\x02\n" +
+	"\x05hosts\x18\xa2\x16 \x03(\tR\x05hosts\"\xf9\x02\n" +
 	"\bGangList\x12\x12\n" +
 	"\x04salt\x18\x01 \x01(\fR\x04salt\x124\n" +
 	"\fresume_parts\x18\x02 \x03(\v2\x11.llmos.v1.HoldingR\vresumeParts\x12.\n" +
@@ -4801,7 +4981,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x0erole_addresses\x18\x05 \x03(\v2\x17.llmos.v1.RoleAddressesR\rroleAddresses\x12\x1c\n" +
 	"\treachable\x18\x06 \x03(\tR\treachable\x126\n" +
 	"\vlost_resume\x18\a \x01(\v2\x15.llmos.v1.ResumePointR\n" +
-	"lostResume\"i\n" +
+	"lostResume\x12:\n" +
+	"\rarray_outputs\x18\b \x03(\v2\x15.llmos.v1.ArrayOutputR\farrayOutputs\"i\n" +
 	"\x0eFrameworkPeers\x121\n" +
 	"\tframework\x18\x01 \x01(\x0e2\x13.llmos.v1.FrameworkR\tframework\x12$\n" +
 	"\x05peers\x18\x02 \x03(\v2\x0e.llmos.v1.PeerR\x05peers\"o\n" +
@@ -4856,14 +5037,28 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\bStanding\x12\x1a\n" +
 	"\bconfined\x18\x01 \x01(\bR\bconfined\x12\x17\n" +
 	"\aat_home\x18\x02 \x01(\bR\x06atHome\x12+\n" +
-	"\x11nested_containers\x18\x03 \x01(\bR\x10nestedContainers\"\xb5\x01\n" +
+	"\x11nested_containers\x18\x03 \x01(\bR\x10nestedContainers\"\xe5\x01\n" +
 	"\rAssignedInput\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12+\n" +
 	"\acontent\x18\x03 \x01(\v2\x11.llmos.v1.HoldingR\acontent\x12\x12\n" +
 	"\x04part\x18\x04 \x01(\x05R\x04part\x12\x14\n" +
 	"\x05parts\x18\x05 \x01(\x05R\x05parts\x12%\n" +
-	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseR\x03use\"v\n" +
+	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseR\x03use\x12.\n" +
+	"\x06layout\x18\xb8\x17 \x01(\x0e2\x15.llmos.v1.InputLayoutR\x06layout\"\xa4\x01\n" +
+	"\vArrayOutput\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bartifact\x18\x02 \x01(\tR\bartifact\x12/\n" +
+	"\x05parts\x18\x03 \x03(\v2\x19.llmos.v1.ArrayOutputPartR\x05parts\x124\n" +
+	"\asources\x18\x04 \x03(\v2\x1a.llmos.v1.CheckpointSourceR\asources\"\xb9\x01\n" +
+	"\x0fArrayOutputPart\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\x05R\x05index\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
+	"\x0fmanifest_sha256\x18\x03 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x04 \x01(\x03R\tsizeBytes\x12\x14\n" +
+	"\x05files\x18\x05 \x01(\x05R\x05files\x12\x18\n" +
+	"\asources\x18\x06 \x03(\x05R\asources\"v\n" +
 	"\x04Peer\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x05R\x05index\x12\x12\n" +
@@ -5037,7 +5232,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(AutoMetrics)(0),                  // 1: llmos.v1.AutoMetrics
@@ -5074,246 +5269,254 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*RoleAddresses)(nil),             // 32: llmos.v1.RoleAddresses
 	(*Standing)(nil),                  // 33: llmos.v1.Standing
 	(*AssignedInput)(nil),             // 34: llmos.v1.AssignedInput
-	(*Peer)(nil),                      // 35: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 36: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 37: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 38: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 39: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 40: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 41: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 42: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 43: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 44: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 45: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 46: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 47: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 48: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 49: llmos.v1.LogChunk
-	(*FindServersRequest)(nil),        // 50: llmos.v1.FindServersRequest
-	(*FindServersResponse)(nil),       // 51: llmos.v1.FindServersResponse
-	(*JoinRequest)(nil),               // 52: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 53: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 54: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 55: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 56: llmos.v1.RenewResponse
-	nil,                               // 57: llmos.v1.LogRules.QueuesEntry
-	nil,                               // 58: llmos.v1.Assignment.ParametersEntry
-	(*Node)(nil),                      // 59: llmos.v1.Node
-	(*Transfers)(nil),                 // 60: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 61: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 62: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 63: llmos.v1.BuildInput
-	(*Progress)(nil),                  // 64: llmos.v1.Progress
-	(*NodeSample)(nil),                // 65: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 66: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 67: llmos.v1.Route
-	(*MemberKeys)(nil),                // 68: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 69: llmos.v1.LeaseOrder
-	(*LogHandover)(nil),               // 70: llmos.v1.LogHandover
-	(*ShutNode)(nil),                  // 71: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 72: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 73: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 74: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 75: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 76: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 77: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 78: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 79: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 80: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 81: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 82: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 83: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 84: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 85: llmos.v1.HookContext
-	(*ResumePoint)(nil),               // 86: llmos.v1.ResumePoint
-	(*WeightVersion)(nil),             // 87: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 88: llmos.v1.InputUse
-	(*Device)(nil),                    // 89: llmos.v1.Device
-	(MemberRole)(0),                   // 90: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 91: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 92: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 93: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 94: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 95: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 96: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 97: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 98: llmos.v1.StoreWrittenFilesRequest
-	(*StoreSavedFilesRequest)(nil),    // 99: llmos.v1.StoreSavedFilesRequest
-	(*StatContentRequest)(nil),        // 100: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 101: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 102: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 103: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 104: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 105: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 106: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 107: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 108: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 109: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 110: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 111: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 112: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 113: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 114: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 115: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 116: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 117: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 118: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 119: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 120: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 121: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 122: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 123: llmos.v1.RunNodeHookResponse
+	(*ArrayOutput)(nil),               // 35: llmos.v1.ArrayOutput
+	(*ArrayOutputPart)(nil),           // 36: llmos.v1.ArrayOutputPart
+	(*Peer)(nil),                      // 37: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 38: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 39: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 40: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 41: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 42: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 43: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 44: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 45: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 46: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 47: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 48: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 49: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 50: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 51: llmos.v1.LogChunk
+	(*FindServersRequest)(nil),        // 52: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 53: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 54: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 55: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 56: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 57: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 58: llmos.v1.RenewResponse
+	nil,                               // 59: llmos.v1.LogRules.QueuesEntry
+	nil,                               // 60: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 61: llmos.v1.Node
+	(*Transfers)(nil),                 // 62: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 63: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 64: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 65: llmos.v1.BuildInput
+	(*Progress)(nil),                  // 66: llmos.v1.Progress
+	(*NodeSample)(nil),                // 67: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 68: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 69: llmos.v1.Route
+	(*MemberKeys)(nil),                // 70: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 71: llmos.v1.LeaseOrder
+	(*LogHandover)(nil),               // 72: llmos.v1.LogHandover
+	(*ShutNode)(nil),                  // 73: llmos.v1.ShutNode
+	(*TreeRetention)(nil),             // 74: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 75: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 76: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 77: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 78: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 79: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 80: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 81: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 82: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 83: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 84: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 85: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 86: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 87: llmos.v1.HookContext
+	(*ResumePoint)(nil),               // 88: llmos.v1.ResumePoint
+	(*WeightVersion)(nil),             // 89: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 90: llmos.v1.InputUse
+	(InputLayout)(0),                  // 91: llmos.v1.InputLayout
+	(*Device)(nil),                    // 92: llmos.v1.Device
+	(MemberRole)(0),                   // 93: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 94: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 95: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 96: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 97: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 98: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 99: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 100: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 101: llmos.v1.StoreWrittenFilesRequest
+	(*StoreSavedFilesRequest)(nil),    // 102: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 103: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 104: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 105: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 106: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 107: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 108: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 109: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 110: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 111: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 112: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 113: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 114: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 115: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 116: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 117: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 118: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 119: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 120: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 121: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 122: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 123: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 124: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 125: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 126: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	6,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	8,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	9,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	59,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	60,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	61,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	62,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
 	24,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
-	59,  // 7: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	61,  // 8: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	61,  // 9: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	61,  // 7: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	63,  // 8: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	63,  // 9: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	7,   // 10: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	62,  // 11: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	63,  // 12: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	64,  // 13: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	65,  // 14: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	66,  // 15: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	64,  // 11: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	65,  // 12: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	66,  // 13: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	67,  // 14: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	68,  // 15: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
 	13,  // 16: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
 	14,  // 17: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	36,  // 18: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	67,  // 19: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	68,  // 20: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	38,  // 18: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	69,  // 19: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	70,  // 20: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
 	12,  // 21: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	69,  // 22: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	71,  // 22: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
 	11,  // 23: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	70,  // 24: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
+	72,  // 24: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
 	25,  // 25: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
-	71,  // 26: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	73,  // 26: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
 	19,  // 27: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
 	16,  // 28: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
 	15,  // 29: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	57,  // 30: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	59,  // 30: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
 	17,  // 31: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	72,  // 32: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	62,  // 33: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
-	62,  // 34: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	74,  // 32: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	64,  // 33: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
+	64,  // 34: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
 	18,  // 35: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,   // 36: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	73,  // 37: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	74,  // 38: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	75,  // 39: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	76,  // 40: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	77,  // 41: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	78,  // 42: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	75,  // 37: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	76,  // 38: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	77,  // 39: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	78,  // 40: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	79,  // 41: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	80,  // 42: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	17,  // 43: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	79,  // 44: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	35,  // 45: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	81,  // 44: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	37,  // 45: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
 	18,  // 46: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
 	34,  // 47: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	80,  // 48: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	81,  // 49: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	82,  // 50: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	83,  // 51: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	84,  // 52: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	82,  // 48: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	83,  // 49: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	84,  // 50: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	85,  // 51: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	86,  // 52: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
 	33,  // 53: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
 	31,  // 54: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
 	32,  // 55: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
 	17,  // 56: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	58,  // 57: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	60,  // 57: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
 	26,  // 58: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
 	29,  // 59: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
 	1,   // 60: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	85,  // 61: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	87,  // 61: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
 	23,  // 62: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
 	20,  // 63: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
-	17,  // 64: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	22,  // 65: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	32,  // 66: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	86,  // 67: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	79,  // 68: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	35,  // 69: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	18,  // 70: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	27,  // 71: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	28,  // 72: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	30,  // 73: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	30,  // 74: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	87,  // 75: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	17,  // 76: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	17,  // 77: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	88,  // 78: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	62,  // 79: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	40,  // 80: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	89,  // 81: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	90,  // 82: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	91,  // 83: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 84: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 85: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	48,  // 86: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	92,  // 87: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	93,  // 88: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	94,  // 89: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	95,  // 90: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	96,  // 91: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	97,  // 92: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	98,  // 93: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	99,  // 94: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	100, // 95: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	101, // 96: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	102, // 97: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	103, // 98: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	104, // 99: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	105, // 100: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	106, // 101: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	42,  // 102: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	44,  // 103: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	46,  // 104: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	107, // 105: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	108, // 106: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	39,  // 107: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	24,  // 108: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	37,  // 109: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	52,  // 110: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	54,  // 111: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	55,  // 112: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	50,  // 113: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 114: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 115: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	49,  // 116: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	109, // 117: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	110, // 118: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	111, // 119: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	112, // 120: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	113, // 121: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	114, // 122: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	115, // 123: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	115, // 124: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	116, // 125: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	117, // 126: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	118, // 127: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	119, // 128: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	120, // 129: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	73,  // 130: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	121, // 131: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	43,  // 132: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	45,  // 133: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	47,  // 134: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	122, // 135: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	123, // 136: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	41,  // 137: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	25,  // 138: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	38,  // 139: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	53,  // 140: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	56,  // 141: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	56,  // 142: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	51,  // 143: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	114, // [114:144] is the sub-list for method output_type
-	84,  // [84:114] is the sub-list for method input_type
-	84,  // [84:84] is the sub-list for extension type_name
-	84,  // [84:84] is the sub-list for extension extendee
-	0,   // [0:84] is the sub-list for field type_name
+	35,  // 64: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
+	17,  // 65: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	22,  // 66: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	32,  // 67: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	88,  // 68: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	35,  // 69: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
+	81,  // 70: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	37,  // 71: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	18,  // 72: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	27,  // 73: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	28,  // 74: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	30,  // 75: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	30,  // 76: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	89,  // 77: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	17,  // 78: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	17,  // 79: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	90,  // 80: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	91,  // 81: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
+	36,  // 82: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
+	18,  // 83: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
+	64,  // 84: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	42,  // 85: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	92,  // 86: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	93,  // 87: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	94,  // 88: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 89: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 90: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	50,  // 91: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	95,  // 92: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	96,  // 93: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	97,  // 94: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	98,  // 95: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	99,  // 96: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	100, // 97: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	101, // 98: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	102, // 99: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	103, // 100: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	104, // 101: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	105, // 102: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	106, // 103: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	107, // 104: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	108, // 105: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	109, // 106: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	44,  // 107: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	46,  // 108: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	48,  // 109: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	110, // 110: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	111, // 111: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	41,  // 112: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	24,  // 113: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	39,  // 114: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	54,  // 115: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	56,  // 116: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	57,  // 117: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	52,  // 118: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 119: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 120: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	51,  // 121: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	112, // 122: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	113, // 123: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	114, // 124: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	115, // 125: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	116, // 126: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	117, // 127: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	118, // 128: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	118, // 129: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	119, // 130: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	120, // 131: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	121, // 132: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	122, // 133: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	123, // 134: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	75,  // 135: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	124, // 136: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	45,  // 137: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	47,  // 138: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	49,  // 139: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	125, // 140: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	126, // 141: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	43,  // 142: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	25,  // 143: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	40,  // 144: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	55,  // 145: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	58,  // 146: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	58,  // 147: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	53,  // 148: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	119, // [119:149] is the sub-list for method output_type
+	89,  // [89:119] is the sub-list for method input_type
+	89,  // [89:89] is the sub-list for extension type_name
+	89,  // [89:89] is the sub-list for extension extendee
+	0,   // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -5368,7 +5571,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   57,
+			NumMessages:   59,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

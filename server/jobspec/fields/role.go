@@ -62,6 +62,8 @@ var input = mapping(
 	Field{"artifact", text, Required, "llama:v3", "The artifact, as `NAME` for the latest version, `NAME:TAG`, `NAME@VERSION` or `NAME@sha256:DIGEST`."},
 	Field{"path", text, "the name of the artifact", "model", "The location of the artifact, relative to `$LLMOS_INPUTS`."},
 	Field{"shard", enum("none", "by-rank"), "`none`", "by-rank", "With `by-rank`, llmos divides the artifact's files among the tasks. With `none`, every task receives all files."},
+	Field{"layout", enum("merged", "by-index"), "`merged` for the output of an array", "by-index",
+		"Where the tasks find the files of an array's indices. With `merged`, one directory has all files. With `by-index`, each index has its own directory."},
 	Field{"use", enum("data", "code", "environment"), "`data`", "code",
 		"With `code`, each task gets a writable copy of the artifact as its working directory. With `environment`, the tasks run in an environment that llmos has built."},
 )

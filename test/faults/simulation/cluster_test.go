@@ -43,7 +43,7 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 	if totals == nil {
 		return
 	}
-	kinds := []string{"restored", "continued", "resumed-run", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
+	kinds := []string{"restored", "continued", "resumed-run", "array-read", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
 		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
 		"stop-replica"}
 	for _, fault := range faultKinds {

@@ -127,6 +127,7 @@ func (p *promises) checkJobChange(old, job *pb.Job) {
 func (p *promises) checkStart(t *task) {
 	c := p.c
 	job := t.job()
+	p.checkArrayInput(t)
 	run := job.GetSpec().GetLabels()[runLabel]
 	if run == "" {
 		return

@@ -12,6 +12,7 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/agent/weights"
 	"llmos/fsm/state"
+	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -103,6 +104,11 @@ func (t *task) stage() {
 	needed := []*pb.Holding{a.Resume, a.Weights.GetTarget().GetContent()}
 	for _, in := range a.Inputs {
 		needed = append(needed, in.Content)
+	}
+	for _, output := range a.ArrayOutputs {
+		for _, part := range output.Parts {
+			needed = append(needed, arrayoutput.Holding(output, part))
+		}
 	}
 	switch isMissing := func(h *pb.Holding) bool { return h != nil && !t.n.store.fetch(h) }; {
 	case slices.ContainsFunc(needed, isMissing):

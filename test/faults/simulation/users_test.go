@@ -186,6 +186,7 @@ func (u *users) submitOtherJob() {
 	kinds := [][2]string{
 		{"urgent", "priority: high, count: 3, resources: {gpus: 1}"},
 		{"array", "array: 3, inputs: [base], secrets: {T: token}"},
+		{preparingJob, fmt.Sprintf("array: %d, outputs: [{path: out, artifact: shards}]", shardCount)},
 		{"sweep", "sweep: {grid: {lr: [1, 2]}}, resources: {gpus: 1}, checkpoint: {path: out}"},
 		{"elastic", "count: 1..3, resources: {gpus: 1}"},
 		{"whole", "whole_node: true, resources: {gpus: 1}"},
@@ -196,6 +197,9 @@ func (u *users) submitOtherJob() {
 	id := u.submit(user, kind[0], kind[1])
 	if kind[0] == "array" && id != "" {
 		u.submit(user, "monitor", "after: {job: "+id+", on: started}")
+	}
+	if kind[0] == preparingJob && id != "" {
+		u.submit(user, readingJob, fmt.Sprintf("after: {job: %s, on: %s}, inputs: [shards]", id, Pick(u.c.World, "succeeded", "any")))
 	}
 }
 

@@ -1,0 +1,137 @@
+package e2e
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"llmos/test/harness/rig"
+)
+
+// listFileTexts returns the files below dir as sorted PATH=TEXT words.
+func listFileTexts(t *testing.T, dir string) string {
+	t.Helper()
+	var words []string
+	err := filepath.WalkDir(dir, func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		data, err := os.ReadFile(name)
+		words = append(words, name[len(dir)+1:]+"="+strings.TrimSpace(string(data)))
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.Join(words, " ")
+}
+
+// inputsRead returns the PATH=TEXT words that the tasks of a job have printed.
+func inputsRead(t *testing.T, c *testCluster, job string) string {
+	t.Helper()
+	words := slices.DeleteFunc(strings.Fields(mustRun(t, c, "logs", job)), func(word string) bool { return !strings.Contains(word, "=") })
+	slices.Sort(words)
+	return strings.Join(words, " ")
+}
+
+func TestJobAndDownloadGetTheOutputOfEveryIndex(t *testing.T) {
+	skipIfShort(t)
+	c := startCluster(t, 1, 3, "1xH100-80GB")
+	const prepare = `
+name: prepare
+array: 3
+resources: {gpus: 1}
+command: test "$LLMOS_ARRAY_INDEX" != "$BROKEN" && mkdir -p out/data && echo $LLMOS_ARRAY_INDEX$NEW > out/data/$LLMOS_ARRAY_INDEX && echo v$NEW > out/vocab
+env: {BROKEN: "1"}
+outputs: [{path: out, artifact: tokens}]
+`
+	const all = "data/0=0 data/1=1 data/2=2 vocab=v"
+	train := func(fields string) string {
+		return writeJobFile(t, "command: cd $LLMOS_INPUTS/tokens && for f in $(find * -type f); do echo $f=$(cat $f); done\n"+fields)
+	}
+	mustRun(t, c, "run", writeJobFile(t, prepare))
+	runCLI(t, c, "run", "--wait", train("name: early\nafter: [prepare:any]\ninputs: [tokens]"))
+	runCLI(t, c, "wait", "prepare")
+	const missing = "lacks the output of index 1 of job array prepare-1"
+	if r := runCLI(t, c, "run", train("inputs: [tokens]")); r.code == 0 || !strings.Contains(r.stderr, missing) {
+		t.Errorf("a job with the incomplete input: %v, want an error with %q", r, missing)
+	}
+	if r := runCLI(t, c, "data", "pull", "tokens", t.TempDir()); r.code == 0 || !strings.Contains(r.stderr, missing) {
+		t.Errorf("a download of the incomplete output: %v, want an error with %q", r, missing)
+	}
+
+	mustRun(t, c, "run", "--again", "prepare", "--env", "BROKEN=none")
+	mustRun(t, c, "run", "--wait", train("name: whole\nafter: [prepare]\ninputs: [tokens]"))
+	mustRun(t, c, "run", "--wait", train("name: sharded\ncount: 3\none_per_node: true\ninputs: [{artifact: tokens, shard: by-rank}]"))
+	mustRun(t, c, "run", "--wait", train("name: apart\ninputs: [{artifact: tokens, layout: by-index}]"))
+	mustRun(t, c, "run", "--wait", train("name: one\ninputs: [tokens@3]"))
+	const byIndex = "0/data/0=0 0/vocab=v 1/data/1=1 1/vocab=v 2/data/2=2 2/vocab=v"
+	for job, want := range map[string]string{"whole": all, "sharded": all, "apart": byIndex, "one": "data/1=1 vocab=v"} {
+		if got := inputsRead(t, c, job); got != want {
+			t.Errorf("job %s read %s, want %s", job, got, want)
+		}
+	}
+
+	dir := t.TempDir()
+	mustRun(t, c, "data", "pull", "tokens", dir)
+	c.Must(os.WriteFile(filepath.Join(dir, "out", "data", "stale"), nil, 0o644))
+	mustRun(t, c, "data", "pull", "--force", "--delete", "tokens", dir)
+	mustRun(t, c, "data", "pull", "--by-index", "tokens", dir)
+	want := "out/" + strings.ReplaceAll(all, " ", " out/") + " tokens/" + strings.ReplaceAll(byIndex, " ", " tokens/")
+	if got := listFileTexts(t, dir); got != want {
+		t.Errorf("the downloads have %s, want %s", got, want)
+	}
+
+	// A rerun of the reader gets the same files, although an index has a new output with a conflict.
+	mustRun(t, c, "run", "--wait", "--again", "prepare-1_0", "--env", "NEW=new")
+	mustRun(t, c, "run", "--wait", "--again", "whole")
+	if got := inputsRead(t, c, "whole"); got != all {
+		t.Errorf("the rerun read %s, want %s", got, all)
+	}
+	mustRun(t, c, "run", "--wait", train("name: later\ninputs: [tokens]"))
+	if got, want := inputsRead(t, c, "later"), "data/0=0new data/1=1 data/2=2 vocab=vnew"; got != want {
+		t.Errorf("the later job read %s, want %s", got, want)
+	}
+	const warning = `several indices wrote 1 path with different content, such as "vocab"`
+	for _, args := range [][]string{{"logs", "later"}, {"data", "pull", "tokens", t.TempDir()}} {
+		if r := runCLI(t, c, args...); r.code != 0 || !strings.Contains(r.stdout+r.stderr, warning) {
+			t.Errorf("llmos %s: %v, want a warning with %q", args[0], r, warning)
+		}
+	}
+}
+
+// TestLongListOfIndicesReachesEachTask uses more indices than an assignment can list.
+func TestLongListOfIndicesReachesEachTask(t *testing.T) {
+	skipIfShort(t)
+	count := 70
+	if text := os.Getenv("LLMOS_TEST_INDICES"); text != "" {
+		if _, err := fmt.Sscan(text, &count); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 3}, time.Minute+time.Duration(count)*time.Second)
+	const prepare = "name: prepare\narray: {count: %d, parallel: 24}\nresources: {cpu: 10m}\n" +
+		"command: mkdir out && echo $LLMOS_ARRAY_INDEX > out/$LLMOS_ARRAY_INDEX\noutputs: [{path: out, artifact: tokens}]"
+	const train = "name: train\ncount: 3\none_per_node: true\nafter: [prepare]\ninputs: [{artifact: tokens, shard: by-rank}]\n" +
+		"command: cd $LLMOS_INPUTS/tokens && grep -H . * | tr ':' '='"
+	c.MustRun("run", writeJobFile(t, fmt.Sprintf(prepare, count)))
+	c.MustRun("run", "--wait", writeJobFile(t, train))
+	var words []string
+	for index := range count {
+		words = append(words, fmt.Sprintf("%d=%d", index, index))
+	}
+	slices.Sort(words)
+	if got := inputsRead(t, c, "train"); got != strings.Join(words, " ") {
+		t.Errorf("the ranks read %d files, want each of the %d files once", len(strings.Fields(got)), count)
+	}
+	dir := t.TempDir()
+	c.MustRun("data", "pull", "tokens", dir)
+	if got := strings.Fields(listFileTexts(t, filepath.Join(dir, "out"))); !slices.Equal(slices.Sorted(slices.Values(got)), words) {
+		t.Errorf("the download has %d files, want %d", len(got), count)
+	}
+}

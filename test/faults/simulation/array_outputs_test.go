@@ -1,0 +1,35 @@
+package simulation
+
+import (
+	"slices"
+
+	"llmos/fsm/state"
+	"llmos/proto/arrayoutput"
+)
+
+const (
+	preparingJob = "prepare" // an array whose indices each publish a shard
+	readingJob   = "read"    // a job that depends on such an array, and reads the shards
+	shardCount   = 3
+)
+
+// checkArrayInput checks that a job after an array starts with the output of each index of that array.
+func (p *promises) checkArrayInput(t *task) {
+	job := t.job()
+	if t.Assignment.JobName != readingJob || job == nil {
+		return
+	}
+	var got, want []content
+	for _, output := range t.Assignment.ArrayOutputs {
+		for _, part := range output.Parts {
+			got = append(got, p.c.labelOf(arrayoutput.Holding(output, part)))
+		}
+	}
+	for index := range int32(shardCount) {
+		want = append(want, content{producer: state.ChildJobID(job.Spec.After[0].Job, index)})
+	}
+	if !slices.Equal(got, want) {
+		p.c.Failf("%s reads %v, want %v", t.id(), got, want)
+	}
+	p.c.Logf("array-read %s", t.id())
+}
