@@ -199,7 +199,7 @@ func (u *users) submitOtherJob() {
 		u.submit(user, "monitor", "after: {job: "+id+", on: started}")
 	}
 	if kind[0] == preparingJob && id != "" {
-		u.submit(user, readingJob, fmt.Sprintf("after: {job: %s, on: %s}, inputs: [shards]", id, Pick(u.c.World, "succeeded", "any")))
+		u.submit(user, readingJob, fmt.Sprintf("after: {job: %s, on: %s}, inputs: [shards]", id, Pick(u.c.World, "ok", "any")))
 	}
 }
 
