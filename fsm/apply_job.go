@@ -1,10 +1,10 @@
 package fsm
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -52,6 +52,12 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	}
 	digest := sha256.Sum256(encoded)
 	request := submitRequest{by: a.submitter(c), taskID: c.TaskId, digest: digest[:]}
+	if a.txn.Supports(stateversion.RequestDigests) {
+		if f := state.CheckRequestDigests(c.RequestDigests); f != nil {
+			return f
+		}
+		request.digest = slices.Concat(request.digest, slices.Concat(c.RequestDigests...))
+	}
 	if a.hasJobControl() {
 		if request.payload = c.SealedPayload; len(request.payload) > maxSealedPayloadBytes {
 			return invalidFieldError("payload", "the encrypted payload is %d bytes long; the limit is %d", len(request.payload), maxSealedPayloadBytes)
@@ -64,7 +70,7 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 		var seen *pb.RequestRecord
 		if request.key, seen = a.findRequest(c); seen != nil {
 			r.JobNumber = a.txn.Job(seen.JobId).GetNumber()
-			return replayRequestResult(seen, digest[:], r)
+			return replayRequestResult(seen, request.digest, r)
 		}
 	}
 	if running := a.findServiceToUpdate(c); running != nil {
@@ -105,7 +111,7 @@ type submitRequest struct {
 	origin  admission.Origin
 	taskID  string      // the task that submits the job, if any
 	key     string      // idempotency key as stored; empty if the request has none
-	digest  []byte      // of the submitted spec
+	digest  []byte      // of the submitted spec, followed by the client's digests
 	payload []byte      // encrypted; set only for a Slurm batch job
 	standby *pb.Standby // set only for a warm spare
 
@@ -135,9 +141,9 @@ func (a *applier) recordRequest(request submitRequest, jobID string, revision ui
 }
 
 // replayRequestResult fills r with the result of an earlier request that had the same idempotency
-// key. It returns a conflict if the specs differ.
+// key. It returns a conflict if the requests have no digest in common.
 func replayRequestResult(seen *pb.RequestRecord, digest []byte, r *pb.Result) *pb.Fault {
-	if !bytes.Equal(seen.SpecSha256, digest) {
+	if !state.MatchesRequest(seen, digest) {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "use a new request ID for each different job",
 			"request ID %s was already used to submit a different job, %s", seen.RequestId, seen.JobId)
 	}

@@ -11,10 +11,12 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/ondemand"
+	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/atomicfile"
 )
@@ -203,6 +205,22 @@ func updateIndex(taskDir string, change func(*index)) error {
 	}
 	change(&x)
 	return writeIndex(taskDir, x)
+}
+
+// InstalledFiles lists the uploaded code of the task in taskDir as the task first saw it.
+func InstalledFiles(taskDir string) ([]*pb.InstalledFile, error) {
+	x, err := readIndex(taskDir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	var files []*pb.InstalledFile
+	for name, state := range x.Files {
+		identity := x.Identities[name]
+		if name != "." && utf8.ValidString(name) {
+			files = append(files, &pb.InstalledFile{Path: name, SizeBytes: state.Size, ModifiedNs: state.ModifiedNS, Mode: identity.Mode, Inode: identity.Inode})
+		}
+	}
+	return files, nil
 }
 
 // IsInteractive reports whether MarkInteractive was called.

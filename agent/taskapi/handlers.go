@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"io"
@@ -26,6 +27,7 @@ const (
 	maxProgressBytes     = 4 << 10          // same limit as for a printed progress line
 	leaderRequestTimeout = 20 * time.Second // longer than a leader election
 	protobufContentType  = "application/protobuf"
+	requestDigestHeader  = "Llmos-Request-Digest" // one for each of SubmitJobRequest.request_digests
 	supportedRoutes      = "GET /v1/task, POST /v1/progress, POST /v1/jobs and GET /v1/jobs/ID"
 )
 
@@ -78,6 +80,8 @@ func (t *TaskSocket) routeRequest(w http.ResponseWriter, r *http.Request) (proto
 	switch {
 	case r.Method == http.MethodGet && r.URL.Path == "/v1/task":
 		return t.handleGetTask(r.Context())
+	case r.Method == http.MethodGet && r.URL.Path == "/v1/workdir": // for the CLI
+		return t.handleGetWorkdir()
 	case r.Method == http.MethodPost && r.URL.Path == "/v1/progress":
 		return nil, t.handleProgress(w, r)
 	case r.Method == http.MethodPost && r.URL.Path == "/v1/jobs":
@@ -148,6 +152,13 @@ func (t *TaskSocket) handleSubmitJob(w http.ResponseWriter, r *http.Request) (*p
 		if err := bounds.Unmarshal(text, req.Spec); err != nil {
 			return nil, err
 		}
+	}
+	for _, text := range r.Header.Values(requestDigestHeader) {
+		digest, err := hex.DecodeString(text)
+		if err != nil {
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the header %s is not hexadecimal", requestDigestHeader).Hint("send a SHA-256 digest, or omit the header")
+		}
+		req.RequestDigests = append(req.RequestDigests, digest)
 	}
 	if req.RequestId == "" {
 		req.RequestId = rand.Text() // makes retries of the RPC to the leader idempotent

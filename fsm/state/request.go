@@ -1,12 +1,14 @@
 package state
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
 	"hash/fnv"
 	"math"
+	"slices"
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -43,6 +45,34 @@ func FindUserRequest(r RequestReader, user, key string) (storedKey string, seen 
 		return own, ownRecord
 	}
 	return key, nil
+}
+
+// maxRequestDigests limits the size of a RequestRecord.
+const maxRequestDigests = 4
+
+// CheckRequestDigests returns an error if a request has too many digests, or a digest of the wrong size.
+func CheckRequestDigests(digests [][]byte) *pb.Fault {
+	hasWrongSize := func(d []byte) bool { return len(d) != sha256.Size }
+	if len(digests) <= maxRequestDigests && !slices.ContainsFunc(digests, hasWrongSize) {
+		return nil
+	}
+	f := NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "send SHA-256 digests, or omit the field",
+		"a request can have at most %d digests of %d bytes each", maxRequestDigests, sha256.Size)
+	f.Field = "request_digests"
+	return f
+}
+
+// MatchesRequest reports whether a record has one of the given digests. Like the record's field
+// spec_sha256, digests is a concatenation of SHA-256 digests.
+func MatchesRequest(record *pb.RequestRecord, digests []byte) bool {
+	for stored := range slices.Chunk(record.SpecSha256, sha256.Size) {
+		for digest := range slices.Chunk(digests, sha256.Size) {
+			if bytes.Equal(stored, digest) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // UserRequestPrefix starts every key that UserScopedRequestID returns.

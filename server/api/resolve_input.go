@@ -30,6 +30,9 @@ func (s *clusterService) ResolveInput(ctx context.Context, req *pb.ResolveInputR
 	if err != nil {
 		return nil, err
 	}
+	if p := auth.FromContext(ctx); p.TaskID() != "" {
+		return resolveForTask(p, st, queue, req)
+	}
 	if req.Use == pb.InputUse_INPUT_USE_ENVIRONMENT {
 		return findEnvironment(auth.FromContext(ctx).UserRecord(), st, queue, req), nil
 	}
@@ -38,6 +41,21 @@ func (s *clusterService) ResolveInput(ctx context.Context, req *pb.ResolveInputR
 		return resp, err
 	}
 	return resp, auth.CheckJobReference(ctx, st, req.Artifact.Name, queue)
+}
+
+// resolveForTask finds an environment in the calling task's queue. The response names only a build that
+// the task's job has submitted, because the owner's other jobs are hidden from the task.
+func resolveForTask(p *auth.Principal, st *state.State, queue string, req *pb.ResolveInputRequest) (*pb.ResolveInputResponse, error) {
+	job := st.Job(st.Task(p.TaskID()).GetJobId())
+	if job == nil || req.Use != pb.InputUse_INPUT_USE_ENVIRONMENT || queue != state.JobQueue(job.Spec) {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task can look up only the environments of its own queue").
+			Hint("to use your own credentials inside the task, run: llmos login")
+	}
+	resp := findEnvironment(p.UserRecord(), st, queue, req)
+	if resp.JobId != "" && !st.IsOwnedBy(st.Job(resp.JobId), job.Id) {
+		resp.JobId = ""
+	}
+	return resp, nil
 }
 
 // findEnvironment returns the newest environment that user built with the rights that a job in queue

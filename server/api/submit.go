@@ -155,6 +155,9 @@ func (s *clusterService) buildSubmitCommand(ctx context.Context, st *state.State
 	if len(key) > limits.IDBytes {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request ID is %d bytes long; the limit is %d", len(key), limits.IDBytes).At("request_id", 0)
 	}
+	if f := state.CheckRequestDigests(req.RequestDigests); f != nil {
+		return nil, fault.Of(f)
+	}
 	if req.GetUpdate() && req.Spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only a service can be updated, and this is a batch job").
 			Hint("submit the job without the update option").At("update", 0)
@@ -193,6 +196,9 @@ func (s *clusterService) buildSubmitCommand(ctx context.Context, st *state.State
 	submit := &pb.SubmitJob{RequestId: key, Spec: req.Spec, User: p.UserID(), Update: req.GetUpdate(), Limit: p.UserRecord().Limit()}
 	if st.Supports(stateversion.Admission) {
 		submit.TaskId = p.TaskID()
+	}
+	if st.Supports(stateversion.RequestDigests) {
+		submit.RequestDigests = req.RequestDigests
 	}
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: submit}}, nil
 }

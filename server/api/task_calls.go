@@ -40,6 +40,7 @@ var taskCallableMethods = map[string]bool{
 	pb.ClusterService_SendContent_FullMethodName:     true,
 	pb.ClusterService_PublishArtifact_FullMethodName: true,
 	pb.ClusterService_ReadContent_FullMethodName:     true,
+	pb.ClusterService_ResolveInput_FullMethodName:    true, // only for environments; see resolveForTask
 }
 
 // managingMethods are the additional methods for a task whose job has the manage permission.

@@ -104,7 +104,7 @@ func (s *taskService) SubmitForTask(ctx context.Context, req *pb.SubmitForTaskRe
 		}
 		spec = file.Spec
 	}
-	resp, err := s.jobs.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: req.RequestId, Spec: spec})
+	resp, err := s.jobs.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: req.RequestId, RequestDigests: req.RequestDigests, Spec: spec})
 	if err != nil {
 		return nil, err
 	}

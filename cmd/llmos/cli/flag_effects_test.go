@@ -205,7 +205,7 @@ func flattenMessage(path string, m protoreflect.Message) (fields []string) {
 			switch {
 			case f.Message() != nil:
 				fields = append(fields, flattenMessage(path, v.Message())...)
-			case f.Name() == "manifest_sha256" || f.Name() == "size_bytes": // depends on the host's file system
+			case f.Name() == "manifest_sha256" || f.Name() == "size_bytes" || f.Name() == "request_digests": // depends on the host's file system
 				fields = append(fields, path)
 			case f.Kind() == protoreflect.BytesKind:
 				fields = append(fields, fmt.Sprintf("%s=%x", path, v.Bytes()))

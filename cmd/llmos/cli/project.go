@@ -88,12 +88,13 @@ func (a *app) newJobPreparer(s *session, flags *specFlags, timeout time.Duration
 		Sources: &flags.sources,
 		Timeout: timeout,
 		Cluster: submit.Cluster{
-			Client:       s.Client,
-			InTask:       s.taskSocket != "",
-			ContextQueue: s.contextQueue,
-			DefaultQueue: s.defaultQueue,
-			Diagnose:     s.diagnoseError,
-			NewRequestID: newRequestID,
+			Client:          s.Client,
+			InTask:          s.taskSocket != "",
+			DescribeWorkdir: workdirDescriber(a.getenv("LLMOS_API"), timeout),
+			ContextQueue:    s.contextQueue,
+			DefaultQueue:    s.defaultQueue,
+			Diagnose:        s.diagnoseError,
+			NewRequestID:    newRequestID,
 		},
 		Terminal: submit.Terminal{
 			LookupEnv:     a.lookupEnv,
@@ -140,9 +141,14 @@ func (a *app) prepareProjectCommand() *cobra.Command {
 			defer s.close()
 			role := &pb.RoleSpec{Workdir: dir, Resources: &pb.Resources{Gpus: gpus}}
 			spec := &pb.JobSpec{Queue: queue, Priority: jobspec.DefaultPriority, Roles: []*pb.RoleSpec{role}}
+			p := a.newJobPreparer(s, &r.spec, r.conn.timeout)
+			if p.Cluster.InTask {
+				dir = p.PlaceFunction(cmd.Context(), role, dir)
+			} else {
+				spec.May = []string{jobspec.PermissionSubmit}
+			}
 			r.spec.sources.NoEnvironment = true
 			r.spec.setProject(role, jobspec.Project{Dir: dir}, dir)
-			p := a.newJobPreparer(s, &r.spec, r.conn.timeout)
 			p.WaitForBuilds = true
 			if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 				return err

@@ -163,6 +163,7 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 	if err := p.PrepareJobs(cmd.Context(), b.specs...); err != nil {
 		return err
 	}
+	b.digests = p.Digests
 	if s.taskSocket != "" {
 		clearPrivateWorkdirs(a.getenv("HOME"), b.specs)
 	}
@@ -171,7 +172,7 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 	}
 	if s.taskSocket != "" && !r.follow {
 		code, err := submitViaTaskSocket(cmd.Context(), s.taskSocket, taskSubmitRequest{Specs: b.specs, Needs: b.dependencies, RequestID: cmp.Or(r.requestID, newRequestID()),
-			Wait: r.wait, JSON: r.output.json, Timeout: r.conn.timeout, Out: a.out})
+			Digests: b.digests, Wait: r.wait, JSON: r.output.json, Timeout: r.conn.timeout, Out: a.out})
 		return cmp.Or(err, error(exitStatus(code)))
 	}
 	return a.submitAll(cmd.Context(), s, r, b)

@@ -26,6 +26,7 @@ type submission struct {
 	specs        []*pb.JobSpec
 	files        []*jobspec.File // source of each spec; nil if the job came from flags
 	dependencies [][]int         // per spec, the index in specs of each `after` job, or -1
+	digests      submit.RequestDigests
 }
 
 // loadSubmission builds the jobs from job files or from the command after "--". It runs all
@@ -98,7 +99,7 @@ func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submiss
 		}
 	}
 	r.requestID = cmp.Or(r.requestID, newRequestID())
-	jobs := &submit.Batcher{Specs: b.specs, Dependencies: b.dependencies, RequestID: r.requestID}
+	jobs := &submit.Batcher{Specs: b.specs, Dependencies: b.dependencies, RequestID: r.requestID, Digests: b.digests}
 	var ids []string // "" for a rejected job
 	for len(ids) < len(b.specs) {
 		within, cancel := context.WithTimeout(ctx, r.conn.timeout)

@@ -140,10 +140,12 @@ func (a *app) runServe(cmd *cobra.Command, o *serveFlags, args []string) error {
 	}
 	defer s.close()
 	p := a.newJobPreparer(s, &o.spec, o.conn.timeout)
+	p.HasRequestID = o.requestID != ""
 	p.LocateError = b.addErrorLocation
 	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 		return err
 	}
+	b.digests = p.Digests
 	return a.deployServiceRevision(cmd.Context(), s, o, b, shown)
 }
 
@@ -160,7 +162,7 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	if err != nil {
 		return s.diagnoseError(err)
 	}
-	resp, err := a.submitService(ctx, s, o, b.specs[0])
+	resp, err := a.submitService(ctx, s, o, b)
 	if err != nil {
 		return b.addErrorLocation(err, 0)
 	}
@@ -190,13 +192,14 @@ func (s *submission) unsetDefaultReplicas() {
 	}
 }
 
-func (a *app) submitService(ctx context.Context, s *session, o *serveFlags, spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
+func (a *app) submitService(ctx context.Context, s *session, o *serveFlags, b *submission) (*pb.SubmitJobResponse, error) {
+	spec := b.specs[0]
 	if o.requestID == "" {
 		o.requestID = newRequestID()
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.conn.timeout)
 	defer cancel()
-	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: o.requestID, Spec: spec, Update: true})
+	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: o.requestID, RequestDigests: b.digests[spec], Spec: spec, Update: true})
 	if err == nil {
 		return resp, nil
 	}

@@ -104,6 +104,7 @@ func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineAr
 	defer s.close()
 	p := &modelPreparer{Preparer: a.newJobPreparer(s, flags, o.conn.timeout), s: s}
 	p.WaitForBuilds = true
+	p.HasRequestID = o.requestID != ""
 	p.ResolveQueue(ctx, spec)
 	model, defaultName, err := source.locate(ctx, p, spec)
 	if err != nil {
@@ -130,6 +131,7 @@ func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineAr
 	if err := p.PrepareJobs(ctx, spec); err != nil {
 		return err
 	}
+	b.digests = p.Digests
 	return a.deployServiceRevision(ctx, s, o, b, shown)
 }
 

@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"context"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -32,7 +34,7 @@ import (
 const (
 	taskJobPollInterval  = time.Second            // while waiting for a job to finish
 	taskSocketRetryDelay = 100 * time.Millisecond // after a refused connection, while the agent restarts
-	maxTaskResponseBytes = 1 << 20
+	maxTaskResponseBytes = 64 << 20               // the description of a working directory lists every uploaded file
 	maxExitCode          = 255
 )
 
@@ -51,7 +53,8 @@ type taskSubmitRequest struct {
 	Specs     []*pb.JobSpec
 	Needs     [][]int // per spec, the index in Specs of each `after` job, or -1
 	RequestID string  // idempotency key
-	Wait      bool    // wait until all jobs have finished
+	Digests   submit.RequestDigests
+	Wait      bool // wait until all jobs have finished
 	JSON      bool
 	Timeout   time.Duration // per request
 	Out       io.Writer
@@ -60,7 +63,7 @@ type taskSubmitRequest struct {
 // submitViaTaskSocket submits the jobs in order and prints their IDs. If o.Wait is set, it returns
 // the exit code of the first job that failed.
 func submitViaTaskSocket(ctx context.Context, socket string, o taskSubmitRequest) (code int32, err error) {
-	c := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dialTaskSocket(ctx, socket) }}}
+	c := newTaskSocketClient(socket)
 	defer c.CloseIdleConnections()
 	ids := make([]string, len(o.Specs))
 	for i, spec := range o.Specs {
@@ -75,6 +78,9 @@ func submitViaTaskSocket(ctx context.Context, socket string, o taskSubmitRequest
 		}
 		submitted := &pb.SubmitForTaskResponse{}
 		key := http.Header{"Content-Type": {"application/protobuf"}, "Idempotency-Key": {fmt.Sprintf("%s.%d", o.RequestID, i)}}
+		for _, digest := range o.Digests[spec] {
+			key.Add("Llmos-Request-Digest", hex.EncodeToString(digest))
+		}
 		if err := o.callAgent(ctx, c, http.MethodPost, "/v1/jobs", key, body, submitted); err != nil {
 			return 0, err
 		}
@@ -104,6 +110,28 @@ func submitViaTaskSocket(ctx context.Context, socket string, o taskSubmitRequest
 		}
 	}
 	return code, nil
+}
+
+func newTaskSocketClient(socket string) *http.Client {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return dialTaskSocket(ctx, socket) }
+	return &http.Client{Transport: &http.Transport{DialContext: dial}}
+}
+
+// workdirDescriber returns the value of submit.Cluster.DescribeWorkdir. socket is empty outside a task.
+func workdirDescriber(socket string, timeout time.Duration) func(context.Context) (*pb.TaskWorkdir, error) {
+	if socket == "" {
+		return nil
+	}
+	return func(ctx context.Context) (*pb.TaskWorkdir, error) {
+		c := newTaskSocketClient(socket)
+		defer c.CloseIdleConnections()
+		described := &pb.TaskWorkdir{}
+		err := taskSubmitRequest{Timeout: timeout}.callAgent(ctx, c, http.MethodGet, "/v1/workdir", nil, nil, described)
+		if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+			err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "this node's agent runs an earlier release").Hint("ask an administrator to upgrade the agent")
+		}
+		return described, err
+	}
 }
 
 // clearPrivateWorkdirs clears each working directory that equals the submitting task's private home

@@ -1,6 +1,7 @@
 package project
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
@@ -33,20 +34,23 @@ type gitRules struct {
 }
 
 // newGitRules returns the rules that the real path dir inherits from the user's settings and from
-// its repository. The caller adds git's list and the directory's own .gitignore.
+// its repository, or from the task's directory. The caller adds git's list and the directory's own
+// .gitignore.
 func (s *selector) newGitRules(dir string) gitRules {
 	r := gitRules{repository: findRepository(dir)}
 	config := readGitConfig(r.repository)
 	r.foldCase = config.ignoreCase
 	r.patterns = s.readGitPatterns(config.excludesFile, &r)
-	if r.repository == "" {
+	at := cmp.Or(r.repository, s.options.Task.rootOf(dir))
+	if at == "" {
 		return r
 	}
 	detached := r
 	detached.detached = true
-	r.patterns = slices.Concat(r.patterns, s.readGitPatterns(filepath.Join(config.commonDir, "info", "exclude"), &r))
-	at := r.repository
-	for _, name := range relativeElements(r.repository, dir) {
+	if r.repository != "" {
+		r.patterns = slices.Concat(r.patterns, s.readGitPatterns(filepath.Join(config.commonDir, "info", "exclude"), &r))
+	}
+	for _, name := range relativeElements(at, dir) {
 		s.addGitignore(&r, at)
 		if r = r.child(name); r.excluded {
 			return detached

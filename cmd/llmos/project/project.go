@@ -25,7 +25,8 @@ type Request struct {
 	HasSetup     bool
 	// Scripts has the setup script and the installers' settings. A word in them may be a file of the project.
 	Scripts  []string
-	MaxBytes int64 // of each snapshot
+	MaxBytes int64    // of each snapshot
+	Task     *TaskDir // see Options
 }
 
 // Project is a working directory with its Python dependencies.
@@ -63,7 +64,7 @@ func Open(ctx context.Context, r Request) (*Project, error) {
 	// git must not hide a dependency file, so the file is chosen before the snapshot is listed.
 	p.findDependencies(func(name string) bool { return isFile(filepath.Join(r.Dir, name)) })
 	var err error
-	if p.Code, err = p.list(ctx, r.Dir, Options{Required: p.references.requiredBelow(p.references.dir)}); err != nil {
+	if p.Code, err = p.list(ctx, r.Dir, Options{Required: p.references.requiredBelow(p.references.dir), Task: r.Task}); err != nil {
 		return nil, err
 	}
 	if p.Requirements != "" && !p.Code.has(p.Requirements) {
@@ -233,6 +234,17 @@ func (p *Project) Key() (string, error) {
 	slices.Sort(files)
 	content, err := t.ContentDigest(slices.Compact(files)...)
 	return envspec.Digest(p.Requirements, p.Subdir, content, t.Names(envspec.IsManifest)), err
+}
+
+// IsKeyFile reports whether a file of the working directory, which may have been deleted, selects the
+// dependencies.
+func (p *Project) IsKeyFile(name string) bool {
+	isTopLevel := path.Dir(name) == "."
+	if isTopLevel && (envspec.IsManifest(name) || name == ".python-version") {
+		return true
+	}
+	isRead := p.references.uses[filepath.Join(p.references.dir, name)] == readFile
+	return isRead || slices.Contains(p.scriptWords(), path.Join(p.Subdir, name))
 }
 
 // GuessedInputs returns the further inputs of a build that has recorded none: the directories whose

@@ -1,6 +1,7 @@
 package project
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -71,6 +72,7 @@ type selector struct {
 	options  Options
 	snapshot *Snapshot
 	foldCase bool
+	taskPath string // path of the root in options.Task
 
 	stack     []*directory // the directories from the root to the current entry
 	last      string       // the entry that was admitted last
@@ -85,6 +87,7 @@ type selector struct {
 func newSelector(ctx context.Context, dir string, o Options) *selector {
 	s := &selector{ctx: ctx, root: realPath(dir), options: o, snapshot: &Snapshot{},
 		named: map[string]bool{}, optional: map[string]bool{}, links: map[string]string{}}
+	s.taskPath, _ = o.Task.Locate(s.root)
 	root := &directory{git: s.newGitRules(s.root)}
 	s.foldCase = root.git.foldCase
 	root.entries, _ = readEntryTypes(s.root) // the walk reports the error
@@ -192,7 +195,7 @@ func isGitData(name string) bool {
 }
 
 // exclusionOf returns the reason to omit an entry, apart from the credential rules.
-func exclusionOf(parent *directory, e *entry) exclusion {
+func (s *selector) exclusionOf(parent *directory, e *entry) exclusion {
 	// In an allow list, a line such as !*/ only undoes the exclusion before it.
 	onlyUndoes := e.mode.IsDir() && e.own.overrides && !e.own.named && parent.exclusion == notExcluded
 	switch {
@@ -204,19 +207,41 @@ func exclusionOf(parent *directory, e *entry) exclusion {
 		return notExcluded
 	case parent.exclusion != notExcluded:
 		return parent.exclusion
-	case !parent.forced && parent.git.ignores(e):
+	case !parent.forced && (parent.git.ignores(e) || s.options.Task.ignores(path.Join(s.taskPath, e.name), e.mode.IsDir())):
 		return byGit
 	}
 	return notExcluded
 }
 
+// isInstalled reports whether a path came with the code of the task. A task's copy has no repository,
+// so such a path counts as tracked.
+func (s *selector) isInstalled(name string) bool {
+	return s.options.Task.IsInstalled(path.Join(s.taskPath, name))
+}
+
+// recordIgnored notes an omitted entry, unless the entry is a cache or a Python environment.
+func (s *selector) recordIgnored(e *entry, reason exclusion) {
+	if reason == byDefault {
+		return
+	}
+	if !e.mode.IsDir() {
+		s.snapshot.ignored = append(s.snapshot.ignored, e.name)
+	} else if !isFile(filepath.Join(s.diskPath(e.name), "pyvenv.cfg")) {
+		s.snapshot.ignored = append(s.snapshot.ignored, e.name+"/")
+	}
+}
+
 // admitFile reports whether the snapshot includes an entry that is not a directory. The checks of
 // the content follow after the walk.
 func (s *selector) admitFile(parent *directory, e *entry) bool {
-	reason := exclusionOf(parent, e)
+	reason := s.exclusionOf(parent, e)
+	if reason == byGit && s.isInstalled(e.name) {
+		reason = notExcluded
+	}
 	required := slices.Contains(s.options.Required, e.name)
 	switch {
 	case reason != notExcluded && (reason != byGit || !required):
+		s.recordIgnored(e, reason)
 		return false
 	case !e.own.named && (parent.credential || hasCredentialName(e)):
 		s.snapshot.Credentials = append(s.snapshot.Credentials, e.name)
@@ -245,8 +270,9 @@ func (s *selector) canInclude(name string) bool {
 
 // admitDir reports whether the walk enters a directory, and if so, pushes the directory's rules.
 func (s *selector) admitDir(parent *directory, e *entry) bool {
-	d := &directory{name: e.name, elements: e.elements, patterns: parent.patterns, active: parent.patterns, exclusion: exclusionOf(parent, e)}
+	d := &directory{name: e.name, elements: e.elements, patterns: parent.patterns, active: parent.patterns, exclusion: s.exclusionOf(parent, e)}
 	if d.exclusion != notExcluded && !s.restrictToNamedPaths(parent, d) {
+		s.recordIgnored(e, d.exclusion)
 		return false
 	}
 	var err error
@@ -290,14 +316,15 @@ func (s *selector) restrictToNamedPaths(parent, d *directory) (found bool) {
 	d.active, found = keepNegations(parent.active, func(p *pattern) bool {
 		return p.leadsInto(d.elements) && (!mustMention || p.mentions(d.elements[len(d.elements)-1]))
 	})
-	return found || d.exclusion == byGit && slices.ContainsFunc(s.options.Required, func(file string) bool { return strings.HasPrefix(file, d.name+"/") })
+	isBelow := func(file string) bool { return strings.HasPrefix(file, d.name+"/") }
+	return found || d.exclusion == byGit && (s.isInstalled(d.name) || slices.ContainsFunc(s.options.Required, isBelow))
 }
 
-// addParentPatterns adds the IgnoreFiles from the root of the repository down to the parent of the
-// snapshot's root. A line that excludes the snapshot's root does not empty the snapshot, because
-// the user has chosen that directory.
+// addParentPatterns adds the IgnoreFiles from the root of the repository, or of the task's directory,
+// down to the parent of the snapshot's root. A line that excludes the snapshot's root does not empty
+// the snapshot, because the user has chosen that directory.
 func (s *selector) addParentPatterns(root *directory) {
-	dir := root.git.repository
+	dir := cmp.Or(root.git.repository, s.options.Task.rootOf(s.root))
 	if dir == "" {
 		return
 	}

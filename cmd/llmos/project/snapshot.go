@@ -36,6 +36,7 @@ type Snapshot struct {
 	Unsupported  []string // omitted broken links, sockets, pipes and devices
 	Forced       []string // required files that git ignores
 
+	ignored         []string // the topmost paths that ignore rules omit; a directory ends in a slash
 	credentialDirs  []string // the directories in Credentials
 	omittedLinks    []omittedLink
 	emptySubmodules []string
@@ -61,6 +62,9 @@ func (s *Snapshot) Notices() []string {
 			notices = append(notices, fmt.Sprintf(format, append([]any{humanize.TruncatedList(paths, maxPathsInError)}, args...)...))
 		}
 	}
+	if len(s.ignored) > 0 {
+		notices = append(notices, describeIgnored(s.ignored))
+	}
 	if len(s.Credentials) > 0 {
 		line := escapePattern(s.Credentials[0])
 		if slices.Contains(s.credentialDirs, s.Credentials[0]) {
@@ -82,6 +86,24 @@ func (s *Snapshot) Notices() []string {
 	return notices
 }
 
+// describeIgnored names the ignored paths. The paths near the top come first, and directories precede
+// files, because a job most often lacks such a directory.
+func describeIgnored(paths []string) string {
+	const maxShown = 20
+	depth := func(name string) int { return strings.Count(strings.TrimSuffix(name, "/"), "/") }
+	fileRank := func(name string) int {
+		if strings.HasSuffix(name, "/") {
+			return 0
+		}
+		return 1
+	}
+	paths = slices.SortedFunc(slices.Values(paths), func(a, b string) int {
+		return cmp.Or(depth(a)-depth(b), fileRank(a)-fileRank(b), strings.Compare(a, b))
+	})
+	return fmt.Sprintf("not uploading ignored paths: %s; to upload %s, add the line !/%s to %s",
+		humanize.TruncatedList(paths, maxShown), paths[0], escapePattern(paths[0]), IgnoreFile)
+}
+
 // Options modify the selection of a snapshot. Paths are slash-separated and relative to the snapshot.
 type Options struct {
 	MaxBytes int64
@@ -89,6 +111,8 @@ type Options struct {
 	Required []string
 	// Keep, if set, must return true for a path and each of its parents for the path to be considered.
 	Keep func(name string) bool
+	// Task is set if the directory is in the private directory of a task.
+	Task *TaskDir
 }
 
 // List selects the files of a snapshot of dir. It returns an error if the files exceed o.MaxBytes or

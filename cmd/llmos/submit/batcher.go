@@ -31,6 +31,7 @@ type Batcher struct {
 	Specs        []*pb.JobSpec
 	Dependencies [][]int // per spec, the index in Specs of each `after` job, or -1
 	RequestID    string  // base of each job's request ID
+	Digests      RequestDigests
 
 	batchingUnsupported bool // the server may not support SubmitJobs
 }
@@ -50,8 +51,8 @@ func (b *Batcher) SubmitNextBatch(ctx context.Context, s JobSubmitter, ids []str
 	}
 	if n > 1 {
 		req := &pb.SubmitJobsRequest{}
-		for i, spec := range b.Specs[first : first+n] {
-			req.Jobs = append(req.Jobs, &pb.SubmitJobRequest{RequestId: b.requestIDFor(first + i), Spec: spec})
+		for i := range n {
+			req.Jobs = append(req.Jobs, b.requestFor(first+i))
 		}
 		resp, err := s.SubmitJobs(ctx, req)
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
@@ -59,7 +60,7 @@ func (b *Batcher) SubmitNextBatch(ctx context.Context, s JobSubmitter, ids []str
 		}
 		b.batchingUnsupported = true // an older server or a real conflict; single submissions handle both
 	}
-	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: b.requestIDFor(first), Spec: b.Specs[first]})
+	resp, err := s.SubmitJob(ctx, b.requestFor(first))
 	if err != nil {
 		return nil, first, err
 	}
@@ -101,9 +102,10 @@ func (b *Batcher) nextBatchSize(first int) int {
 	return max(n, 1)
 }
 
-func (b *Batcher) requestIDFor(i int) string {
-	if i == 0 {
-		return b.RequestID
+func (b *Batcher) requestFor(i int) *pb.SubmitJobRequest {
+	req := &pb.SubmitJobRequest{RequestId: b.RequestID, Spec: b.Specs[i], RequestDigests: b.Digests[b.Specs[i]]}
+	if i > 0 {
+		req.RequestId = fmt.Sprintf("%s.%d", b.RequestID, i)
 	}
-	return fmt.Sprintf("%s.%d", b.RequestID, i)
+	return req
 }

@@ -30,6 +30,8 @@ type Preparer struct {
 
 	// Notes describes the decisions of PrepareJobs.
 	Notes []string
+	// Digests identifies the request for each job that PrepareJobs has prepared.
+	Digests RequestDigests
 
 	warnings  []string                              // already printed
 	inspected map[string]*pb.InspectWorkdirResponse // by request, without the probe
@@ -37,6 +39,10 @@ type Preparer struct {
 
 	resolver            *jobinput.Resolver // see InputResolver
 	clearImportProgress func()
+
+	task           *submittingTask                // see currentTask
+	snapshots      map[*pb.RoleSpec]*localProject // the local files that each role gets a copy of
+	contentDigests map[contentSource][]byte
 
 	sharedGitStates map[string]gitState // by directory
 	roles           map[*pb.RoleSpec]preparedRole
@@ -58,6 +64,9 @@ type Cluster struct {
 	*client.Client
 	// InTask is true if the CLI runs in a task and connects through the agent.
 	InTask bool
+	// DescribeWorkdir queries the agent of the task in which the CLI runs, with any credentials. It is nil
+	// outside a task.
+	DescribeWorkdir func(context.Context) (*pb.TaskWorkdir, error)
 	// ContextQueue returns the default queue of the user's context, or "".
 	ContextQueue func() string
 	// DefaultQueue returns the queue of a job that names none, or "" for jobinput.DefaultQueueName.

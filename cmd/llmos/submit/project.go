@@ -33,8 +33,15 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 	p.inspected, p.projects = map[string]*pb.InspectWorkdirResponse{}, map[string]*localProject{}
 	p.sharedGitStates = map[string]gitState{}
 	p.roles = map[*pb.RoleSpec]preparedRole{}
+	p.snapshots = map[*pb.RoleSpec]*localProject{}
+	p.contentDigests = map[contentSource][]byte{}
+	p.Digests = RequestDigests{}
 	for i, spec := range specs {
 		spec.Queue = cmp.Or(spec.Queue, p.Cluster.ContextQueue())
+		request, err := p.describeRequest(spec)
+		if err != nil {
+			return err
+		}
 		if err := p.checkBeforeImport(ctx, spec, len(specs) > 1); err != nil {
 			if p.LocateError != nil {
 				return p.LocateError(err, i)
@@ -43,6 +50,9 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 		}
 		if err := p.prepareRun(ctx, spec); err != nil {
 			return err
+		}
+		if !p.DryRun {
+			p.Digests[spec] = p.digestRequest(ctx, request, spec)
 		}
 	}
 	return nil
@@ -126,6 +136,9 @@ func (p *Preparer) prepareJob(ctx context.Context, spec *pb.JobSpec, isInner boo
 
 // prepareRole prepares one role. usesLocalEnv is true if the role sees the user's own files.
 func (p *Preparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec) (nodes *pb.InspectWorkdirResponse, usesLocalEnv bool, err error) {
+	if p.Cluster.InTask {
+		return p.prepareRoleInTask(ctx, spec, role)
+	}
 	local := p.Sources.Projects[role]
 	onWindows := jobspec.IsWindowsPath(local.Dir) // no node can share the directory
 	if onWindows && (local.Code == jobspec.CodeShared || role.Image != "" && local.Code != jobspec.CodeUpload) {
@@ -134,19 +147,18 @@ func (p *Preparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *pb.R
 	}
 	explicit := onWindows || local.Code == jobspec.CodeUpload || local.NamesDependencies()
 	detect := local.Dir != "" && role.Image == "" && cmp.Or(local.Code, jobspec.CodeAuto) == jobspec.CodeAuto
-	switch {
-	case p.Cluster.InTask && explicit:
-		return nil, false, cmdutil.InvalidInputf("a task cannot upload code or build an environment").Hint("omit code, requirements and setup; the new job inherits the code and the environment of this task")
-	case p.Cluster.InTask, !explicit && !detect:
+	if !explicit && !detect {
 		return nil, true, nil
 	}
 	if local.Dir != "" {
 		local.Dir = filepath.Clean(local.Dir)
 	}
-	if nodes, err = p.inspectNodes(ctx, spec, local.Dir, detect && !onWindows); err != nil {
+	// A user can log in inside a task. The task's private directory is also HOME, and no other task sees it.
+	_, isPrivate := p.currentTask(ctx).dir.Locate(local.Dir)
+	if nodes, err = p.inspectNodes(ctx, spec, local.Dir, detect && !onWindows && !isPrivate); err != nil {
 		return nil, false, err
 	}
-	upload := onWindows || local.Code == jobspec.CodeUpload || nodes.GetSharing() == pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
+	upload := onWindows || isPrivate || local.Code == jobspec.CodeUpload || nodes.GetSharing() == pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
 	if local.InheritsFrom != nil && detect && nodes.GetPlatform() != "" && jobspec.HasRelativeOutputs(role) {
 		upload = true
 	}
@@ -158,7 +170,7 @@ func (p *Preparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *pb.R
 	if upload {
 		role.Workdir = ""
 	}
-	if home, _ := os.UserHomeDir(); local.Code != jobspec.CodeUpload && (upload || explicit) && project.IsHomeOrAbove(local.Dir, cmp.Or(p.getenv("HOME"), home)) {
+	if home, _ := os.UserHomeDir(); local.Code != jobspec.CodeUpload && !isPrivate && (upload || explicit) && project.IsHomeOrAbove(local.Dir, cmp.Or(p.getenv("HOME"), home)) {
 		if local.NamesProjectFiles() {
 			return nil, false, cmdutil.InvalidInputf("cannot install dependencies from your home directory, because llmos does not upload that directory").
 				Hint("move the project into a directory of its own, or omit --requirements, --extras and --dependency-groups")
@@ -179,8 +191,29 @@ func (p *Preparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *pb.R
 
 // attachProject adds the project's code to a role if upload is true. It also adds an environment if the
 // project has dependencies.
-func (p *Preparer) attachProject(ctx context.Context, r *environmentRequest, local jobspec.Project, upload bool) (err error) {
+func (p *Preparer) attachProject(ctx context.Context, r *environmentRequest, local jobspec.Project, upload bool) error {
+	if err := p.findDependencies(ctx, r, local, upload); err != nil {
+		return err
+	}
+	if upload {
+		if err := p.attachCode(ctx, r.spec, r.role, r.project); err != nil {
+			return err
+		}
+	}
+	if r.hasDependencies() {
+		if err := p.attachEnvironment(ctx, r); err != nil {
+			return err
+		}
+	}
+	return recordRecipe(r.spec, r.role, r.recipe(local))
+}
+
+// findDependencies sets the project and the options of r. upload is true if the role gets a snapshot.
+func (p *Preparer) findDependencies(ctx context.Context, r *environmentRequest, local jobspec.Project, upload bool) (err error) {
 	req := project.Request{Dir: local.Dir, HasSetup: local.Setup != "", Scripts: []string{local.Setup}, MaxBytes: p.Sources.MaxCodeBytes}
+	if _, isPrivate := p.currentTask(ctx).dir.Locate(local.Dir); isPrivate {
+		req.Task = p.task.dir
+	}
 	uvArgs := uvArguments(r.role.Command)
 	if local.Requirements != jobspec.NoRequirements && r.role.Image == "" {
 		req.Requirements, req.Detect = local.Requirements, upload || local.SelectsPackages()
@@ -207,13 +240,8 @@ func (p *Preparer) attachProject(ctx context.Context, r *environmentRequest, loc
 			Hint("extras need a pyproject.toml with the table [project], or a setup.py; dependency groups need a pyproject.toml; to choose the file, use --requirements")
 	}
 	r.options.RunsUV = len(uvArgs) > 0
-	if r.options.Subdir = r.project.Subdir; upload {
-		err = p.attachCode(ctx, r.spec, r.role, r.project)
-	}
-	if err != nil || r.project.Requirements == "" && local.Setup == "" {
-		return err
-	}
-	return p.attachEnvironment(ctx, r)
+	r.options.Subdir = r.project.Subdir
+	return nil
 }
 
 // openProject lists a project once for all jobs of a command, and prints the notices about its dependencies.
@@ -275,6 +303,9 @@ func (p *Preparer) Notify(format string, args ...any) {
 // inspectNodes describes the nodes that could run a job. If probe is true, the result reports whether
 // they share dir. The result is nil if the servers cannot answer, and the job is then submitted unchanged.
 func (p *Preparer) inspectNodes(ctx context.Context, spec *pb.JobSpec, dir string, probe bool) (*pb.InspectWorkdirResponse, error) {
+	if p.Cluster.InTask {
+		return p.currentTask(ctx).nodes(), nil
+	}
 	req := &pb.InspectWorkdirRequest{Queue: spec.Queue, Where: spec.GetPlacement().GetWhere(),
 		Gpus: slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return r.GetResources().GetGpus() > 0 })}
 	key := fmt.Sprint(req, dir, probe)

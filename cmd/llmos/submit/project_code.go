@@ -43,6 +43,7 @@ func (p *Preparer) attachCode(ctx context.Context, spec *pb.JobSpec, role *pb.Ro
 	if err != nil {
 		return err
 	}
+	p.snapshots[role] = local
 	if p.DryRun {
 		role.Workdir = "/" // keeps a relative program path valid
 		if role.Image != "" {
@@ -74,10 +75,13 @@ func (p *Preparer) uploadSnapshot(ctx context.Context, spec *pb.JobSpec, local *
 	if ref, done := local.uploaded[upload]; done || local.TooLarge != nil {
 		return ref, local.TooLarge
 	}
-	for _, notice := range snapshot.Notices() {
-		p.Notify("%s", notice)
-	}
-	dir, what, name := local.dir, "the working directory", SnapshotArtifactName(upload.queue, local.dir)
+	// The notices follow the upload, because the output may be redirected to one of the listed files.
+	defer func() {
+		for _, notice := range snapshot.Notices() {
+			p.Notify("%s", notice)
+		}
+	}()
+	dir, what, name := local.dir, "the working directory", p.currentTask(ctx).artifactName(upload.queue, local.dir)
 	if snapshot == local.Workspace {
 		const maxPathsShown = 5
 		dir, what, name = local.WorkspaceDir, "the project's files in", name+"-workspace"
@@ -145,9 +149,15 @@ func describeFiles(names []string, all bool) (lines []string) {
 
 // SnapshotArtifactName returns the artifact for the snapshots of one directory on this machine.
 func SnapshotArtifactName(queue, dir string) string {
-	const maxBaseBytes, hashBytes = 24, 4
 	host, _ := os.Hostname()
-	sum := sha256.Sum256([]byte(host + "\x00" + dir))
+	return snapshotArtifactName(queue, host, dir)
+}
+
+// snapshotArtifactName returns the artifact for the snapshots of dir. place distinguishes the directories
+// that have the same path.
+func snapshotArtifactName(queue, place, dir string) string {
+	const maxBaseBytes, hashBytes = 24, 4
+	sum := sha256.Sum256([]byte(place + "\x00" + dir))
 	base := strings.Map(func(r rune) rune {
 		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-' || r == '_' {
 			return r

@@ -62,6 +62,10 @@ type environmentRequest struct {
 
 func (r *environmentRequest) queue() string { return cmp.Or(r.spec.Queue, jobinput.DefaultQueueName) }
 
+func (r *environmentRequest) hasDependencies() bool {
+	return r.project.Requirements != "" || r.setup != ""
+}
+
 // attachEnvironment adds the environment of a project to a role's inputs. It starts a build if the
 // environment does not exist.
 func (p *Preparer) attachEnvironment(ctx context.Context, r *environmentRequest) error {

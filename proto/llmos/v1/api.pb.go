@@ -196,9 +196,13 @@ type SubmitJobRequest struct {
 	Payload []byte `protobuf:"bytes,1800,opt,name=payload,proto3" json:"payload,omitempty"`
 	// With update: if a new replica fits only after all current replicas stop, stop those replicas
 	// first. The service is then unavailable until a new replica is ready.
-	StopFirst     bool `protobuf:"varint,2500,opt,name=stop_first,json=stopFirst,proto3" json:"stop_first,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	StopFirst bool `protobuf:"varint,2500,opt,name=stop_first,json=stopFirst,proto3" json:"stop_first,omitempty"`
+	// SHA-256 digests of what the user requested, for a client whose spec can differ between retries.
+	// A request repeats an earlier request with the same request_id if the specs are equal, or if the
+	// requests have a digest in common.
+	RequestDigests [][]byte `protobuf:"bytes,2950,rep,name=request_digests,json=requestDigests,proto3" json:"request_digests,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SubmitJobRequest) Reset() {
@@ -264,6 +268,13 @@ func (x *SubmitJobRequest) GetStopFirst() bool {
 		return x.StopFirst
 	}
 	return false
+}
+
+func (x *SubmitJobRequest) GetRequestDigests() [][]byte {
+	if x != nil {
+		return x.RequestDigests
+	}
+	return nil
 }
 
 type RollbackServiceRequest struct {
@@ -7337,7 +7348,7 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\xbf\x01\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\xf4\x01\n" +
 	"\x10SubmitJobRequest\x12$\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\trequestId\x12%\n" +
@@ -7345,7 +7356,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06update\x18\x03 \x01(\bR\x06update\x12&\n" +
 	"\apayload\x18\x88\x0e \x01(\fB\v\xc0\x8c\x19\x01\x80\x99\x19\x80\x80\x80\bR\apayload\x12\x1e\n" +
 	"\n" +
-	"stop_first\x18\xc4\x13 \x01(\bR\tstopFirst\"{\n" +
+	"stop_first\x18\xc4\x13 \x01(\bR\tstopFirst\x123\n" +
+	"\x0frequest_digests\x18\x86\x17 \x03(\fB\t\x80\x99\x19\x80 \x88\x99\x19@R\x0erequestDigests\"{\n" +
 	"\x16RollbackServiceRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12$\n" +
 	"\n" +

@@ -1203,11 +1203,12 @@ type SubmitJob struct {
 	// The limit of the credential or task that submits the job. See Job.limit.
 	Limit *RightsLimit `protobuf:"bytes,930,opt,name=limit,proto3" json:"limit,omitempty"`
 	// The checkpoint that spec.store_resume selects.
-	Stored        *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
-	SealedPayload []byte         `protobuf:"bytes,1800,opt,name=sealed_payload,json=sealedPayload,proto3" json:"sealed_payload,omitempty"` // See Job.sealed_payload.
-	TaskId        string         `protobuf:"bytes,2100,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`                      // The task that submits the job, if any.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Stored         *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
+	SealedPayload  []byte         `protobuf:"bytes,1800,opt,name=sealed_payload,json=sealedPayload,proto3" json:"sealed_payload,omitempty"`    // See Job.sealed_payload.
+	TaskId         string         `protobuf:"bytes,2100,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`                         // The task that submits the job, if any.
+	RequestDigests [][]byte       `protobuf:"bytes,2950,rep,name=request_digests,json=requestDigests,proto3" json:"request_digests,omitempty"` // See SubmitJobRequest.request_digests.
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SubmitJob) Reset() {
@@ -1294,6 +1295,13 @@ func (x *SubmitJob) GetTaskId() string {
 		return x.TaskId
 	}
 	return ""
+}
+
+func (x *SubmitJob) GetRequestDigests() [][]byte {
+	if x != nil {
+		return x.RequestDigests
+	}
+	return nil
 }
 
 // StopJob stops a job permanently.
@@ -4158,7 +4166,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x11content_key_epoch\x18\x92\t \x01(\x04B\x04\xc0\xf3\x18\bR\x0fcontentKeyEpoch\"<\n" +
 	"\fRaiseVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\"\xbb\x02\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\"\xeb\x02\n" +
 	"\tSubmitJob\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
@@ -4168,7 +4176,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\x126\n" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionB\x04\xc0\xf3\x18\aR\x06stored\x120\n" +
 	"\x0esealed_payload\x18\x88\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\x12\x1e\n" +
-	"\atask_id\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\x06taskId\"\x92\x01\n" +
+	"\atask_id\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\x06taskId\x12.\n" +
+	"\x0frequest_digests\x18\x86\x17 \x03(\fB\x04\xc0\xf3\x18\n" +
+	"R\x0erequestDigests\"\x92\x01\n" +
 	"\aStopJob\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +

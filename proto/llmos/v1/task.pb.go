@@ -86,9 +86,11 @@ type SubmitForTaskRequest struct {
 	RequestId string   `protobuf:"bytes,521,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	Spec      *JobSpec `protobuf:"bytes,522,opt,name=spec,proto3" json:"spec,omitempty"`
 	// A job file in YAML or JSON.
-	File          []byte `protobuf:"bytes,523,opt,name=file,proto3" json:"file,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	File []byte `protobuf:"bytes,523,opt,name=file,proto3" json:"file,omitempty"`
+	// See SubmitJobRequest.request_digests.
+	RequestDigests [][]byte `protobuf:"bytes,2950,rep,name=request_digests,json=requestDigests,proto3" json:"request_digests,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SubmitForTaskRequest) Reset() {
@@ -145,6 +147,13 @@ func (x *SubmitForTaskRequest) GetSpec() *JobSpec {
 func (x *SubmitForTaskRequest) GetFile() []byte {
 	if x != nil {
 		return x.File
+	}
+	return nil
+}
+
+func (x *SubmitForTaskRequest) GetRequestDigests() [][]byte {
+	if x != nil {
+		return x.RequestDigests
 	}
 	return nil
 }
@@ -594,6 +603,153 @@ func (x *TaskInput) GetPath() string {
 	return ""
 }
 
+// TaskWorkdir describes a task's private directory as the task first saw it. The CLI compares the
+// directory with this description when the task submits a job.
+type TaskWorkdir struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Paths         []string               `protobuf:"bytes,2950,rep,name=paths,proto3" json:"paths,omitempty"` // The absolute paths at which the task can find the directory.
+	Files         []*InstalledFile       `protobuf:"bytes,2951,rep,name=files,proto3" json:"files,omitempty"`
+	ResultPaths   []string               `protobuf:"bytes,2952,rep,name=result_paths,json=resultPaths,proto3" json:"result_paths,omitempty"` // Checkpoints and outputs, relative to the directory.
+	Platform      string                 `protobuf:"bytes,2953,opt,name=platform,proto3" json:"platform,omitempty"`                          // See Node.task_platform.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TaskWorkdir) Reset() {
+	*x = TaskWorkdir{}
+	mi := &file_llmos_v1_task_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TaskWorkdir) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TaskWorkdir) ProtoMessage() {}
+
+func (x *TaskWorkdir) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_task_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TaskWorkdir.ProtoReflect.Descriptor instead.
+func (*TaskWorkdir) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *TaskWorkdir) GetPaths() []string {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+func (x *TaskWorkdir) GetFiles() []*InstalledFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *TaskWorkdir) GetResultPaths() []string {
+	if x != nil {
+		return x.ResultPaths
+	}
+	return nil
+}
+
+func (x *TaskWorkdir) GetPlatform() string {
+	if x != nil {
+		return x.Platform
+	}
+	return ""
+}
+
+// InstalledFile is a file, directory or link of a task's uploaded code.
+type InstalledFile struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,2950,opt,name=path,proto3" json:"path,omitempty"` // Relative to the private directory.
+	SizeBytes     int64                  `protobuf:"varint,2951,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	ModifiedNs    int64                  `protobuf:"varint,2952,opt,name=modified_ns,json=modifiedNs,proto3" json:"modified_ns,omitempty"`
+	Mode          uint32                 `protobuf:"varint,2953,opt,name=mode,proto3" json:"mode,omitempty"` // As in stat(2).
+	Inode         uint64                 `protobuf:"varint,2954,opt,name=inode,proto3" json:"inode,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InstalledFile) Reset() {
+	*x = InstalledFile{}
+	mi := &file_llmos_v1_task_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InstalledFile) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InstalledFile) ProtoMessage() {}
+
+func (x *InstalledFile) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_task_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InstalledFile.ProtoReflect.Descriptor instead.
+func (*InstalledFile) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *InstalledFile) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *InstalledFile) GetSizeBytes() int64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *InstalledFile) GetModifiedNs() int64 {
+	if x != nil {
+		return x.ModifiedNs
+	}
+	return 0
+}
+
+func (x *InstalledFile) GetMode() uint32 {
+	if x != nil {
+		return x.Mode
+	}
+	return 0
+}
+
+func (x *InstalledFile) GetInode() uint64 {
+	if x != nil {
+		return x.Inode
+	}
+	return 0
+}
+
 var File_llmos_v1_task_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_task_proto_rawDesc = "" +
@@ -601,13 +757,14 @@ const file_llmos_v1_task_proto_rawDesc = "" +
 	"\x13llmos/v1/task.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"C\n" +
 	"\tAttempted\x12\x1f\n" +
 	"\atask_id\x18\x88\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x15\n" +
-	"\x05epoch\x18\x89\x04 \x01(\x04R\x05epoch\"\xac\x01\n" +
+	"\x05epoch\x18\x89\x04 \x01(\x04R\x05epoch\"\xe1\x01\n" +
 	"\x14SubmitForTaskRequest\x12(\n" +
 	"\x04task\x18\x88\x04 \x01(\v2\x13.llmos.v1.AttemptedR\x04task\x12%\n" +
 	"\n" +
 	"request_id\x18\x89\x04 \x01(\tB\x05\x80\x99\x19\x80 R\trequestId\x12&\n" +
 	"\x04spec\x18\x8a\x04 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12\x1b\n" +
-	"\x04file\x18\x8b\x04 \x01(\fB\x06\x80\x99\x19\x80\x80@R\x04file\"x\n" +
+	"\x04file\x18\x8b\x04 \x01(\fB\x06\x80\x99\x19\x80\x80@R\x04file\x123\n" +
+	"\x0frequest_digests\x18\x86\x17 \x03(\fB\t\x80\x99\x19\x80 \x88\x99\x19@R\x0erequestDigests\"x\n" +
 	"\x15SubmitForTaskResponse\x12\x16\n" +
 	"\x06job_id\x18\x88\x04 \x01(\tR\x05jobId\x12*\n" +
 	"\x10repeated_request\x18\x89\x04 \x01(\bR\x0frepeatedRequest\x12\x1b\n" +
@@ -642,7 +799,20 @@ const file_llmos_v1_task_proto_rawDesc = "" +
 	"\x06inputs\x18\x93\x04 \x03(\v2\x13.llmos.v1.TaskInputR\x06inputs\"=\n" +
 	"\tTaskInput\x12\x1b\n" +
 	"\bartifact\x18\x88\x04 \x01(\tR\bartifact\x12\x13\n" +
-	"\x04path\x18\x89\x04 \x01(\tR\x04path2\xc8\x01\n" +
+	"\x04path\x18\x89\x04 \x01(\tR\x04path\"\x95\x01\n" +
+	"\vTaskWorkdir\x12\x15\n" +
+	"\x05paths\x18\x86\x17 \x03(\tR\x05paths\x12.\n" +
+	"\x05files\x18\x87\x17 \x03(\v2\x17.llmos.v1.InstalledFileR\x05files\x12\"\n" +
+	"\fresult_paths\x18\x88\x17 \x03(\tR\vresultPaths\x12\x1b\n" +
+	"\bplatform\x18\x89\x17 \x01(\tR\bplatform\"\x92\x01\n" +
+	"\rInstalledFile\x12\x13\n" +
+	"\x04path\x18\x86\x17 \x01(\tR\x04path\x12\x1e\n" +
+	"\n" +
+	"size_bytes\x18\x87\x17 \x01(\x03R\tsizeBytes\x12 \n" +
+	"\vmodified_ns\x18\x88\x17 \x01(\x03R\n" +
+	"modifiedNs\x12\x13\n" +
+	"\x04mode\x18\x89\x17 \x01(\rR\x04mode\x12\x15\n" +
+	"\x05inode\x18\x8a\x17 \x01(\x04R\x05inode2\xc8\x01\n" +
 	"\vTaskService\x12`\n" +
 	"\rSubmitForTask\x12\x1e.llmos.v1.SubmitForTaskRequest\x1a\x1f.llmos.v1.SubmitForTaskResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x02\x12W\n" +
 	"\n" +
@@ -660,7 +830,7 @@ func file_llmos_v1_task_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_task_proto_rawDescData
 }
 
-var file_llmos_v1_task_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_llmos_v1_task_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_llmos_v1_task_proto_goTypes = []any{
 	(*Attempted)(nil),             // 0: llmos.v1.Attempted
 	(*SubmitForTaskRequest)(nil),  // 1: llmos.v1.SubmitForTaskRequest
@@ -670,26 +840,29 @@ var file_llmos_v1_task_proto_goTypes = []any{
 	(*TaskPeer)(nil),              // 5: llmos.v1.TaskPeer
 	(*TaskView)(nil),              // 6: llmos.v1.TaskView
 	(*TaskInput)(nil),             // 7: llmos.v1.TaskInput
-	(*JobSpec)(nil),               // 8: llmos.v1.JobSpec
-	(JobState)(0),                 // 9: llmos.v1.JobState
+	(*TaskWorkdir)(nil),           // 8: llmos.v1.TaskWorkdir
+	(*InstalledFile)(nil),         // 9: llmos.v1.InstalledFile
+	(*JobSpec)(nil),               // 10: llmos.v1.JobSpec
+	(JobState)(0),                 // 11: llmos.v1.JobState
 }
 var file_llmos_v1_task_proto_depIdxs = []int32{
-	0, // 0: llmos.v1.SubmitForTaskRequest.task:type_name -> llmos.v1.Attempted
-	8, // 1: llmos.v1.SubmitForTaskRequest.spec:type_name -> llmos.v1.JobSpec
-	0, // 2: llmos.v1.GetForTaskRequest.task:type_name -> llmos.v1.Attempted
-	9, // 3: llmos.v1.GetForTaskResponse.state:type_name -> llmos.v1.JobState
-	5, // 4: llmos.v1.GetForTaskResponse.peers:type_name -> llmos.v1.TaskPeer
-	5, // 5: llmos.v1.TaskView.peers:type_name -> llmos.v1.TaskPeer
-	7, // 6: llmos.v1.TaskView.inputs:type_name -> llmos.v1.TaskInput
-	1, // 7: llmos.v1.TaskService.SubmitForTask:input_type -> llmos.v1.SubmitForTaskRequest
-	3, // 8: llmos.v1.TaskService.GetForTask:input_type -> llmos.v1.GetForTaskRequest
-	2, // 9: llmos.v1.TaskService.SubmitForTask:output_type -> llmos.v1.SubmitForTaskResponse
-	4, // 10: llmos.v1.TaskService.GetForTask:output_type -> llmos.v1.GetForTaskResponse
-	9, // [9:11] is the sub-list for method output_type
-	7, // [7:9] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	0,  // 0: llmos.v1.SubmitForTaskRequest.task:type_name -> llmos.v1.Attempted
+	10, // 1: llmos.v1.SubmitForTaskRequest.spec:type_name -> llmos.v1.JobSpec
+	0,  // 2: llmos.v1.GetForTaskRequest.task:type_name -> llmos.v1.Attempted
+	11, // 3: llmos.v1.GetForTaskResponse.state:type_name -> llmos.v1.JobState
+	5,  // 4: llmos.v1.GetForTaskResponse.peers:type_name -> llmos.v1.TaskPeer
+	5,  // 5: llmos.v1.TaskView.peers:type_name -> llmos.v1.TaskPeer
+	7,  // 6: llmos.v1.TaskView.inputs:type_name -> llmos.v1.TaskInput
+	9,  // 7: llmos.v1.TaskWorkdir.files:type_name -> llmos.v1.InstalledFile
+	1,  // 8: llmos.v1.TaskService.SubmitForTask:input_type -> llmos.v1.SubmitForTaskRequest
+	3,  // 9: llmos.v1.TaskService.GetForTask:input_type -> llmos.v1.GetForTaskRequest
+	2,  // 10: llmos.v1.TaskService.SubmitForTask:output_type -> llmos.v1.SubmitForTaskResponse
+	4,  // 11: llmos.v1.TaskService.GetForTask:output_type -> llmos.v1.GetForTaskResponse
+	10, // [10:12] is the sub-list for method output_type
+	8,  // [8:10] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_task_proto_init() }
@@ -706,7 +879,7 @@ func file_llmos_v1_task_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_task_proto_rawDesc), len(file_llmos_v1_task_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -16,7 +16,7 @@ func TestUnsharedWorkdirIsUploaded(t *testing.T) {
 	l.runCLI("plan", "--", "./train.sh").checkOutput(0, "would start now", "would upload the working directory", "(4 files,")
 	l.runCLI("data", "ls").checkOutput(0, "!code")
 	l.runCLI("run", "--follow", "--name", "first", "-n", "2", "--", "./train.sh").
-		checkOutput(0, "first version", "./lib/util.txt", "looks like credentials: .env", "!./.env", "!debug.log", "!./data", "!pyvenv.cfg", "!.llmos-probe")
+		checkOutput(0, "first version", "./lib/util.txt", "looks like credentials: .env", "!./.env", "not uploading ignored paths: data/, debug.log;", "!./debug.log", "!./data", "!pyvenv.cfg", "!.llmos-probe")
 
 	t.Run("a rerun uses the code as submitted", func(*testing.T) {
 		l.writeProjectFiles("train.sh", "#!/bin/sh\necho second version\n")

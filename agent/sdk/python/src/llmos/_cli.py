@@ -10,7 +10,7 @@ import sys
 import sysconfig
 from collections import deque
 from contextlib import contextmanager
-from typing import Any, Deque, Dict, Iterator, List, Mapping, Optional, Sequence
+from typing import Any, Deque, Dict, Iterator, List, Mapping, Optional, Sequence, Set
 
 from ._error import LlmosError
 
@@ -34,6 +34,8 @@ def find_binary() -> str:
 _TEXT_DECODING: Dict[str, Any] = {"encoding": "utf-8", "errors": "replace"}  # a task's log can contain invalid UTF-8
 
 _OWNER_NOTICE = re.compile(r"^llmos: the name \S+ refers to job \S+ of user .*\n", re.MULTILINE)
+
+_reported_omissions: Set[str] = set()  # the CLI's notices about files that an upload omits
 
 
 def _forward_notices(text: str) -> str:
@@ -76,7 +78,10 @@ def cli_output(arguments: Sequence[str], *, print_warnings: bool = False) -> str
         raise LlmosError(completed.stderr.strip() or f"llmos {arguments[0]} exited with code {completed.returncode}", completed.returncode)
     if print_warnings:
         for line in completed.stderr.splitlines():
-            if line.startswith("warning: "):
+            is_new_omission = line.startswith("not uploading ") and line not in _reported_omissions
+            if is_new_omission:
+                _reported_omissions.add(line)
+            if is_new_omission or line.startswith("warning: "):
                 print(f"llmos: {line}", file=sys.stderr)
     return completed.stdout
 

@@ -22,18 +22,15 @@ def project_fields(queue: str, gpus: bool, *, in_task: bool) -> Dict[str, Any]:
 
     The result is empty if the function can use this process's own Python.
     """
-    node_python: Dict[str, Any] = {"command": ["python3", *WORKER_ARGUMENTS], "env": {}}
     if in_task:
-        # The new job inherits the Python environment that llmos built for this task, but the
-        # environment's path can differ. The job must therefore find `python3` in PATH.
-        return node_python if os.environ.get("LLMOS_ENV") == sys.prefix else {}
+        return _task_project_fields(queue)
     key = (os.getcwd(), queue, gpus)
     if key in _shared_workdirs:
         return {}
     if shutil.which(find_binary()) is None:
         return {}  # without the CLI, the SDK can still submit a small function over HTTP
     try:
-        spec = json.loads(cli_output(["prepare-project", "--queue", queue, "--gpus", str(int(gpus))]))
+        spec = json.loads(cli_output(["prepare-project", "--queue", queue, "--gpus", str(int(gpus))], print_warnings=True))
     except LlmosError:
         if "--gpus" in run_cli(["prepare-project", "--help"]).stdout.partition("Flags:")[2]:
             raise
@@ -44,10 +41,37 @@ def project_fields(queue: str, gpus: bool, *, in_task: bool) -> Dict[str, Any]:
         return {}
     if not role["inputs"]:
         return {}  # a home directory is not uploaded
+    return {**_node_python_fields(), **_input_fields(spec), "env": role.get("env", {})}
+
+
+def _task_project_fields(queue: str) -> Dict[str, Any]:
+    """Return the fields that give a function the current files of this task.
+
+    A job without inputs inherits the code and the environment with which the task started.
+    """
+    # The path of a built environment can differ in the new task, which must therefore find `python3` in PATH.
+    fields = _node_python_fields() if os.environ.get("LLMOS_ENV") == sys.prefix else {}
+    try:
+        spec = json.loads(cli_output(["prepare-project", "--queue", queue], print_warnings=True))
+    except LlmosError as e:
+        cause = str(e).splitlines()[0]
+        print(f"llmos: warning: the function gets this task's files as they were when the task started: {cause}", file=sys.stderr)
+        return fields
+    return {**fields, **_input_fields(spec)} if spec["roles"][0]["inputs"] else fields
+
+
+def _node_python_fields() -> Dict[str, Any]:
+    return {"command": ["python3", *WORKER_ARGUMENTS], "env": {}}
+
+
+def _input_fields(spec: Dict[str, Any]) -> Dict[str, Any]:
+    """Convert the code and the environment of a prepared job to job file fields."""
     inputs = [
         {"artifact": f"{i['artifact']['name']}@{i['artifact']['version']}", "path": i["path"], "use": i["use"].rpartition("_")[2].lower()}
-        for i in role["inputs"]
+        for i in spec["roles"][0]["inputs"]
     ]
-    match = spec["placement"]["where"]["match"]
-    where = f"{match['key']} = {json.dumps(match['values'][0])}" if match["values"] else f"exists {match['key']}"
-    return {**node_python, "inputs": inputs, "where": where, "labels": spec["labels"]}
+    fields = {"inputs": inputs, "labels": spec["labels"]}
+    if spec["placement"]:
+        match = spec["placement"]["where"]["match"]
+        fields["where"] = f"{match['key']} = {json.dumps(match['values'][0])}" if match["values"] else f"exists {match['key']}"
+    return fields
