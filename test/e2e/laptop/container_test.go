@@ -31,4 +31,7 @@ func TestUploadedCodeRunsInContainer(t *testing.T) {
 		l.runCLI("pull", name, name).checkOutput(0)
 		l.runProgram("", "cat", name+"/result.txt").checkOutput(0, "written in a container")
 	}
+	const pipeline = `echo 'echo edited in a container' > main.sh; "$LLMOS_PROGRAM" run --follow --image "$LLMOS_IMAGE" -- sh main.sh`
+	l.runCLI("run", "--follow", "--may", "submit", "--image", rig.EngineImage, "--code", "upload", "--", "sh", "-c", pipeline).
+		checkOutput(0, "edited in a container", "!warning")
 }
