@@ -56,7 +56,8 @@ func TestSnapshotHasTrackedFilesThatAPatternIgnores(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, "deleted")); err != nil {
 		t.Fatal(err)
 	}
-	checkSnapshot(t, dir, "a.log data/labels.json new.py", credentialsNotice(".env", ".env"))
+	checkSnapshot(t, dir, "a.log data/labels.json new.py", ignoredNotice("docs/, b.log, data/sub/, data/big.bin"),
+		credentialsNotice(".env", ".env"))
 }
 
 func TestSnapshotIgnoresTheRepositoryOfASurroundingHook(t *testing.T) {
@@ -66,7 +67,7 @@ func TestSnapshotIgnoresTheRepositoryOfASurroundingHook(t *testing.T) {
 	t.Setenv("GIT_DIR", filepath.Join(other, ".git"))
 	t.Setenv("GIT_WORK_TREE", other)
 	t.Setenv("GIT_INDEX_FILE", filepath.Join(other, ".git", "index"))
-	checkSnapshot(t, dir, "a.log")
+	checkSnapshot(t, dir, "a.log", ignoredNotice("b.log"))
 }
 
 func TestSnapshotFollowsTheRulesOfNestedRepositories(t *testing.T) {
@@ -85,7 +86,7 @@ func TestSnapshotFollowsTheRulesOfNestedRepositories(t *testing.T) {
 	writeAndCommitFiles(t, filepath.Join(dir, "clone"), ".gitignore", "*.bin\n", "tracked.bin", "")
 	writeTree(t, dir, "clone/untracked.bin", "")
 	writeAndCommitFiles(t, filepath.Join(dir, "hidden"), "a", "")
-	checkSnapshot(t, dir, ".gitmodules clone/tracked.bin lib/.gitmodules lib/inner/inner.o lib/inner/new.c lib/lib.log lib/new.log")
+	checkSnapshot(t, dir, ".gitmodules clone/tracked.bin lib/.gitmodules lib/inner/inner.o lib/inner/new.c lib/lib.log lib/new.log", ignoredNotice("hidden/, clone/untracked.bin, lib/new.tmp, lib/inner/new.o"))
 }
 
 func TestSnapshotOfSparseLinkedWorktree(t *testing.T) {
@@ -95,17 +96,17 @@ func TestSnapshotOfSparseLinkedWorktree(t *testing.T) {
 	runGit(t, dir, "sparse-checkout", "set", "app")
 	writeTree(t, repository, ".git/info/exclude", "private\n")
 	writeTree(t, dir, "app/private", "", "app/new.py", "")
-	checkSnapshot(t, dir, "app/main.py app/new.py")
+	checkSnapshot(t, dir, "app/main.py app/new.py", ignoredNotice("app/private"))
 	t.Setenv("PATH", "")
 	checkSnapshot(t, dir, "app/main.py app/new.py",
-		"git is not installed, so llmos also omits tracked files that match a .gitignore file; install git, or add a ! line for each such file to .llmosignore")
+		"git is not installed, so llmos also omits tracked files that match a .gitignore file; install git, or add a ! line for each such file to .llmosignore", ignoredNotice("app/private"))
 }
 
 func TestSnapshotOfDirectoryThatItsRepositoryIgnores(t *testing.T) {
 	requireGit(t)
 	dir := writeAndCommitFiles(t, "", ".gitignore", "*\n", "try/tracked.log", "")
 	writeTree(t, dir, "try/.gitignore", "*.log\n", "try/main.py", "", "try/sub/a.py", "", "try/other.log", "")
-	checkSnapshot(t, filepath.Join(dir, "try"), "main.py sub/a.py tracked.log")
+	checkSnapshot(t, filepath.Join(dir, "try"), "main.py sub/a.py tracked.log", ignoredNotice("other.log"))
 }
 
 func TestSnapshotUsesPatternsIfGitFails(t *testing.T) {
@@ -117,7 +118,7 @@ func TestSnapshotUsesPatternsIfGitFails(t *testing.T) {
 		t.Fatal("git ls-files succeeded with a corrupt index, want an error")
 	}
 	checkSnapshot(t, dir, "main.py", "git cannot list the files in "+dir+": "+cause.Error()+
-		"; llmos applies the .gitignore files itself, also to tracked files; to see git's advice, run git status in that directory")
+		"; llmos applies the .gitignore files itself, also to tracked files; to see git's advice, run git status in that directory", ignoredNotice("a.log"))
 }
 
 func TestSnapshotReportsIgnoreFilesThatGitCannotRead(t *testing.T) {
@@ -201,8 +202,8 @@ func TestSnapshotOfSubdirectoryFollowsIgnoreFilesOfItsRepository(t *testing.T) {
 		IgnoreFile, "*.ckpt\n/main.py\n/a/b/data\n!a/b/data/vocab\n/scratch", "a/"+IgnoreFile, "!keep.ckpt",
 		"a/b/main.py", "", "a/b/x.ckpt", "", "a/b/keep.ckpt", "", "a/b/data/big", "", "a/b/data/vocab", "",
 		"scratch/try.py", "", "scratch/x.ckpt", "")
-	checkSnapshot(t, filepath.Join(dir, "a/b"), "data/vocab keep.ckpt main.py")
+	checkSnapshot(t, filepath.Join(dir, "a/b"), "data/vocab keep.ckpt main.py", ignoredNotice("x.ckpt, data/big"))
 	scratch := filepath.Join(dir, "scratch")
 	checkSnapshot(t, scratch, "try.py", "a .llmosignore file excludes "+scratch+", but the job runs there, "+
-		"so llmos omits only the paths inside it that a line matches; to list the uploaded files, use llmos plan")
+		"so llmos omits only the paths inside it that a line matches; to list the uploaded files, use llmos plan", ignoredNotice("x.ckpt"))
 }

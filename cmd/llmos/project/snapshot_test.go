@@ -66,6 +66,11 @@ func checkSnapshot(t *testing.T, dir, wantFiles string, wantNotices ...string) {
 	}
 }
 
+func ignoredNotice(paths string) string {
+	first, _, _ := strings.Cut(paths, ", ")
+	return "not uploading ignored paths: " + paths + "; to upload " + first + ", add the line !/" + first + " to .llmosignore"
+}
+
 func credentialsNotice(paths, line string) string {
 	return "not uploading what looks like credentials: " + paths + "; use llmos secret, or add the line !" + line + " to .llmosignore"
 }
@@ -133,7 +138,7 @@ func TestSnapshotHasRequiredFilesThatGitIgnores(t *testing.T) {
 	if want := "local/deps/a.txt pyproject.toml uv.lock"; files != want {
 		t.Errorf("the snapshot has %q, want %q", files, want)
 	}
-	want := []string{credentialsNotice(".env", ".env"), "uploading files that git ignores, because the job needs them: local/deps/a.txt, uv.lock"}
+	want := []string{ignoredNotice("excluded.lock, other.lock, local/deps/b.txt"), credentialsNotice(".env", ".env"), "uploading files that git ignores, because the job needs them: local/deps/a.txt, uv.lock"}
 	if got := s.Notices(); !slices.Equal(got, want) {
 		t.Errorf("Notices() = %q, want %q", got, want)
 	}
@@ -173,18 +178,21 @@ func TestSnapshotOmitsLinksToExcludedTargets(t *testing.T) {
 	isolateGitConfig(t)
 	dir := writeTree(t, "", ".gitignore", "runs/\n", "runs/7/vocab.txt", "", "runs/8/model", "", "src/a.py", "")
 	createSymlinks(t, dir, "best", "runs/7", "alias", "best", "model", "runs/8/model", "lib", "src", "main.py", "src/a.py")
-	checkSnapshot(t, dir, "lib main.py src/a.py", "not uploading links whose targets are excluded: alias, best, model; to upload alias, add the line !/runs/7 to .llmosignore")
+	checkSnapshot(t, dir, "lib main.py src/a.py", ignoredNotice("runs/"),
+		"not uploading links whose targets are excluded: alias, best, model; to upload alias, add the line !/runs/7 to .llmosignore")
 	writeTree(t, dir, IgnoreFile, "!/runs/7\n")
-	checkSnapshot(t, dir, "alias best lib main.py runs/7/vocab.txt src/a.py", "not uploading links whose targets are excluded: model; to upload model, add the line !/model to .llmosignore")
+	checkSnapshot(t, dir, "alias best lib main.py runs/7/vocab.txt src/a.py", ignoredNotice("runs/8/"),
+		"not uploading links whose targets are excluded: model; to upload model, add the line !/model to .llmosignore")
 	writeTree(t, dir, IgnoreFile, "!/runs/7\n!/model\n")
-	checkSnapshot(t, dir, "alias best lib main.py model runs/7/vocab.txt src/a.py")
+	checkSnapshot(t, dir, "alias best lib main.py model runs/7/vocab.txt src/a.py", ignoredNotice("runs/8/"))
 }
 
 func TestSnapshotOmitsLinkThatResolvesThroughAnExcludedLink(t *testing.T) {
 	isolateGitConfig(t)
 	dir := writeTree(t, "", ".gitignore", "latest\n", "v1/a", "")
 	createSymlinks(t, dir, "latest", "v1", "best", "latest")
-	checkSnapshot(t, dir, "v1/a", "not uploading links whose targets are excluded: best; to upload best, add the line !/latest to .llmosignore")
+	checkSnapshot(t, dir, "v1/a", ignoredNotice("latest/"),
+		"not uploading links whose targets are excluded: best; to upload best, add the line !/latest to .llmosignore")
 }
 
 func TestLinksDoNotExposeCredentialsOrGitData(t *testing.T) {
@@ -203,7 +211,8 @@ func TestSnapshotFollowsLinksOutOfTheDirectory(t *testing.T) {
 	writeTree(t, repository, "shared/private", "", "runs/a", "")
 	createSymlinks(t, dir, "data", outside, "untracked", outside)
 	checkSnapshot(t, dir, "main.py shared/a.py tracked/b.py untracked/b.py",
+		ignoredNotice("data/, shared/private, tracked/b.log, untracked/b.log"),
 		"not uploading links whose targets are excluded: results; to upload results, add the line !/results to .llmosignore")
 	writeTree(t, dir, IgnoreFile, "!/results\n")
-	checkSnapshot(t, dir, "main.py results/a shared/a.py tracked/b.py untracked/b.py")
+	checkSnapshot(t, dir, "main.py results/a shared/a.py tracked/b.py untracked/b.py", ignoredNotice("data/, shared/private, tracked/b.log, untracked/b.log"))
 }
