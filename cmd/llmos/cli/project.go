@@ -90,7 +90,7 @@ func (a *app) newJobPreparer(s *session, flags *specFlags, timeout time.Duration
 		Cluster: submit.Cluster{
 			Client:          s.Client,
 			InTask:          s.taskSocket != "",
-			DescribeWorkdir: workdirDescriber(a.getenv("LLMOS_API"), timeout),
+			DescribeWorkdir: a.workdirDescriber(timeout),
 			ContextQueue:    s.contextQueue,
 			DefaultQueue:    s.defaultQueue,
 			Diagnose:        s.diagnoseError,

@@ -117,9 +117,10 @@ func newTaskSocketClient(socket string) *http.Client {
 	return &http.Client{Transport: &http.Transport{DialContext: dial}}
 }
 
-// workdirDescriber returns the value of submit.Cluster.DescribeWorkdir. socket is empty outside a task.
-func workdirDescriber(socket string, timeout time.Duration) func(context.Context) (*pb.TaskWorkdir, error) {
-	if socket == "" {
+// workdirDescriber returns the value of submit.Cluster.DescribeWorkdir, which is nil outside a task.
+func (a *app) workdirDescriber(timeout time.Duration) func(context.Context) (*pb.TaskWorkdir, error) {
+	socket, isSet := a.lookupEnv("LLMOS_API")
+	if !isSet || socket == "" {
 		return nil
 	}
 	return func(ctx context.Context) (*pb.TaskWorkdir, error) {
