@@ -228,9 +228,6 @@ func (s *shim) executeTask() Exit {
 		}
 		defer stopForwarding()
 	}
-	for _, text := range s.spec.InputWarnings {
-		s.logNotice("warning: " + text)
-	}
 	if s.spec.Image != "" && s.spec.ApptainerPath == "" {
 		return s.executeContainer()
 	}
@@ -351,6 +348,9 @@ func (s *shim) openLog() *startError {
 		return newStartError(ExitCannotStart, "cannot create the task's log on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err))
 	}
 	s.log = log
+	for _, text := range s.spec.InputWarnings {
+		s.logNotice("warning: " + text)
+	}
 	return nil
 }
 

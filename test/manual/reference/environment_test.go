@@ -258,7 +258,7 @@ var undocumentedNames = strings.Fields(strings.Join([]string{
 	"AF_INET AF_INET6", // values of NCCL_SOCKET_FAMILY
 	// Variables that one llmos process passes to another.
 	"LLMOS_PORT_SLURM LLMOS_SLURM_BIN LLMOS_SLURM_JOB LLMOS_SLURM_LOGIN",
-	"LLMOS_RAY_NODE LLMOS_MPI_STATE LLMOS_MPI_OUT GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
+	"LLMOS_RAY_NODE LLMOS_MPI_STATE LLMOS_MPI_OUT GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS DEPENDENCIES_FOR_LLMOS",
 	// The name of a secret, and GGUF quantizations.
 	"HF_TOKEN Q4_K_M Q8_0",
 	// Inference engines read these variables; see docs/serving/engines.md.
