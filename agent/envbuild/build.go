@@ -39,6 +39,7 @@ type Request struct {
 	envspec.Options
 	Workdir      string   // absolute path of the project, without symbolic links
 	Workspace    string   // directory with the rest of the workspace; used only if Subdir is set
+	Wheels       string   // directory with the wheels of earlier builds; need not exist
 	Requirements string   // path of uv.lock, pyproject.toml, setup.py or a requirements file; may be empty
 	Setup        string   // script; may be empty
 	Env          []string // environment variables, as NAME=value
@@ -53,6 +54,7 @@ type builder struct {
 	dir          string // where commands run: the copy of Workdir, as long as it exists
 	uv           string // path of uv; empty if the node has none
 	settings     installerSettings
+	wheels       *wheelServer
 }
 
 // Build creates an environment in the directory taskconventions.EnvironmentDir of the project.
@@ -68,12 +70,15 @@ func Build(ctx context.Context, r Request) error {
 	}
 	b.dir = filepath.Join(sources.dir, r.Subdir)
 	watcher := watchAccesses(sources.dir)
-	err = b.install(ctx)
+	err = b.install(ctx, sources.dir)
 	accesses := watcher.stop()
 	if err != nil {
 		return err
 	}
 	accesses.LacksUV = b.uv == ""
+	if r.MeasuresNamedVariables {
+		accesses.Variables = b.wheels.usedVariables()
+	}
 	inputs, err := sources.finish(accesses, b.prefix, b.log)
 	if err != nil {
 		return fmt.Errorf("cannot record which files the build has used: %w", err)
@@ -101,12 +106,17 @@ func (b *builder) createRoot() error {
 	return nil
 }
 
-// install installs the packages and runs the setup script.
-func (b *builder) install(ctx context.Context) error {
+// install installs the packages and runs the setup script. project is the copy of the project.
+func (b *builder) install(ctx context.Context, project string) (err error) {
 	b.settings = readInstallerSettings(b.Env, b.dir, "/")
 	// The first value of a variable is a default that the job can override. The last value wins.
 	b.Env = slices.Concat(b.settings.mirrored, []string{"UV_LINK_MODE=copy", "PIP_DISABLE_PIP_VERSION_CHECK=1", "PIP_ROOT_USER_ACTION=ignore"}, b.Env,
 		[]string{"PWD=" + b.dir, "UV_PYTHON_INSTALL_DIR=" + filepath.Join(b.root, pythonDir), "UV_PROJECT_ENVIRONMENT=" + b.prefix})
+	finish, err := b.interceptWheelBuilds(ctx, project)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, finish()) }()
 	if err := b.installPackages(ctx); err != nil {
 		return err
 	}
@@ -129,6 +139,7 @@ func (b *builder) runSetup(ctx context.Context) error {
 		_ = b.command(ctx, b.python(), "-I", "-m", "ensurepip", "--default-pip").Run() // providePip is the alternative
 	}
 	b.providePip(ctx)
+	b.wheels.addHook()
 	b.Env = Activate(b.Env, b.root, b.root)
 	if b.uv != "" {
 		b.Env = append(b.Env, "PATH="+lookupEnv(b.Env, "PATH")+":"+filepath.Dir(b.uv))

@@ -110,6 +110,7 @@ func (b *builder) installLikePip(ctx context.Context, args ...string) error {
 		}
 	}
 	b.providePip(ctx)
+	b.wheels.addHook()
 	return b.run(ctx, b.python(), slices.Concat([]string{"-m", "pip", "install", "--no-compile"}, args)...)
 }
 

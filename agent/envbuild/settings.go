@@ -23,6 +23,8 @@ type installerSettings struct {
 	ignoredBySync []string // names of the pip settings that "uv sync" lacks
 	configuresUV  bool     // uv has settings for packages, so pip could select other packages
 	needsUV       bool     // uv has settings that pip lacks
+	noCache       bool     // the cache of an installer is disabled
+	pipCacheDir   string
 }
 
 // sharedSetting is a setting that pip and uv both have.
@@ -80,6 +82,8 @@ func readInstallerSettings(env []string, project, root string) (s installerSetti
 		files = append(files, filepath.Join(project, file))
 	}
 	pip := readPipSettings(env, files)
+	s.pipCacheDir = pip["cache-dir"]
+	s.noCache = isOn(pip["no-cache-dir"]) || isOn(lookupEnv(env, "UV_NO_CACHE"))
 	for _, name := range slices.Sorted(maps.Keys(pip)) {
 		s.mirrorPipSetting(env, name, pip[name])
 	}
@@ -106,8 +110,12 @@ func (s *installerSettings) mirrorUVVariables(env []string) {
 	}
 }
 
+// isOn reports whether the value of a setting means true.
+func isOn(value string) bool {
+	return !slices.Contains([]string{"", "0", "false", "no", "off", "n", "f"}, strings.ToLower(value))
+}
+
 func (s *installerSettings) mirrorPipSetting(env []string, name, value string) {
-	isOff := slices.Contains([]string{"0", "false", "no", "off", "n", "f"}, strings.ToLower(value))
 	if name == "timeout" {
 		value, _, _ = strings.Cut(value, ".") // uv accepts only whole seconds
 	}
@@ -125,7 +133,7 @@ func (s *installerSettings) mirrorPipSetting(env []string, name, value string) {
 		if s.mirrored = append(s.mirrored, variable); name == "constraint" {
 			s.ignoredBySync = append(s.ignoredBySync, name)
 		}
-	case isOff && (replacements != nil || name == "no-index"):
+	case !isOn(value) && (replacements != nil || name == "no-index"):
 	case replacements != nil:
 		for _, v := range replacements {
 			if strings.HasSuffix(v, "=") {

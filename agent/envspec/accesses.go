@@ -21,6 +21,8 @@ type Accesses struct {
 	// OnPath has the directories of the editable packages that Python finds through its search path. Such an
 	// installation already includes a top-level package that is added later.
 	OnPath []string
+	// Variables has the sorted names of the environment variables that the build scripts of dependencies use.
+	Variables []string
 }
 
 // compiledExtensions are the extensions of the sources of extension modules.
@@ -37,7 +39,8 @@ func (a Accesses) InputNames(t Tree) []string {
 		a.addListings(t, names)
 	}
 	const reserved = 3 // for the inputs without a path
-	list := append(coarsen(names, limits.BuildInputs-reserved), variablesInput)
+	named := namedVariableInputs(a.Variables)
+	list := slices.Concat(coarsen(names, limits.BuildInputs-reserved-len(named)), named, []string{variablesInput})
 	if a.GitTags || a.Unknown {
 		list = append(list, GitTagsInput)
 	}

@@ -16,7 +16,7 @@ import (
 // meaning of a name must never change.
 type Inputs map[string]string
 
-// The names of inputs. A name that ends with a colon is followed by a path in the Tree.
+// The names of inputs. A name that ends with a colon is followed by a path in the Tree, or by a list.
 const (
 	FileInput     = "file:"     // the content of a file or link
 	TreeInput     = "tree:"     // the names and contents of everything below a directory
@@ -25,6 +25,9 @@ const (
 	packagesInput = "packages:" // the names of the Python packages in a directory
 	// The values of the job's environment variables that one of the input files mentions.
 	variablesInput = "variables"
+	// The values of the environment variables in a comma-separated list, or of allVariables.
+	namedVariablesInput = "named-variables:"
+	allVariables        = "*"
 	// The nearest git tag of each package. Other commits do not count, as they do not for uv.
 	GitTagsInput = "git-tags"
 	// Options.RunsUV, which matters only for an environment without uv.
@@ -61,6 +64,8 @@ func Measure(t Tree, o Options, names []string) (Inputs, error) {
 				})
 			})
 			inputs[name] = Digest(t.MentionedVariables(files, o.Variables))
+		case namedVariablesInput:
+			inputs[name] = Digest(selectVariables(o.Variables, at))
 		case runsUVInput + ":":
 			inputs[name] = Digest(strconv.FormatBool(o.RunsUV))
 		case GitTagsInput + ":":
@@ -86,7 +91,7 @@ func DescribeInput(name string) string {
 	switch kind + ":" {
 	case FileInput, globInput:
 		return at
-	case variablesInput + ":":
+	case variablesInput + ":", namedVariablesInput:
 		return "the job's environment variables"
 	case runsUVInput + ":":
 		return "the job's command"

@@ -24,6 +24,9 @@ type Options struct {
 	Versions map[string]GitVersion `json:"versions,omitempty"`
 	// Variables has a digest of the value of each environment variable that the job sets.
 	Variables map[string]string `json:"variables,omitempty"`
+	// MeasuresNamedVariables is true if the CLI can measure the inputs for Accesses.Variables. A CLI that
+	// cannot measure an input considers the environment outdated.
+	MeasuresNamedVariables bool `json:"measures_named_variables,omitempty"`
 }
 
 // GitVersion describes a commit as the tools do that derive a package's version from git.

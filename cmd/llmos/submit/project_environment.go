@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"path"
 	"slices"
 	"strings"
 
@@ -41,13 +40,7 @@ const (
 // the release with state version 7, which ignores envspec.Options.
 const CheckBuildOptionsArg = "--supports-options"
 
-// buildVariablePatterns match the environment variables that change a build even if no file mentions them.
-var buildVariablePatterns = []string{"UV_*", "PIP_*", "PATH", "CC", "CXX", "CFLAGS", "CXXFLAGS", "CPPFLAGS", "LDFLAGS", "RUSTFLAGS", "CMAKE_*", "SKBUILD_*", "SETUPTOOLS_*", "HATCH_*",
-	"PDM_*", "POETRY_*", "PBR_*", "CUDA_HOME", "TORCH_CUDA_ARCH_LIST", "PYTORCH_ROCM_ARCH", "FORCE_CUDA", "FLASH_ATTENTION_*", "DS_BUILD_*", "VLLM_TARGET_DEVICE", "VLLM_USE_PRECOMPILED"}
-
-func isBuildVariable(name string) bool {
-	return slices.ContainsFunc(buildVariablePatterns, func(pattern string) bool { matches, _ := path.Match(pattern, name); return matches })
-}
+func isBuildVariable(name string) bool { return envspec.IsBuildVariable(name) }
 
 // environmentRequest describes the environment that one role needs.
 type environmentRequest struct {
@@ -111,6 +104,7 @@ func (p *Preparer) attachEnvironment(ctx context.Context, r *environmentRequest)
 // setVariables selects the environment variables of the build.
 func (r *environmentRequest) setVariables(ctx context.Context) {
 	r.env, r.options.Variables = map[string]string{}, map[string]string{}
+	r.options.MeasuresNamedVariables = true
 	maps.Copy(r.env, r.project.VersionVariables(ctx))
 	maps.Copy(r.env, r.role.Env)
 	// These variables can refer to ports, inputs and devices that the build does not have.

@@ -1,0 +1,152 @@
+package envbuild
+
+import (
+	"context"
+	"embed"
+	"encoding/json"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+)
+
+// This file serves the Python processes in which the installers build wheels. A process connects when it
+// starts, sends a wheelRequest, and receives the name of a restored wheel or an empty line. After an empty
+// line, the process builds the wheel and sends a wheelResult.
+
+//go:embed python/*.py
+var hookFiles embed.FS
+
+// hookPathFile loads the hook in pip's isolated builds, for which pip replaces PYTHONPATH.
+const hookPathFile = "llmos-wheels.pth"
+
+// wheelRequest describes a wheel that an installer is about to build.
+type wheelRequest struct {
+	Source    string            `json:"source"`    // the package's directory
+	Directory string            `json:"directory"` // where the wheel belongs
+	Settings  string            `json:"settings"`  // the installer's options for the build backend
+	Variables map[string]string `json:"variables"`
+	Python    string            `json:"python"` // version and ABI
+	Path      []string          `json:"path"`   // sys.path
+	NoCache   bool              `json:"no_cache"`
+}
+
+// wheelResult describes a finished build of a wheel.
+type wheelResult struct {
+	Wheel   string   `json:"wheel"`   // file name
+	Missing []string `json:"missing"` // the modules that the build has failed to import
+	Modules []string `json:"modules"` // the files of the imported modules
+}
+
+// wheelServer restores and stores the wheels of one environment build.
+type wheelServer struct {
+	dir          string // has the hook and the socket
+	root, prefix string // of the environment
+	project      string // the build's copy of the project
+	setup        string
+	env          []string          // the variables with which the build has started
+	jobVariables map[string]string // see envspec.Options.Variables
+	noCache      bool
+	store        *wheelStore
+	log          *buildLog
+
+	mu        sync.Mutex
+	variables map[string]bool // the names that the build scripts of the dependencies use
+}
+
+// start writes the hook, and serves connections until the caller calls stop.
+func (s *wheelServer) start(ctx context.Context) (stop func(), err error) {
+	files, _ := fs.Sub(hookFiles, "python") // the name is valid
+	if err := os.CopyFS(s.dir, files); err != nil {
+		return nil, err
+	}
+	dir, err := os.Open(s.dir)
+	if err != nil {
+		return nil, err
+	}
+	listener, err := net.Listen("unix", fmt.Sprintf("/proc/self/fd/%d/socket", dir.Fd())) // a socket's path must be short
+	if err != nil {
+		dir.Close()
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var group sync.WaitGroup
+	group.Go(func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			context.AfterFunc(ctx, func() { conn.Close() })
+			group.Go(func() { s.serve(ctx, conn) })
+		}
+	})
+	return func() {
+		cancel()
+		listener.Close()
+		group.Wait()
+		dir.Close()
+	}, nil
+}
+
+// pythonPath returns the environment variable that loads the hook, as NAME=value.
+func (s *wheelServer) pythonPath(env []string) string {
+	return "PYTHONPATH=" + strings.TrimSuffix(s.dir+":"+lookupEnv(env, "PYTHONPATH"), ":")
+}
+
+// addHook makes the environment's Python load the hook without PYTHONPATH.
+func (s *wheelServer) addHook() {
+	if site := findSitePackages(s.prefix); site != "" {
+		line := "import sys; sys.path.append(" + strconv.Quote(s.dir) + "); sys.version_info >= (3, 7) and __import__('llmos_wheels'); sys.path.pop()\n"
+		_ = os.WriteFile(filepath.Join(site, hookPathFile), []byte(line), 0o644) // without the hook, pip compiles the package
+	}
+}
+
+// removeHook reverts addHook.
+func (s *wheelServer) removeHook() error {
+	if site := findSitePackages(s.prefix); site != "" {
+		return os.RemoveAll(filepath.Join(site, hookPathFile))
+	}
+	return nil
+}
+
+// serve handles the build of one wheel. After any error, the installer builds the wheel as usual.
+func (s *wheelServer) serve(ctx context.Context, conn net.Conn) {
+	defer conn.Close()
+	stopWatching := sync.OnceValue(watchAccesses(s.prefix).stop)
+	defer stopWatching()
+	reply := func(text string) { _, _ = fmt.Fprintln(conn, text) } // the next read fails too
+	reply("")
+
+	decoder := json.NewDecoder(conn)
+	var request wheelRequest
+	if decoder.Decode(&request) != nil {
+		return
+	}
+	key := s.wheelKey(ctx, request)
+	if key != "" && !s.noCache && !request.NoCache {
+		matches := func(r wheelRecord) bool { return s.matchesEnvironment(r, request.Path) }
+		if wheel := s.store.restore(key, matches, request.Directory); wheel != "" {
+			s.log.printf("reusing %s from an earlier build", wheel)
+			reply(wheel)
+			return
+		}
+	}
+	reply("")
+
+	var result wheelResult
+	if decoder.Decode(&result) != nil {
+		return
+	}
+	defer reply("")
+	if key == "" {
+		return
+	}
+	record, err := s.newRecord(request, result, stopWatching())
+	if err == nil {
+		err = s.store.add(key, record, filepath.Join(request.Directory, record.Wheel))
+	}
+	if err != nil {
+		s.log.printf("later builds cannot reuse %s: %v", result.Wheel, err)
+	}
+}

@@ -1,0 +1,57 @@
+package envbuild
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+)
+
+// This file makes the installers of a build reuse only the wheels that match the build. See "Built wheels"
+// in DESIGN.md.
+
+// interceptWheelBuilds replaces the installers' caches of built wheels with b.wheels. The caller must call
+// finish after the last installer has run.
+func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (finish func() error, err error) {
+	scratch, err := os.MkdirTemp(b.Workdir, ".llmos-build-")
+	if err != nil {
+		return nil, err
+	}
+	b.wheels = &wheelServer{
+		dir:          filepath.Join(scratch, "hook"),
+		root:         b.root,
+		prefix:       b.prefix,
+		project:      project,
+		setup:        b.Setup,
+		env:          b.Env,
+		jobVariables: b.Variables,
+		noCache:      b.settings.noCache,
+		store:        &wheelStore{node: b.nodeWheelsDir(scratch), received: b.Wheels, used: map[string]string{}},
+		log:          b.log,
+		variables:    map[string]bool{},
+	}
+	stop, err := b.wheels.start(ctx)
+	if err != nil {
+		return nil, errors.Join(err, os.RemoveAll(scratch))
+	}
+	pip := newPrivateCache("pip", b.sharedCacheDir(ctx, "pip"), scratch)
+	uv := newPrivateCache("uv", b.sharedCacheDir(ctx, "uv"), scratch)
+	original := b.Env
+	b.Env = append(b.Env, pip.variable(), uv.variable(), b.wheels.pythonPath(b.Env))
+	return func() error {
+		stop()
+		pip.close()
+		uv.close()
+		b.Env = original
+		return errors.Join(b.wheels.removeHook(), removeAllWritable(scratch))
+	}, nil
+}
+
+// nodeWheelsDir returns the directory for the wheels that the build compiles.
+func (b *builder) nodeWheelsDir(scratch string) string {
+	dir := filepath.Join(b.cacheHome(), nodeWheelsDir)
+	if os.MkdirAll(dir, 0o755) != nil { // the job has a HOME that is not writable
+		return filepath.Join(scratch, nodeWheelsDir)
+	}
+	return dir
+}

@@ -1,0 +1,66 @@
+package envspec
+
+import (
+	"path"
+	"slices"
+
+	"llmos/proto/limits"
+)
+
+// These patterns match the environment variables that change a build even if no file mentions them.
+var (
+	installerVariables = []string{"UV_*", "PIP_*", "PATH"}
+	compilerVariables  = []string{
+		"CC", "CXX", "FC", "CFLAGS", "CXXFLAGS", "CPPFLAGS", "FFLAGS", "LDFLAGS", "RUSTFLAGS", "CPATH", "LIBRARY_PATH", "PKG_CONFIG_PATH",
+		"CMAKE_*", "SKBUILD_*", "SETUPTOOLS_*", "HATCH_*", "PDM_*", "POETRY_*", "PBR_*", "MATURIN_*",
+		"CUDA_HOME", "CUDA_PATH", "CUDAARCHS", "CUDACXX", "CUDAFLAGS", "CUDAHOSTCXX", "NVCC_APPEND_FLAGS", "NVCC_PREPEND_FLAGS", "ROCM_HOME", "ROCM_PATH",
+		"TORCH_CUDA_ARCH_LIST", "PYTORCH_ROCM_ARCH", "FORCE_CUDA", "FLASH_ATTENTION_*", "DS_BUILD_*", "VLLM_TARGET_DEVICE", "VLLM_USE_PRECOMPILED",
+	}
+)
+
+// IsBuildVariable reports whether an environment variable configures installers or compilers.
+func IsBuildVariable(name string) bool {
+	return matchesAny(installerVariables, name) || IsCompilerVariable(name)
+}
+
+// IsCompilerVariable reports whether an environment variable configures compilers or build backends.
+func IsCompilerVariable(name string) bool { return matchesAny(compilerVariables, name) }
+
+func matchesAny(patterns []string, name string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		matches, _ := path.Match(pattern, name) // the patterns are valid
+		return matches
+	})
+}
+
+// maxNamedVariableInputs limits the inputs that list the names of variables.
+const maxNamedVariableInputs = 12
+
+// namedVariableInputs returns the names of the inputs that cover the given environment variables. If the
+// list is too long, one input covers all variables.
+func namedVariableInputs(variables []string) (inputs []string) {
+	for _, name := range variables {
+		last := len(inputs) - 1
+		switch {
+		case IsBuildVariable(name): // the first key has the variable
+		case len(namedVariablesInput)+len(name) > limits.BuildInputNameBytes:
+			return []string{namedVariablesInput + allVariables}
+		case last >= 0 && len(inputs[last])+len(",")+len(name) <= limits.BuildInputNameBytes:
+			inputs[last] += "," + name
+		default:
+			inputs = append(inputs, namedVariablesInput+name)
+		}
+	}
+	if len(inputs) > maxNamedVariableInputs {
+		return []string{namedVariablesInput + allVariables}
+	}
+	return inputs
+}
+
+// selectVariables returns the entries of variables that the list of a namedVariablesInput selects.
+func selectVariables(variables map[string]string, list string) map[string]string {
+	if list == allVariables {
+		return variables
+	}
+	return VariablesIn([]byte(list), variables)
+}
