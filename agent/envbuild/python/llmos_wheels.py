@@ -163,7 +163,8 @@ def main() -> None:
     command = read_command(os.getpid())
     arguments = command[command.index("-c") + 1 :] if "-c" in command else []
     script = arguments.pop(0) if arguments else ""
-    is_pip_hook = command[-2:-1] == ["build_wheel"] and command[-3].endswith("in_process.py")
+    # pip's hook prepare_metadata_for_build_wheel builds the wheel if the backend lacks that hook.
+    is_pip_hook = len(command) > 3 and command[-3].endswith("in_process.py") and command[-2].endswith("build_wheel")
     is_uv_hook = "backend.build_wheel(" in script
     is_setup_script = "pip-setuptools-caller" in script and "bdist_wheel" in arguments and "-d" in arguments
     if not (is_pip_hook or is_uv_hook or is_setup_script):
