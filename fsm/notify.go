@@ -149,13 +149,20 @@ func (a *applier) sendsNotifications(job *pb.Job) bool {
 	case state.Child:
 		return a.txn.Job(owner.JobID).GetSpec().GetCron() != nil
 	}
-	return !isEnvironmentBuild(job.GetSpec())
+	return !a.isEnvironmentBuild(job.GetSpec())
 }
 
-// isEnvironmentBuild reports whether a job's only output is a Python environment.
-func isEnvironmentBuild(spec *pb.JobSpec) bool {
+// isEnvironmentBuild reports whether a job's only outputs are a Python environment and its wheels.
+func (a *applier) isEnvironmentBuild(spec *pb.JobSpec) bool {
 	roles := spec.GetRoles()
-	return len(roles) == 1 && len(roles[0].Outputs) == 1 && roles[0].Outputs[0].GetPath() == taskconventions.EnvironmentDir
+	if len(roles) != 1 {
+		return false
+	}
+	outputs := roles[0].Outputs
+	if len(outputs) == 2 && outputs[1].GetPath() == taskconventions.WheelsDir && a.txn.Supports(stateversion.StoredWheels) {
+		outputs = outputs[:1]
+	}
+	return len(outputs) == 1 && outputs[0].GetPath() == taskconventions.EnvironmentDir
 }
 
 // subscribesToJob reports whether the job names d for the event, or d subscribes to the event for

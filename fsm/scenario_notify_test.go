@@ -35,6 +35,9 @@ func init() {
 		if w.set["environment"] != "" {
 			spec.Roles[0].Outputs = []*pb.OutputSpec{{Artifact: "env", Path: w.set["environment"]}}
 		}
+		if w.set["wheels"] != "" {
+			spec.Roles[0].Outputs = append(spec.Roles[0].Outputs, &pb.OutputSpec{Artifact: "wheels", Path: w.set["wheels"]})
+		}
 		return c
 	}
 	commandBuilders["allow"] = func(_ *scenario, w scriptLine) *pb.Command {

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"llmos/agent/envspec"
 	"llmos/proto/taskconventions"
@@ -52,12 +53,14 @@ type builder struct {
 	log          *buildLog
 	root, prefix string
 	dir          string // where commands run: the copy of Workdir, as long as it exists
+	scratch      string // temporary directory outside the environment and the copy of Workdir
 	uv           string // path of uv; empty if the node has none
 	settings     installerSettings
 	wheels       *wheelServer
 }
 
-// Build creates an environment in the directory taskconventions.EnvironmentDir of the project.
+// Build creates an environment in the directory taskconventions.EnvironmentDir of the project. It writes
+// the wheels for later builds to taskconventions.WheelsDir.
 func Build(ctx context.Context, r Request) error {
 	b := &builder{Request: r, log: newBuildLog(r.Log), uv: findProgram("uv", r.ToolDirs)}
 	defer b.log.close()
@@ -68,6 +71,10 @@ func Build(ctx context.Context, r Request) error {
 	if err != nil {
 		return fmt.Errorf("cannot copy the project: %w", err)
 	}
+	if b.scratch, err = os.MkdirTemp(r.Workdir, ".llmos-build-"); err != nil {
+		return err
+	}
+	defer os.RemoveAll(b.scratch)
 	b.dir = filepath.Join(sources.dir, r.Subdir)
 	watcher := watchAccesses(sources.dir)
 	err = b.install(ctx, sources.dir)
@@ -82,6 +89,9 @@ func Build(ctx context.Context, r Request) error {
 	inputs, err := sources.finish(accesses, b.prefix, b.log)
 	if err != nil {
 		return fmt.Errorf("cannot record which files the build has used: %w", err)
+	}
+	if err := b.wheels.store.export(filepath.Join(b.Workdir, taskconventions.WheelsDir), time.Now(), maxStoredWheelBytes); err != nil {
+		b.log.printf("builds on other nodes cannot reuse the wheels of this build: %v", err)
 	}
 	b.dir = b.root // the copy of the project no longer exists
 	return b.finish(ctx, inputs, layout{SourceDir: filepath.Base(sources.dir), Subdir: r.Subdir, Project: filepath.Dir(r.Requirements), Selection: r.Selection})

@@ -77,7 +77,7 @@ func (s *sources) copyDir(from, at string) error {
 		}
 		name := path.Join(at, "."+strings.TrimPrefix(original, from))
 		switch to := filepath.Join(s.dir, name); {
-		case original == filepath.Join(from, taskconventions.EnvironmentDir):
+		case original == filepath.Join(from, taskconventions.EnvironmentDir), original == filepath.Join(from, taskconventions.WheelsDir):
 			return fs.SkipDir
 		case d.IsDir():
 			return os.MkdirAll(to, 0o755)

@@ -2,7 +2,6 @@ package envbuild
 
 import (
 	"context"
-	"errors"
 	"os"
 	"path/filepath"
 )
@@ -13,10 +12,7 @@ import (
 // interceptWheelBuilds replaces the installers' caches of built wheels with b.wheels. The caller must call
 // finish after the last installer has run.
 func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (finish func() error, err error) {
-	scratch, err := os.MkdirTemp(b.Workdir, ".llmos-build-")
-	if err != nil {
-		return nil, err
-	}
+	scratch := b.scratch
 	b.wheels = &wheelServer{
 		dir:          filepath.Join(scratch, "hook"),
 		root:         b.root,
@@ -32,7 +28,7 @@ func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (fin
 	}
 	stop, err := b.wheels.start(ctx)
 	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(scratch))
+		return nil, err
 	}
 	pip := newPrivateCache("pip", b.sharedCacheDir(ctx, "pip"), scratch)
 	uv := newPrivateCache("uv", b.sharedCacheDir(ctx, "uv"), scratch)
@@ -43,7 +39,7 @@ func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (fin
 		pip.close()
 		uv.close()
 		b.Env = original
-		return errors.Join(b.wheels.removeHook(), removeAllWritable(scratch))
+		return b.wheels.removeHook()
 	}, nil
 }
 

@@ -34,6 +34,7 @@ func (a *app) buildEnvCommand() *cobra.Command {
 			}
 			self, selfErr := os.Executable()
 			r := envbuild.Request{Workdir: dir, Workspace: filepath.Join(a.getenv(taskconventions.EnvInputs), taskconventions.WorkspaceInput),
+				Wheels:       filepath.Join(a.getenv(taskconventions.EnvInputs), taskconventions.WheelsDir),
 				Requirements: args[0], Setup: args[1], Env: os.Environ(), ToolDirs: append(filepath.SplitList(a.getenv("PATH")), filepath.Dir(self)), Log: a.out}
 			if err := errors.Join(err, selfErr, json.Unmarshal([]byte(cmp.Or(a.getenv(envspec.OptionsEnv), "{}")), &r.Options)); err != nil {
 				return err

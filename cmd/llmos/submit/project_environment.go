@@ -34,6 +34,8 @@ const (
 	// maxOutdatedEnvironments is the number of outdated environments after which the next name depends on
 	// the whole project.
 	maxOutdatedEnvironments = 4
+	// nameDigits is the number of a key's digits in the name of an artifact.
+	nameDigits = 12
 )
 
 // CheckBuildOptionsArg is the only argument of a build-env command that does nothing. The command fails in
@@ -176,7 +178,6 @@ func (p *Preparer) findEnvironment(ctx context.Context, r *environmentRequest, n
 // findOrStartBuild returns a valid environment. If none exists, ref has only a name, and build is the ID of
 // the job that builds the environment.
 func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) (ref *pb.ArtifactRef, build string, err error) {
-	const nameDigits = 12
 	key, err := r.firstKey()
 	var changed []string
 	for attempt, outdated := 1, 0; err == nil; {
@@ -257,7 +258,7 @@ func (r *environmentRequest) buildsSameEnvironment(a, b *pb.RoleSpec) bool {
 		}
 	}
 	t := r.project.Tree()
-	return slices.EqualFunc(a.Inputs, b.Inputs, func(a, b *pb.InputSpec) bool {
+	return slices.EqualFunc(withoutWheels(a.Inputs), withoutWheels(b.Inputs), func(a, b *pb.InputSpec) bool {
 		return bytes.Equal(a.GetArtifact().GetManifestSha256(), b.GetArtifact().GetManifestSha256())
 	}) && len(t.MentionedVariables(t.Names(t.Has), differing)) == 0
 }
@@ -277,9 +278,12 @@ func (p *Preparer) newBuildSpec(ctx context.Context, r *environmentRequest, arti
 		script = `"$LLMOS_PROGRAM" build-env ` + CheckBuildOptionsArg + ` 2>/dev/null || { echo "llmos: node $LLMOS_NODE_NAME runs an earlier release, which cannot install ` +
 			`extras, workspaces or setup.py; ask an administrator to upgrade the agent" >&2; exit 1; }; ` + script
 	}
+	// The build command of an earlier release does not create this output.
+	script = "mkdir -p " + taskconventions.WheelsDir + "; " + script
 	role := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1, User: r.role.User, Secrets: r.role.Secrets, Env: maps.Clone(r.env), Command: []string{"/bin/sh", "-c", script},
 		Outputs: []*pb.OutputSpec{{Artifact: artifact, Path: taskconventions.EnvironmentDir, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}}}
 	role.Env[envspec.OptionsEnv] = string(options)
+	p.attachWheels(ctx, r, role)
 	build := &pb.JobSpec{Name: jobspec.BuildJobName(artifact), Kind: pb.JobKind_JOB_KIND_BATCH, Queue: r.spec.Queue, Priority: r.spec.Priority, Reservation: r.spec.Reservation,
 		LostAfterMs: r.spec.LostAfterMs, Framework: pb.Framework_FRAMEWORK_NONE, Placement: &pb.PlacementSpec{Where: r.spec.GetPlacement().GetWhere()}, Roles: []*pb.RoleSpec{role}}
 	jobspec.AddNodeCondition(build, taskconventions.PlatformLabel, r.nodes.GetPlatform())

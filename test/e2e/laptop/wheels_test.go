@@ -113,3 +113,12 @@ func TestDisabledCacheCompilesAgain(t *testing.T) {
 	second := l.runKernels("kernels", "!id="+first, "-e", "PIP_NO_CACHE_DIR=1")
 	l.runKernels("b", "!id="+second, "--setup", "uv pip install --no-cache kernels")
 }
+
+func TestWheelIsReusedOnAnotherNode(t *testing.T) {
+	l := startPythonLaptop(t)
+	l.laptop = startLaptop(t, 2)
+	l.publishKernels("first", "")
+	first := l.runKernels("kernels", "arch=None", "--where", "node=agent1")
+	l.runKernels("b kernels", "arch=9.0", "--where", "node=agent2", "-e", "TORCH_CUDA_ARCH_LIST=9.0")
+	l.runKernels("c kernels", "id="+first, "--where", "node=agent2")
+}

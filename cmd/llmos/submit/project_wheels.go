@@ -1,0 +1,69 @@
+package submit
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/agent/envspec"
+	"llmos/fsm/stateversion"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// This file passes built wheels from one environment build to the next. "Built wheels" in
+// agent/envbuild/DESIGN.md explains how a build selects a wheel.
+
+// attachWheels makes a build publish its wheels, and gives the build the wheels of the caller's earlier
+// builds. A build works without stored wheels, so attachWheels reports no errors.
+func (p *Preparer) attachWheels(ctx context.Context, r *environmentRequest, build *pb.RoleSpec) {
+	ctx, cancel := context.WithTimeout(ctx, p.Timeout)
+	defer cancel()
+	status, _ := p.Cluster.GetStatus(ctx, &pb.GetStatusRequest{Local: true})
+	if status.GetStateVersion() < stateversion.StoredWheels {
+		return
+	}
+	key := envspec.Digest(r.nodes.GetCaller(), r.queue(), r.nodes.GetPlatform(), r.role.User)
+	name := r.queue() + "/wheels-" + key[:nameDigits]
+	output := &pb.OutputSpec{Artifact: name, Path: taskconventions.WheelsDir, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}
+	build.Outputs = append(build.Outputs, output)
+	if ref := p.findWheels(ctx, r, name); ref != nil {
+		build.Inputs = append(build.Inputs, &pb.InputSpec{Artifact: ref, Path: taskconventions.WheelsDir})
+	}
+}
+
+// findWheels returns the caller's newest version of an artifact that has wheels and is on a ready node, or nil.
+func (p *Preparer) findWheels(ctx context.Context, r *environmentRequest, name string) *pb.ArtifactRef {
+	// Wheels are executable code, so the servers select them by the rules for an environment.
+	found, _ := p.findEnvironment(ctx, r, name)
+	if found.GetArtifact() == nil {
+		return nil
+	}
+	list, _ := p.Cluster.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: r.queue()})
+	var own *pb.ArtifactVersion
+	for _, view := range list.GetArtifacts() {
+		for _, v := range view.Versions { // newest first
+			if v.Version == found.Artifact.Version {
+				own = v
+			}
+			isOwn := own != nil && v.JobId != "" && v.User == own.User && proto.Equal(v.Origin, own.Origin)
+			hasWheels := v.Files > 1 // the other file is the index
+			if isOwn && hasWheels && slices.ContainsFunc(v.NodeIds, func(id string) bool { return p.isNodeReady(ctx, id) }) {
+				return &pb.ArtifactRef{Name: name, Version: v.Version, ManifestSha256: v.ManifestSha256}
+			}
+		}
+	}
+	return nil
+}
+
+// isNodeReady reports false only if the node is known not to be ready. Some callers cannot list nodes.
+func (p *Preparer) isNodeReady(ctx context.Context, id string) bool {
+	list, _ := p.Cluster.ListNodes(ctx, &pb.ListNodesRequest{Node: id})
+	return !slices.ContainsFunc(list.GetNodes(), func(view *pb.NodeView) bool { return view.GetNode().GetState() != pb.NodeState_NODE_STATE_READY })
+}
+
+// withoutWheels returns the inputs that determine the result of a build.
+func withoutWheels(inputs []*pb.InputSpec) []*pb.InputSpec {
+	return slices.DeleteFunc(slices.Clone(inputs), func(in *pb.InputSpec) bool { return in.Path == taskconventions.WheelsDir })
+}
