@@ -52,7 +52,7 @@ func (a *app) pullArrayOutput(ctx context.Context, output arrayoutput.Output, so
 		a.eprintf("warning: %s; to get a directory for each index, add --by-index\n", sanitizeLine(conflicts))
 	}
 	if missing := output.Missing(nil); missing != "" {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the download is incomplete: it lacks the output of %s of job array %s", missing, newest.ArrayPart.Array).
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the download is incomplete: it lacks the output of %s of job array %s", missing, newest.ArrayPart.Array).
 			Hint("wait for the array, or rerun those indices with llmos run --again; to download one index, name its version, such as %s@%d", newest.Artifact, newest.Version)
 	}
 	return nil
