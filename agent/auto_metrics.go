@@ -44,3 +44,12 @@ func (t *task) autoMetrics() *pb.MetricSummary {
 	}
 	return summary
 }
+
+// bestModel returns the checkpoint that the task's Trainer loaded at the end, or nil.
+func (t *task) bestModel() *pb.BestModel {
+	if t.trainer == nil || t.trainer.BestModel == nil {
+		return nil
+	}
+	summary := runmetrics.ToProto(t.trainer.BestModel, 0)
+	return &pb.BestModel{Step: summary.Step, Metrics: summary.Metrics}
+}

@@ -69,7 +69,11 @@ func (t *task) metrics() *pb.MetricSummary {
 	if earlier.GetStep() > later.GetStep() {
 		earlier, later = later, earlier
 	}
-	return runmetrics.WithAutomatic(runmetrics.Merge(earlier, later), t.autoMetrics())
+	summary := runmetrics.WithAutomatic(runmetrics.Merge(earlier, later), t.autoMetrics())
+	if summary != nil {
+		summary.BestModel = t.bestModel()
+	}
+	return summary
 }
 
 func (t *task) id() string { return t.assignment.GetTask().GetId() }

@@ -26,6 +26,7 @@ var startStages = []startStage{
 	(*taskStart).waitForSelfTests,
 	(*taskStart).runProlog,
 	abandonable(
+		(*taskStart).recordEarlierFiles,
 		(*taskStart).stageContent,
 		(*taskStart).injectSecrets,
 		(*taskStart).checkPorts,
@@ -116,6 +117,10 @@ func (s *taskStart) prepareSpec(context.Context) (err error) {
 
 func (s *taskStart) waitForSelfTests(ctx context.Context) error {
 	return s.devices.AwaitSelfTests(ctx, s.assignment, s.reportWaiting)
+}
+
+func (s *taskStart) recordEarlierFiles(ctx context.Context) error {
+	return s.results.RecordEarlierFiles(ctx, s.assignment)
 }
 
 // unpackNoticeDelay is how long staging can take before users see that an environment is being unpacked.

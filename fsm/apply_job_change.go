@@ -136,6 +136,7 @@ func (jc *jobChanger) changeArrayTasks(array *pb.Job) *pb.Fault {
 func (jc *jobChanger) admit(job *pb.Job, spec *pb.JobSpec) (admission.Ticket, *pb.Fault) {
 	request := admission.For(admission.Adjustment, job, spec)
 	request.Actor = jc.user
+	request.Reorders = jc.change.After != nil || jc.change.Parallel != nil
 	old := job.Spec
 	getsMoreTime := old.TimeLimitMs > 0 && (spec.TimeLimitMs == 0 || spec.TimeLimitMs > old.TimeLimitMs)
 	setsPriority := jc.change.Priority != nil

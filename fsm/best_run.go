@@ -12,8 +12,8 @@ import (
 )
 
 // This file selects the run that provides the outputs of a sweep. The result must agree with
-// jobreport.RankRuns. The sweep stores its best run, so a finished run needs only one comparison,
-// and the result remains after runs are archived.
+// runmetrics.BestStoredRun. The sweep stores its best run, so a finished run needs only one
+// comparison, and the result remains after runs are archived.
 
 // ranksRuns reports whether job is a sweep with an output that all runs share. job may be nil.
 func (a *applier) ranksRuns(job *pb.Job) bool {
@@ -60,7 +60,7 @@ func (a *applier) rankRun(sweep, run *pb.Job) {
 	previous := sweep.BestRun
 	best := a.betterRun(sweep, previous, run)
 	// Runs can have finished at an earlier state version, and an evaluation can replace a score.
-	if previous == nil || a.hasLostScore(sweep, run) {
+	if previous == nil || a.hasOutdatedCost(previous) || a.hasLostScore(sweep, run) {
 		best = a.findBestRun(sweep)
 	}
 	sweep.BestRun = best
@@ -81,6 +81,12 @@ func (a *applier) rankEvaluatedRun(run *pb.Job) *pb.Fault {
 	sweep = state.CopyJob(sweep)
 	a.rankRun(sweep, run)
 	return a.txn.PutJob(sweep)
+}
+
+// hasOutdatedCost reports whether a run was selected before stateversion.StoredModels, so that its cost
+// cannot be compared with the cost of other runs.
+func (a *applier) hasOutdatedCost(best *pb.BestRun) bool {
+	return best.JobId != "" && !best.ByStoredModel && a.txn.Supports(stateversion.StoredModels)
 }
 
 // hasLostScore reports whether run is the stored best run, but no longer has the stored result.
@@ -112,16 +118,26 @@ func (a *applier) betterRun(sweep *pb.Job, best *pb.BestRun, run *pb.Job) *pb.Be
 	if best == nil || name != best.Metric {
 		best = &pb.BestRun{Metric: name} // no earlier run has reported this metric
 	}
-	metric := runmetrics.Find(metrics, name)
-	if metric.GetCount() == 0 || run.State != pb.JobState_JOB_STATE_SUCCEEDED || a.hasDiverged(run) {
+	cost, hasCost := a.runCost(array, metrics, name)
+	if !hasCost || run.State != pb.JobState_JOB_STATE_SUCCEEDED || a.hasDiverged(run) {
 		return best
 	}
-	cost := runmetrics.Cost(metric, runmetrics.Goal(name, array.Goal))
 	winsTie := cost == best.Cost && run.ArrayIndex < best.ArrayIndex
 	if best.JobId == "" || cost < best.Cost || winsTie {
-		return &pb.BestRun{Metric: name, JobId: run.Id, ArrayIndex: run.ArrayIndex, Cost: cost}
+		return &pb.BestRun{Metric: name, JobId: run.Id, ArrayIndex: run.ArrayIndex, Cost: cost, ByStoredModel: a.txn.Supports(stateversion.StoredModels)}
 	}
 	return best
+}
+
+// runCost returns BestRun.cost for a run with the given metrics, and whether the run has a usable value.
+func (a *applier) runCost(array *pb.ArraySpec, metrics *pb.MetricSummary, name string) (cost float64, ok bool) {
+	goal := runmetrics.Goal(name, array.Goal)
+	if !a.txn.Supports(stateversion.StoredModels) {
+		metric := runmetrics.Find(metrics, name)
+		return runmetrics.Cost(metric, goal), metric.GetCount() != 0
+	}
+	value, ok := runmetrics.StoredValue(metrics, name, goal, array.StoredModel)
+	return runmetrics.ValueCost(value, goal), ok
 }
 
 // selectSweepMetric returns the metric of a sweep after one more run. If the runs have reported only
@@ -181,7 +197,11 @@ func (a *applier) keepsTag(sweep *pb.Job, tagged, candidate *pb.ArtifactVersion)
 	if !isPartialRerun(sweep.Spec.Array, earlier.Spec.Array) {
 		return false
 	}
-	return earlier.BestRun.Metric == sweep.BestRun.Metric && earlier.BestRun.Cost <= sweep.BestRun.Cost
+	rival := earlier.BestRun
+	if run := a.txn.Job(rival.JobId); run != nil && a.hasOutdatedCost(rival) {
+		rival = a.betterRun(earlier, nil, run)
+	}
+	return rival.JobId != "" && rival.Metric == sweep.BestRun.Metric && rival.Cost <= sweep.BestRun.Cost
 }
 
 func isPartialRerun(rerun, earlier *pb.ArraySpec) bool {

@@ -141,3 +141,51 @@ func TestLateEvaluationMovesSweepTag(t *testing.T) {
 	}
 	s.checkTaggedRun("tune-1_1")
 }
+
+// ledEarly is a report whose error was lowest before the end.
+const ledEarly = `SUCCEEDED, metrics {metrics {name: "error", count: 2, min: 1, max: 9, last: 9}}`
+
+func TestSweepSelectsByStoredModel(t *testing.T) {
+	const last, best = pb.StoredModel_STORED_MODEL_LAST, pb.StoredModel_STORED_MODEL_BEST
+	const endsWithNaN = `SUCCEEDED, metrics {metrics {name: "error", count: 1, min: 1, max: 1, last: 1, non_finite: "NaN"}}`
+	trainer := func(selected string) string {
+		return fmt.Sprintf(`SUCCEEDED, metrics {metrics {name: "error", count: 2, min: 1, max: 9, last: 9} best_model {metrics {%s}}}`, selected)
+	}
+	for name, c := range map[string]struct {
+		version uint32
+		stored  pb.StoredModel
+		report  string // of run 0; run 1 ends with the error 2
+		want    string
+	}{
+		"default":           {10, 0, ledEarly, "tune-1_1"},
+		"released":          {9, 0, ledEarly, "tune-1_0"},
+		"setting":           {10, best, ledEarly, "tune-1_0"},
+		"NaN":               {10, 0, endsWithNaN, "tune-1_1"},
+		"NaN after best":    {10, best, endsWithNaN, "tune-1_0"},
+		"Trainer":           {10, 0, trainer(`name: "error", count: 1, last: 1`), "tune-1_0"},
+		"unsaved best step": {10, 0, trainer(`name: "error", count: 1, last: 3`), "tune-1_1"},
+		"Trainer keeps NaN": {10, 0, trainer(`name: "error", non_finite: "NaN"`), "tune-1_1"},
+		"own metric":        {10, 0, trainer(`name: "other", count: 1, last: 3`), "tune-1_0"},
+		"overridden":        {10, last, trainer(`name: "error", count: 1, last: 1`), "tune-1_1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newTeamState(t, c.version)
+			spec := sweepSpec("error")
+			spec.Array.StoredModel = c.stored
+			s.must(submitAs("ann", spec))
+			s.must(taskReport(s.startRun("tune-1_0"), c.report))
+			s.must(taskReport(s.startRun("tune-1_1"), "SUCCEEDED"+reported("error", 2)))
+			s.checkTaggedRun(c.want)
+		})
+	}
+}
+
+func TestSweepIsRankedAgainAfterUpgrade(t *testing.T) {
+	s := newTeamState(t, 9)
+	s.must(submitAs("ann", sweepSpec("error")))
+	s.must(taskReport(s.startRun("tune-1_0"), ledEarly))
+	s.must(taskReport(s.startRun("tune-1_1"), "SUCCEEDED"+reported("error", 2)))
+	s.must(&pb.Command{Op: &pb.Command_RaiseVersion{RaiseVersion: &pb.RaiseVersion{Version: 10}}})
+	s.must(taskReport(s.startRun("tune-1_2"), "SUCCEEDED"+reported("error", 3)))
+	s.checkTaggedRun("tune-1_1")
+}

@@ -20,7 +20,15 @@ func (a *applier) recordTaskMetrics(task *pb.Task, metrics *pb.MetricSummary) *p
 	if metrics == nil || !a.txn.Supports(stateversion.Experiments) || !runmetrics.IsValid(metrics, task.Rank) {
 		return nil
 	}
+	hasStoredModels := a.txn.Supports(stateversion.StoredModels)
+	if metrics.BestModel != nil && !hasStoredModels { // earlier releases drop a summary with an unknown field
+		return nil
+	}
 	job := a.txn.Job(task.JobId)
+	attempt := a.txn.Attempt(task.JobId, task.Epoch)
+	if hasStoredModels && job.Metrics != nil && task.Epoch > 1 && attempt.Resume == nil && a.parentArrayID(job.Id) != "" {
+		metrics = runmetrics.MarkRestart(metrics)
+	}
 	if merged := runmetrics.Merge(job.Metrics, metrics); merged != job.Metrics {
 		job = state.CopyJob(job)
 		job.Metrics = merged
@@ -31,7 +39,6 @@ func (a *applier) recordTaskMetrics(task *pb.Task, metrics *pb.MetricSummary) *p
 	if d := runmetrics.Divergence(metrics); d != nil {
 		return a.recordFinalDivergence(task, d)
 	}
-	attempt := a.txn.Attempt(task.JobId, task.Epoch)
 	if d := attempt.Divergence; d == nil || d.Rank != task.Rank || job.EndReason.GetKind() == pb.EndKind_END_KIND_DIVERGED {
 		return nil
 	}

@@ -57,18 +57,16 @@ func (a *applier) withSingletonBlocker(job *pb.Job, blocked []string) []string {
 	for other := range a.txn.JobsNamed(state.JobName(job.Spec)) {
 		isEarlier := cmp.Or(cmp.Compare(other.SubmitIndex, self.SubmitIndex), cmp.Compare(other.SubmitOrdinal, self.SubmitOrdinal)) < 0
 		if isEarlier && other.User == job.User && !state.IsJobFinished(other.State) && other.Spec.Cron == nil && !state.IsService(other) &&
-			state.JobQueue(other.Spec) == state.JobQueue(job.Spec) && slurmName(other.Spec) == slurmName(job.Spec) {
+			state.IsSameSingleton(other.Spec, job.Spec) {
 			return []string{other.Id}
 		}
 	}
 	return nil
 }
 
-func slurmName(spec *pb.JobSpec) string { return spec.GetSlurm().GetOptions()[slurmNameOption] }
-
 // Keys of SlurmSpec.options that a JobChange can set.
 const (
-	slurmNameOption    = "job-name"
+	slurmNameOption    = state.SlurmNameOption
 	slurmCommentOption = "comment"
 	slurmNiceOption    = "nice"
 )

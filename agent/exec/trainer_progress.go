@@ -13,6 +13,8 @@ import (
 type TrainerProgress struct {
 	Progress Progress                       `json:"progress"`
 	Metrics  *taskconventions.MetricSummary `json:"metrics"`
+	// BestModel is set only in the task's exit record. See TrainerScanner.BestModel.
+	BestModel *taskconventions.MetricSummary `json:"best_model,omitempty"`
 }
 
 // trainerWatcher reads both output streams of a task. It is safe for concurrent use.
@@ -37,7 +39,7 @@ func (s *shim) watchTrainer(chunk []byte, isStderr bool) {
 		return
 	}
 	progress := Progress{Step: step, Steps: steps, Values: w.latest.Progress.Values, TimeMS: s.now().UnixMilli()}
-	w.latest = &TrainerProgress{progress, w.latest.Metrics.With(step, nil)}
+	w.latest = &TrainerProgress{Progress: progress, Metrics: w.latest.Metrics.With(step, nil)}
 	s.status.update(false, func(st *Status) { st.Trainer = w.latest })
 }
 
@@ -62,5 +64,14 @@ func (w *trainerWatcher) addLine(line string) {
 func (w *trainerWatcher) result() *TrainerProgress {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.latest
+	best, ok := parseProgress(w.scanner.BestModel())
+	if !ok {
+		return w.latest
+	}
+	var final TrainerProgress
+	if w.latest != nil {
+		final = *w.latest
+	}
+	final.BestModel = best.Summarize(&taskconventions.MetricSummary{})
+	return &final
 }

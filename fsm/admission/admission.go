@@ -8,6 +8,8 @@
 package admission
 
 import (
+	"iter"
+
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
@@ -28,6 +30,7 @@ type Reader interface {
 	QueueCount(queue string) state.QueueCount
 	UnfinishedJobByName(queue, name string) *pb.Job
 	UnfinishedJobCount() int
+	OutputWriters(path string) iter.Seq[string]
 	MaxUnfinishedJobs() int
 	HasJobName(name string) bool
 	JobNameCount() int
@@ -69,6 +72,9 @@ type Request struct {
 	Actor  string // for a change: the user who requests it
 	TaskID string // the task that submits the spec, if any
 
+	// Reorders is true for a change of the dependencies or of the number of parallel runs.
+	Reorders bool
+
 	FromQueue string // for a Move: the queue that the job leaves
 	Pending   int    // for a Move: the number of pending jobs that move
 
@@ -88,7 +94,7 @@ func Admit(cluster Cluster, request Request) (Ticket, *pb.Fault) {
 		return Ticket{}, f
 	}
 	request.personal = personal
-	rules, innerRules := selectRules(cluster, request.Origin)
+	rules, innerRules := selectRules(cluster, request)
 	if f := newCheck(cluster, request).run(rules); f != nil {
 		return Ticket{}, f
 	}
@@ -101,15 +107,21 @@ func Admit(cluster Cluster, request Request) (Ticket, *pb.Fault) {
 }
 
 // selectRules returns the rules for a job and for the jobs that are defined inside it.
-func selectRules(cluster Cluster, origin Origin) (own, inner ruleSet) {
+func selectRules(cluster Cluster, request Request) (own, inner ruleSet) {
+	origin := request.Origin
 	own = rulesByOrigin[origin].current
+	if request.Reorders {
+		own |= outputRules
+	}
 	switch {
 	case cluster.Stage == Proposal:
-		own &= rightsRules | deadlineRule
+		own &= rightsRules | deadlineRule | ownOutputsRule
 	case cluster.Stage == DryRun:
 		own &^= usageRules
 	case !cluster.State.Supports(stateversion.Admission):
 		return rulesByOrigin[origin].released, 0
+	case !cluster.State.Supports(stateversion.SeparateOutputs):
+		own &^= outputRules
 	}
 	if origin != Submission {
 		return own, 0

@@ -57,15 +57,19 @@ const (
 	jobCountRule
 	nameCountRule
 	reservationRule
+	ownOutputsRule
+	otherOutputsRule
 )
 
 const (
 	// rightsRules depend on the owner.
 	rightsRules = roleRule | accountRule | storeRule | reservationAccessRule
 	// usageRules depend on the other jobs, so a rejected job can be accepted later.
-	usageRules = pendingRule | nameRule | jobCountRule | nameCountRule
+	usageRules = pendingRule | nameRule | jobCountRule | nameCountRule | otherOutputsRule
+	// outputRules apply from stateversion.SeparateOutputs on.
+	outputRules = ownOutputsRule | otherOutputsRule
 
-	newJobRules  = queueRule | usageRules | reservationRule
+	newJobRules  = queueRule | usageRules&^outputRules | reservationRule
 	submitRules  = secretsRule | destinationRule | newJobRules
 	updateRules  = submitRules &^ usageRules
 	replicaRules = pendingRule | jobCountRule
@@ -76,9 +80,9 @@ const (
 // earlier state versions. Never change the released rules. docs/reference/permissions.md has the
 // same table.
 var rulesByOrigin = [...]struct{ current, released ruleSet }{
-	Submission: {rightsRules | deadlineRule | submitRules, submitRules},
+	Submission: {rightsRules | deadlineRule | submitRules | outputRules, submitRules},
 	// A run with a missing secret starts and fails, which notifies the owner.
-	CronRun:      {rightsRules | queueRule | replicaRules, queueRule | replicaRules},
+	CronRun:      {rightsRules | queueRule | replicaRules | otherOutputsRule, queueRule | replicaRules},
 	OwnedService: {rightsRules | secretsRule | newJobRules, secretsRule | newJobRules},
 	Evaluation:   {rightsRules | secretsRule | newJobRules, secretsRule | newJobRules},
 	Spare:        {rightsRules | secretsRule | newJobRules, newJobRules},
@@ -149,6 +153,10 @@ func (c *check) runRule(rule ruleSet) *pb.Fault {
 		return c.checkNameCount()
 	case reservationRule:
 		return c.checkReservation()
+	case ownOutputsRule:
+		return c.checkOwnOutputs()
+	case otherOutputsRule:
+		return c.checkOtherOutputs()
 	}
 	return nil
 }

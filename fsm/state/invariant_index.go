@@ -32,6 +32,7 @@ func checkIndexes(c *invariantChecker) {
 	checkIndexEqual(c, "finished", c.s.finishedByTime, want.finishedByTime)
 	checkIndexEqual(c, "jobNames", c.s.jobNames, want.jobNames)
 	checkIndexEqual(c, "takenNames", c.s.takenNames, want.takenNames)
+	checkIndexEqual(c, "outputWriters", c.s.outputWriters, want.outputWriters)
 	checkIndexEqual(c, "tallies", c.s.taskCounts, want.taskCounts)
 	checkIndexEqual(c, "nodeTasks", c.s.nodeTasks, want.nodeTasks)
 	checkIndexEqual(c, "nodeNames", c.s.nodeNames, want.nodeNames)

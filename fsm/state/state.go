@@ -73,6 +73,7 @@ type indexes struct {
 	finishedByTime *btree.Tree[string]     // finish time, job ID -> job ID; excludes array tasks
 	jobNames       *btree.Tree[string]     // job name, reverse submission order -> job ID
 	takenNames     *btree.Tree[string]     // queue, explicit job name -> ID of the unfinished job
+	outputWriters  *btree.Tree[string]     // host path of a shared output, job ID -> ID of the unfinished job
 	taskCounts     *btree.Tree[taskCounts] // unfinished attempt -> task counts
 	nodeTasks      *btree.Tree[*pb.Task]   // node ID, task key -> task with an allocation on the node
 	nodeNames      *btree.Tree[string]     // node name, node ID -> node ID
@@ -127,7 +128,8 @@ func New() *State {
 		indexes: indexes{
 			finishedByOrder: btree.New[*pb.Job](), active: btree.New[*pb.Job](), unfinished: btree.New[*pb.Job](), finishedByTime: btree.New[string](),
 			jobNames: btree.New[string](), takenNames: btree.New[string](), taskCounts: btree.New[taskCounts](),
-			nodeTasks: btree.New[*pb.Task](), nodeNames: btree.New[string](), requestTimes: btree.New[string](),
+			outputWriters: btree.New[string](),
+			nodeTasks:     btree.New[*pb.Task](), nodeNames: btree.New[string](), requestTimes: btree.New[string](),
 			queueCounts: btree.New[QueueCount](), claims: btree.New[string](),
 			cronJobs: btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
 			dependents: btree.New[string](), propagations: btree.New[string](), nodeCheckpoints: btree.New[*pb.Checkpoint](),

@@ -65,6 +65,7 @@ type Txn struct {
 	finishedByTime  btree.Editor[string]
 	jobNames        btree.Editor[string]
 	takenNames      btree.Editor[string]
+	outputWriters   btree.Editor[string]
 	taskCounts      btree.Editor[taskCounts]
 	nodeTasks       btree.Editor[*pb.Task]
 	nodeNames       btree.Editor[string]
@@ -137,6 +138,7 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.poolHosts = newTableEditor(tablePoolHosts, s.poolHosts, j)
 	t.finishedByOrder, t.unfinished, t.finishedByTime = btree.NewEditor(s.finishedByOrder, j), btree.NewEditor(s.unfinished, j), btree.NewEditor(s.finishedByTime, j)
 	t.jobNames, t.takenNames, t.taskCounts = btree.NewEditor(s.jobNames, j), btree.NewEditor(s.takenNames, j), btree.NewEditor(s.taskCounts, j)
+	t.outputWriters = btree.NewEditor(s.outputWriters, j)
 	t.active, t.nodeTasks, t.nodeNames = btree.NewEditor(s.active, j), btree.NewEditor(s.nodeTasks, j), btree.NewEditor(s.nodeNames, j)
 	t.requestTimes, t.watches = btree.NewEditor(s.requestTimes, j), s.watches
 	t.queueCounts, t.claims, t.cronJobs = btree.NewEditor(s.queueCounts, j), btree.NewEditor(s.claims, j), btree.NewEditor(s.cronJobs, j)
@@ -220,7 +222,8 @@ func (t *Txn) Commit() *State {
 	n.indexes = indexes{
 		finishedByOrder: t.finishedByOrder.Commit(), active: t.active.Commit(), unfinished: t.unfinished.Commit(), finishedByTime: t.finishedByTime.Commit(),
 		jobNames: t.jobNames.Commit(), takenNames: t.takenNames.Commit(), taskCounts: t.taskCounts.Commit(),
-		nodeTasks: t.nodeTasks.Commit(), nodeNames: t.nodeNames.Commit(), requestTimes: t.requestTimes.Commit(),
+		outputWriters: t.outputWriters.Commit(),
+		nodeTasks:     t.nodeTasks.Commit(), nodeNames: t.nodeNames.Commit(), requestTimes: t.requestTimes.Commit(),
 		queueCounts: t.queueCounts.Commit(), claims: t.claims.Commit(),
 		cronJobs: t.cronJobs.Commit(), owned: t.owned.Commit(), openChildren: t.openChildren.Commit(),
 		dependents: t.dependents.Commit(), propagations: t.propagations.Commit(), nodeCheckpoints: t.nodeCheckpoints.Commit(),

@@ -157,6 +157,8 @@ const (
 	// RestoredSaves matches the saves that ranks have restored, and lets a rank that has succeeded
 	// contribute its last part to later steps.
 	RestoredSaves   = 10
+	SeparateOutputs = 10 // admission rejects runs that could write one output path at the same time
+	StoredModels    = 10 // a sweep selects its best run by the value that belongs to the stored model
 	TaskDefaultUser = 10 // Task.default_user
 	TaskNetwork     = 10 // Node.task_network
 	NodeAddresses   = 10 // nodes report their IP addresses

@@ -129,7 +129,7 @@ func WithEvaluations(trainer *pb.MetricSummary, metrics []*pb.EvaluationMetric) 
 	if len(metrics) == 0 {
 		return trainer
 	}
-	out := &pb.MetricSummary{Rank: trainer.GetRank(), Step: trainer.GetStep(), Metrics: slices.Clone(trainer.GetMetrics())}
+	out := &pb.MetricSummary{Rank: trainer.GetRank(), Step: trainer.GetStep(), Metrics: slices.Clone(trainer.GetMetrics()), BestModel: trainer.GetBestModel()}
 	for _, m := range metrics {
 		if Find(trainer, EvaluationPrefix+m.Name) == nil {
 			out.Metrics = append(out.Metrics, summarizeScores(m))

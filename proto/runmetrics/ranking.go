@@ -31,10 +31,28 @@ func SelectMetric(selected, requested string, run *pb.MetricSummary) string {
 
 // Cost returns the best value of a metric, negated if higher values are better.
 func Cost(m *pb.Metric, goal pb.MetricGoal) float64 {
+	return ValueCost(bestValue(m, goal), goal)
+}
+
+// ValueCost returns value, negated if higher values are better.
+func ValueCost(value float64, goal pb.MetricGoal) float64 {
 	if goal == pb.MetricGoal_METRIC_GOAL_MAX {
-		return -m.GetMax()
+		return -value
+	}
+	return value
+}
+
+func bestValue(m *pb.Metric, goal pb.MetricGoal) float64 {
+	if goal == pb.MetricGoal_METRIC_GOAL_MAX {
+		return m.GetMax()
 	}
 	return m.GetMin()
+}
+
+// IsDisqualified reports whether a run cannot be the best run, whatever its metrics are.
+func IsDisqualified(run *pb.Run) bool {
+	return run.State == pb.JobState_JOB_STATE_FAILED || run.State == pb.JobState_JOB_STATE_CANCELLED ||
+		run.Problem.GetKind() == pb.ProblemKind_PROBLEM_KIND_DIVERGED
 }
 
 // ResolveName adds the evaluation prefix to name if only evaluations have reported the metric.

@@ -30,17 +30,29 @@ func ToProto(s *taskconventions.MetricSummary, rank int32) *pb.MetricSummary {
 
 // IsValid reports whether a summary from the given rank is well formed and within the limits.
 func IsValid(s *pb.MetricSummary, rank int32) bool {
-	if s.GetRank() != rank || len(s.GetMetrics()) == 0 || len(s.Metrics) > limits.ProgressValues || len(s.ProtoReflect().GetUnknown()) > 0 {
+	if s.GetRank() != rank || len(s.GetMetrics()) == 0 || len(s.ProtoReflect().GetUnknown()) > 0 {
+		return false
+	}
+	if best := s.BestModel; best != nil && (len(best.ProtoReflect().GetUnknown()) > 0 || !areValid(best.Metrics)) {
+		return false
+	}
+	return areValid(s.Metrics)
+}
+
+func areValid(metrics []*pb.Metric) bool {
+	if len(metrics) > limits.ProgressValues {
 		return false
 	}
 	previous := ""
-	for _, m := range s.Metrics {
+	for _, m := range metrics {
 		switch {
 		case m.GetName() <= previous || len(m.Name) > limits.ProgressNameBytes || len(m.ProtoReflect().GetUnknown()) > 0:
 			return false
 		case !taskconventions.IsFinite(m.Last) || !taskconventions.IsFinite(m.Min) || !taskconventions.IsFinite(m.Max):
 			return false
 		case m.NonFinite != "" && !IsNonFiniteValue(m.NonFinite):
+			return false
+		case m.SinceRestart != nil: // only MarkRestart sets the field
 			return false
 		}
 		previous = m.Name
@@ -52,8 +64,10 @@ func IsValid(s *pb.MetricSummary, rank int32) bool {
 func IsNonFiniteValue(text string) bool { return text == "NaN" || text == "+Inf" || text == "-Inf" }
 
 // Find returns the named metric, or nil.
-func Find(s *pb.MetricSummary, name string) *pb.Metric {
-	for _, m := range s.GetMetrics() {
+func Find(s *pb.MetricSummary, name string) *pb.Metric { return findMetric(s.GetMetrics(), name) }
+
+func findMetric(metrics []*pb.Metric, name string) *pb.Metric {
+	for _, m := range metrics {
 		if m.Name == name {
 			return m
 		}
@@ -70,7 +84,7 @@ func Merge(earlier, later *pb.MetricSummary) *pb.MetricSummary {
 	case earlier == nil || Outranks(later, earlier):
 		return later
 	}
-	merged := &pb.MetricSummary{Rank: later.Rank, Step: later.Step, Automatic: earlier.Automatic && later.Automatic}
+	merged := &pb.MetricSummary{Rank: later.Rank, Step: later.Step, Automatic: earlier.Automatic && later.Automatic, BestModel: later.BestModel}
 	for _, m := range later.Metrics {
 		merged.Metrics = append(merged.Metrics, mergeMetric(Find(earlier, m.Name), m))
 	}
@@ -111,6 +125,7 @@ func mergeMetric(earlier, later *pb.Metric) *pb.Metric {
 	}
 	m := proto.CloneOf(later)
 	m.Count += earlier.Count
+	m.SinceRestart = mergeRestartRanges(earlier, later)
 	if later.Count == 0 {
 		m.Last = earlier.Last
 	}

@@ -13,6 +13,10 @@ const (
 	// AutomaticPrefix starts a progress line that llmos has derived from a Trainer's output.
 	AutomaticPrefix = ProgressPrefix + " auto"
 
+	// sitecustomize.py prints these lines when a training ends. Metrics follow bestModelNotice.
+	bestModelNotice = "llmos: the Trainer ended with its best model:"
+	lastModelNotice = "llmos: the Trainer ended with its last model"
+
 	maxBarBytes = 1024
 	cursorUp    = "\x1b[A" // ends a nested bar, such as that of an evaluation
 )
@@ -23,6 +27,7 @@ type TrainerScanner struct {
 	stdout, stderr lineSplitter
 	bar            stepCount // the latest bar, which may not be the Trainer's
 	training       stepCount
+	bestModel      string
 }
 
 type stepCount struct{ step, steps int64 }
@@ -37,6 +42,10 @@ func (s *TrainerScanner) Scan(chunk []byte, isStderr bool, found func(line strin
 	lines.split(chunk, func(text []byte, end int) {
 		if bar, ok := parseBar(text); ok {
 			s.setBar(bar)
+		} else if values, ok := bytes.CutPrefix(text, []byte(bestModelNotice)); ok {
+			s.bestModel = AutomaticPrefix + string(values)
+		} else if string(text) == lastModelNotice {
+			s.bestModel = ""
 		} else if line := s.convertDictionary(text); line != "" {
 			found(line, end)
 		}
@@ -50,6 +59,10 @@ func (s *TrainerScanner) Scan(chunk []byte, isStderr bool, found func(line strin
 // Steps returns the completed and total training steps, or zeros until both a bar and a dictionary have
 // appeared.
 func (s *TrainerScanner) Steps() (step, steps int64) { return s.training.step, s.training.steps }
+
+// BestModel returns a progress line with the step and the metrics of the checkpoint that the Trainer
+// loaded at the end of its latest training, or "" if the Trainer loaded none.
+func (s *TrainerScanner) BestModel() string { return s.bestModel }
 
 func (s *TrainerScanner) setBar(bar stepCount) {
 	s.bar = bar

@@ -91,7 +91,7 @@ func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.Met
 		r := rank{value: runmetrics.Cost(m, resp.Goal)}
 		if m.GetCount() == 0 {
 			r.group = 2
-		} else if isDisqualified(run) {
+		} else if runmetrics.IsDisqualified(run) {
 			r.group = 1
 		}
 		ranks[run] = r
@@ -104,11 +104,6 @@ func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.Met
 	}
 	dropExcessMetrics(resp)
 	return resp
-}
-
-func isDisqualified(run *pb.Run) bool {
-	return run.State == pb.JobState_JOB_STATE_FAILED || run.State == pb.JobState_JOB_STATE_CANCELLED ||
-		run.Problem.GetKind() == pb.ProblemKind_PROBLEM_KIND_DIVERGED
 }
 
 // maxMetricNames limits the names in a response, because every run can report different names.
@@ -130,10 +125,14 @@ func dropExcessMetrics(resp *pb.ListRunsResponse) {
 	perRun := maxRunMetrics / max(len(resp.Runs), 1)
 	for _, run := range resp.Runs {
 		all := run.Metrics
-		if len(all.GetMetrics()) <= perRun {
+		if len(all.GetMetrics())+len(all.GetBestModel().GetMetrics()) <= perRun {
 			continue
 		}
 		run.Metrics = &pb.MetricSummary{Rank: all.Rank, Step: all.Step}
+		if best := all.BestModel; best != nil {
+			isOther := func(m *pb.Metric) bool { return m.Name != resp.Metric }
+			run.Metrics.BestModel = &pb.BestModel{Step: best.Step, Metrics: slices.DeleteFunc(slices.Clone(best.Metrics), isOther)}
+		}
 		for i, m := range all.Metrics {
 			if i < perRun-1 || m.Name == resp.Metric {
 				run.Metrics.Metrics = append(run.Metrics.Metrics, m)

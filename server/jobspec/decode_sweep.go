@@ -23,7 +23,7 @@ func (d *decoder) decodeSweep(n *yamlNode, spec *pb.JobSpec) {
 	if !hasArray {
 		spec.Array = &pb.ArraySpec{}
 	}
-	s, goal := &d.sweep, ""
+	s, goal, stored := &d.sweep, "", ""
 	d.decodeMapping(n, field+".", []fieldRule{
 		{"grid", d.parametersReader(d.decodeGridParameter)},
 		{"random", d.parametersReader(d.decodeRandomParameter)},
@@ -33,9 +33,11 @@ func (d *decoder) decodeSweep(n *yamlNode, spec *pb.JobSpec) {
 		{"runs", d.decodeSweepRuns},
 		{"metric", d.stringReader(&spec.Array.Metric)},
 		{"goal", d.enumReader(&goal, "min", "max")},
+		{"stored_model", d.enumReader(&stored, "last", "best")},
 		{"parallel", d.intReader(&spec.Array.Parallel)},
 	})
 	spec.Array.Goal, _ = ParseGoal(goal) // enumReader has reported an invalid goal
+	spec.Array.StoredModel, _ = ParseStoredModel(stored)
 	if len(d.errs) == errorsBefore {
 		d.checkSweepSection(n, hasArray)
 	}

@@ -22,6 +22,7 @@ func sweepFields(a *pb.ArraySpec) (m yamlMapping) {
 	}
 	m.text("metric", a.GetMetric())
 	m.text("goal", enumWord(a.GetGoal(), "min", "max"))
+	m.text("stored_model", enumWord(a.GetStoredModel(), "last", "best"))
 	if len(parameters) > 0 {
 		m.integer("parallel", a.Parallel)
 	}

@@ -133,6 +133,17 @@ func ParseGoal(text string) (pb.MetricGoal, error) {
 	return 0, invalidf("invalid goal %s", quoteInput(text)).Hint("use min if lower values are better, or max if higher values are better")
 }
 
+// ParseStoredModel parses "last" or "best".
+func ParseStoredModel(text string) (pb.StoredModel, error) {
+	switch text {
+	case "last":
+		return pb.StoredModel_STORED_MODEL_LAST, nil
+	case "best":
+		return pb.StoredModel_STORED_MODEL_BEST, nil
+	}
+	return 0, invalidf("invalid stored model %s", quoteInput(text)).Hint("use last if a run stores its final model, or best if a run stores the model with its best value")
+}
+
 // OverrideArray returns the array that runs the indices of selected instead of those of old. Either
 // array may be nil. The result keeps the metric of old, and each index keeps its parameter values.
 func OverrideArray(old, selected *pb.ArraySpec) *pb.ArraySpec {
@@ -140,6 +151,7 @@ func OverrideArray(old, selected *pb.ArraySpec) *pb.ArraySpec {
 		return selected
 	}
 	selected.Metric, selected.Goal = old.Metric, old.Goal
+	selected.StoredModel = old.StoredModel
 	if len(old.Parameters) > 0 {
 		selected.Parameters, selected.Whole = old.Parameters, indices.Whole(old).String()
 		selected.Parallel = cmp.Or(selected.Parallel, old.Parallel)

@@ -45,6 +45,9 @@ func (vl *validator) checkSweep(a *pb.ArraySpec) {
 	if _, known := pb.MetricGoal_name[int32(a.GetGoal())]; !known {
 		vl.addErrorf("sweep.goal", "unknown goal %d", a.Goal).Hint("use min or max")
 	}
+	if _, known := pb.StoredModel_name[int32(a.GetStoredModel())]; !known {
+		vl.addErrorf("sweep.stored_model", "unknown stored model %d", a.StoredModel).Hint("use last or best")
+	}
 	if len(a.GetParameters()) == 0 {
 		return
 	}

@@ -104,7 +104,7 @@ func (p *packWriter) writeDir(ctx context.Context, at, dstPath string) error {
 	p.ancestors = append(p.ancestors, head)
 	defer func() { p.ancestors = p.ancestors[:len(p.ancestors)-1] }()
 	return forEachDirEntryName(dir, func(name string) error {
-		if len(p.ancestors) == 1 && name == p.src.SkipName {
+		if len(p.ancestors) == 1 && name == p.src.SkipName || p.src.Omit[path.Join(at, name)] {
 			return nil
 		}
 		if err := ctx.Err(); err != nil {

@@ -41,6 +41,9 @@ type Source struct {
 	Quiescent bool   // all writers have finished, so a dangling link is not waiting for its target to be written
 	HardLink  bool   // hard-link files into the store where possible; a later write to such a file corrupts the content
 
+	// Omit has the paths below Path, relative to Root, that are not stored.
+	Omit map[string]bool
+
 	// Verify, if set, is called after all files have been read. An error discards the copy. Add
 	// detects a change only to the file that it is reading, so Verify must check the other files.
 	Verify func() error
@@ -112,7 +115,7 @@ func (src *Source) appendEntries(m *Manifest, name, dstPath string, depth int) e
 		return sourceReadError(dstPath, err)
 	}
 	for _, n := range names {
-		if n == src.SkipName && top {
+		if n == src.SkipName && top || src.Omit[path.Join(name, n)] {
 			continue
 		}
 		if err := src.appendEntries(m, path.Join(name, n), path.Join(dstPath, n), depth-1); err != nil {

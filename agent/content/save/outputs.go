@@ -57,7 +57,7 @@ func (res *Results) ReadOutputs(ctx context.Context, a *pb.Assignment, warn func
 	pending := make([]pendingOutput, len(a.Outputs))
 	for i, out := range a.Outputs {
 		p := &pending[i]
-		p.waitForAck, p.err = res.storeOutput(ctx, a, out, warn)
+		p.waitForAck, p.err = res.storeOutput(ctx, a, i, warn)
 		if ctx.Err() != nil {
 			return func(end exec.Exit) exec.Exit { return end }
 		}
@@ -80,7 +80,7 @@ func (res *Results) waitForOutputs(ctx context.Context, a *pb.Assignment, pendin
 			continue
 		}
 		reason := fmt.Sprintf("cannot store output %s as artifact %s: %s", out.GetPath(), out.GetArtifact(), rejectionReason(p.err))
-		if !p.exists {
+		if !p.exists || errors.Is(p.err, errOutputNotWritten) {
 			end.State, end.Code, end.Reason = exec.Failed, 1, reason
 			end.OutputMissing = true
 			return end
@@ -107,10 +107,10 @@ func (res *Results) findOutput(a *pb.Assignment, name string) (path string, exis
 // recorded it.
 var errOutputCorrupt = errors.New("the stored copy was found to be corrupt before the servers recorded it")
 
-// storeOutput adds one output to the store, reports it, and returns a function that waits for the
-// acknowledgment.
-func (res *Results) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.OutputSpec, warn func(reason string)) (waitForAck func(context.Context) bool, err error) {
-	task := a.GetTask()
+// storeOutput adds the task's i-th output to the store, reports it, and returns a function that waits
+// for the acknowledgment.
+func (res *Results) storeOutput(ctx context.Context, a *pb.Assignment, i int, warn func(reason string)) (waitForAck func(context.Context) bool, err error) {
+	task, out := a.GetTask(), a.Outputs[i]
 	key := checkpoint.Key{Artifact: out.GetArtifact(), Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}
 	dir, rel := res.locateOutput(a, out.GetPath())
 	root, err := res.manager.Task(a).Open(dir)
@@ -123,6 +123,11 @@ func (res *Results) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.O
 		owner = uid
 	}
 	src := chunk.Source{Root: root, Path: rel, OwnerUID: owner, Quiescent: true}
+	if dir == a.GetRole().GetWorkdir() { // a tmpfs belongs to one task
+		if src.Omit, err = res.findEarlierFiles(ctx, a, i, root, rel); err != nil {
+			return nil, err
+		}
+	}
 	if src.RootAlias = res.manager.Site().StableWorkdir(a); taskenv.RunsInContainer(a) {
 		src.RootAlias = cmp.Or(a.GetRole().GetWorkdir(), src.RootAlias)
 	}

@@ -6,33 +6,39 @@ name when it starts (its module site); this one waits until JAX loads its classe
 sys.path as it would be without it, and runs the sitecustomize that it stands in front of.
 
 It also has Python write the stacks of its threads at the signal that a task gets whose attempt hangs, and provides
-the llmos SDK to a job that has not installed it."""
+the llmos SDK to a job that has not installed it. In an array job, it reports which model a Hugging Face Trainer ends with."""
 
 import os
 import sys
 
 
-class _BesideJAX:
-    """Finds no module. It is there to see that of JAX's clusters be loaded."""
+class _AfterImport:
+    """A finder that finds no module itself. It passes the named module to a function once the module is loaded."""
 
-    name = "jax._src.clusters"
+    def __init__(self, name, function):
+        self.name = name
+        self.function = function
+        self.is_searching = False
 
-    @classmethod
-    def find_spec(cls, name, path=None, target=None):
-        if name != cls.name:
+    def find_spec(self, name, path=None, target=None):
+        if name != self.name or self.is_searching:
             return None
-        sys.meta_path.remove(cls)
         from importlib.util import find_spec
 
-        spec = find_spec(name)
+        self.is_searching = True
+        try:
+            spec = find_spec(name)
+        finally:
+            self.is_searching = False
         if spec is not None and spec.loader is not None:
             load = spec.loader.exec_module
 
-            def load_and_add(module):
+            def load_and_call(module):
                 load(module)
-                _add(module)
+                if module.__name__ == name:  # a loader can serve several modules
+                    self.function(module)
 
-            spec.loader.exec_module = load_and_add
+            spec.loader.exec_module = load_and_call
         return spec
 
 
@@ -78,6 +84,49 @@ def _add(clusters):
             return int(os.environ["RANK"])
 
 
+def _describe_best_model(args, state):
+    """Returns the step and the metrics of the checkpoint that the Trainer has loaded at the end, or ""."""
+    checkpoint = state.best_model_checkpoint
+    if not args.load_best_model_at_end or checkpoint is None or not os.path.isdir(checkpoint):
+        return ""
+    step = int(str(checkpoint).rpartition("-")[2])
+    values = {}
+    for entry in state.log_history:
+        if entry.get("step", 0) <= step and "train_runtime" not in entry:
+            values.update(entry)
+    words = ["step=%d" % step]
+    for name in sorted(values, key=lambda name: not name.startswith("eval_")):  # the agent keeps the first 32
+        is_timing = name.endswith(("_runtime", "_per_second"))
+        if name != "step" and not is_timing and isinstance(values[name], (int, float)) and len(name.split()) == 1:
+            words.append("%s=%r" % (name, float(values[name])))
+    return " ".join(words[:33])
+
+
+def _watch_trainer(callbacks):
+    """Prints the lines that proto/taskconventions/trainer_output.go reads. The Trainer's own output does not show
+    whether load_best_model_at_end is set."""
+    handler = getattr(callbacks, "CallbackHandler", None)
+    original = getattr(handler, "on_train_end", None)
+    if original is None:
+        return
+    has_reported = False
+
+    def on_train_end(self, args, state, *more, **options):
+        nonlocal has_reported
+        try:
+            best = _describe_best_model(args, state) if state.is_world_process_zero else ""
+        except (AttributeError, TypeError, ValueError):
+            best = ""  # an unknown version of the Trainer must still finish
+        if best:
+            print("\nllmos: the Trainer ended with its best model: " + best, flush=True)
+        elif has_reported:
+            print("\nllmos: the Trainer ended with its last model", flush=True)
+        has_reported = bool(best)
+        return original(self, args, state, *more, **options)
+
+    handler.on_train_end = on_train_end
+
+
 def _tell_stacks():
     """The number is that of agent/exec/stop."""
     try:
@@ -104,7 +153,9 @@ def _hand_on():
 if sys.version_info >= (3, 9):  # JAX and the SDK need a newer one
     sys.meta_path.append(_BundledSDK)
     if os.environ.get("LLMOS_FRAMEWORK", "jax") == "jax":
-        sys.meta_path.insert(0, _BesideJAX)
+        sys.meta_path.insert(0, _AfterImport("jax._src.clusters", _add))
+    if "LLMOS_ARRAY_INDEX" in os.environ:
+        sys.meta_path.insert(0, _AfterImport("transformers.trainer_callback", _watch_trainer))
 if sys.version_info >= (3, 4):
     _tell_stacks()
     _hand_on()

@@ -49,7 +49,7 @@ var flagValues = map[string]string{
 	"input": "model=llama:v3", "save": "out=tuned:best", "data push --secret": "token", "code": "upload", "code-limit": "1", "requirements": "run.log", "extras": "gpu", "dependency-groups": "train", "setup": "true",
 	"workdir": "/work", "user": "daemon", "retries": "4", "framework": "jax", "grace": "7s", "stop-signal": "INT",
 	"queue": "vision", "priority": "high", "after": "first", "array": "5", "cron": "@daily", "time-zone": "Europe/Berlin",
-	"param": "lr=1,2", "param-file": "runs.csv", "metric": "accuracy", "goal": "max", "parallel": "2",
+	"param": "lr=1,2", "param-file": "runs.csv", "metric": "accuracy", "goal": "max", "stored-model": "best", "parallel": "2",
 	"overlap": "allow", "time-limit": "1h", "expected": "2h", "deadline": "2030-01-01T00:00", "checkpoint": "5m",
 	"checkpoint-memory": "30s", "checkpoint-path": "saves", "resume": "first@7", "store": "/nonexistent/store", "store-queue": "vision", "backup-store": "/nonexistent/store", "reservation": "r", "where": "rack=r7",
 	"may": "submit", "shell --may": "", "notebook --may": "", "within": "rack", "idle": "1h", "port": "1",
@@ -66,7 +66,7 @@ var flagValues = map[string]string{
 // the flag is checked without them.
 var flagPrerequisites = map[string]string{
 	"mount": "--image=base", "time-zone": "--cron=@hourly", "overlap": "--cron=@hourly", "gpu-model": "--gpus=1", "gpu-memory": "--gpus=1",
-	"metric": "--array=5", "goal": "--array=5", "parallel": "--array=5",
+	"metric": "--array=5", "goal": "--array=5", "stored-model": "--array=5", "parallel": "--array=5",
 	"checkpoint-memory": "--checkpoint-path=base", "code-limit": "--code=upload",
 	"requirements": "--code=upload", "extras": "--code=upload --requirements=uv.lock", "dependency-groups": "--code=upload --requirements=uv.lock",
 }

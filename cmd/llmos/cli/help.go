@@ -64,7 +64,7 @@ var jobFlagGroups = []struct {
 		"retries", "again", "continue", "resume", "checkpoint", "checkpoint-memory",
 		"checkpoint-path",
 	}},
-	{"Array and sweep flags", []string{"array", "parallel", "param", "param-file", "metric", "goal"}},
+	{"Array and sweep flags", []string{"array", "parallel", "param", "param-file", "metric", "goal", "stored-model"}},
 	{otherFlagsTitle, nil},
 	{"Connection flags", []string{"client-dir", "context", "server", "timeout"}},
 }

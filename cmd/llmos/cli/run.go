@@ -166,9 +166,6 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 	if s.taskSocket != "" {
 		clearPrivateWorkdirs(a.getenv("HOME"), b.specs)
 	}
-	if err := r.spec.checkSaveIsPrivate(b.specs); err != nil {
-		return err
-	}
 	if s.taskSocket != "" && !r.follow {
 		code, err := submitViaTaskSocket(cmd.Context(), s.taskSocket, taskSubmitRequest{Specs: b.specs, Needs: b.dependencies, RequestID: cmp.Or(r.requestID, newRequestID()),
 			Wait: r.wait, JSON: r.output.json, Timeout: r.conn.timeout, Out: a.out})

@@ -31,6 +31,10 @@ The runs are ranked by the best value that the metric has had. A run that diverg
 cancelled follows the other runs, and is never the best run. The table shows the last value of
 further metrics that fit. CSV and JSON include the last, lowest and highest value of every metric.
 
+A sweep selects its output by the value that belongs to each run's stored model, which is usually the
+last value. If that value selects another run, a line after the table names that run. With CSV and
+JSON, the line goes to standard error.
+
 A rerun from "llmos run --again" contains only the repeated runs. To compare all runs, name both the
 original sweep and the rerun.`,
 		Example: "  llmos runs sweep\n  llmos runs --metric accuracy --goal max train-1 train-2\n  llmos runs -o csv sweep > runs.csv"}
@@ -56,12 +60,22 @@ original sweep and the rerun.`,
 			if req.Metric != "" && len(resp.MetricNames) > 0 && !slices.ContainsFunc(resp.Runs, func(r *pb.Run) bool { return runmetrics.Find(r.Metrics, resp.Metric) != nil }) {
 				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "no run has reported the metric %s", fault.Quoted(req.Metric)).Hint("the reported metrics are %s", strings.Join(resp.MetricNames, ", "))
 			}
-			defer a.notePartialReruns(ctx, s, findNamedJobs(ctx, s, args)) // the note follows the table
+			jobs := findNamedJobs(ctx, s, args)
+			defer a.notePartialReruns(ctx, s, jobs) // the note follows the table
+			storedModel := sanitizeLine(describeBestStoredModel(resp, jobs))
+			if storedModel != "" && (output.csv || output.json) {
+				defer a.eprintf("%s\n", storedModel)
+			}
 			if output.csv {
 				a.printData("%s", formatRunsCSV(resp))
 				return nil
 			}
-			return a.printResult(&output, resp, func() { a.showRuns(resp) })
+			return a.printResult(&output, resp, func() {
+				a.showRuns(resp)
+				if storedModel != "" {
+					a.printData("%s\n", storedModel)
+				}
+			})
 		})
 	}
 	return cmd

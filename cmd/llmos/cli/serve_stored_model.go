@@ -13,6 +13,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
 	"llmos/server/jobreport"
 	"llmos/server/jobspec"
 	"llmos/transport/chunk"
@@ -150,7 +151,8 @@ func (r storedModelResolver) findRun(ctx context.Context, name string) (*pb.Job,
 		if err != nil {
 			return nil, err
 		}
-		best = runs.BestJobId
+		run, _ := runmetrics.BestStoredRun(runs, job.Spec.Array.StoredModel)
+		best = run.GetJobId()
 	}
 	if best == "" {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s has no best run, because no run has a usable metric", job.Id).

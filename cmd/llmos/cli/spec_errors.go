@@ -13,7 +13,7 @@ import (
 var flagBySpecField = map[string]string{
 	"name": "--name", "priority": "--priority", "retries": "--retries", "queue": "--queue", "after": "--after", "framework": "--framework",
 	"array": "--array", "cron": "--cron", "cron.time_zone": "--time-zone", "cron.overlap": "--overlap", "time_limit": "--time-limit", "expected": "--expected", "deadline": "--deadline",
-	"sweep": "--param", "sweep.metric": "--metric", "sweep.goal": "--goal", "sweep.parallel": "--parallel",
+	"sweep": "--param", "sweep.metric": "--metric", "sweep.goal": "--goal", "sweep.stored_model": "--stored-model", "sweep.parallel": "--parallel",
 	"checkpoint": "--checkpoint", "checkpoint.path": "--checkpoint-path", "checkpoint.memory": "--checkpoint-memory", "resume": "--resume", "store": "--store", "reservation": "--reservation", "where": "--where", "within": "--within", "may": "--may",
 	"roles[0].count": "--tasks", "roles[0].env": "--env", "roles[0].workdir": "--workdir", "roles[0].user": "--user",
 	"roles[0].code": "--code", "roles[0].code_limit": "--code-limit", "roles[0].requirements": "--requirements", "roles[0].setup": "--setup",

@@ -114,6 +114,7 @@ var overrideCases = []overrideCase{
 	{"--param=lr=3,4", "command: [train]\nsweep: {grid: {lr: [@], n: [1, 2]}}", "1, 2", "3, 4"},
 	{"--param-file=runs.csv", plainJobFile, "", "sweep: {file: runs.csv}"},
 	{"--metric=accuracy", sweepJobFile, "metric: loss", "metric: accuracy"},
+	{"--stored-model=best", sweepJobFile, "metric: x", "metric: x, stored_model: best"},
 	{"--goal=max", sweepJobFile, "metric: x", "metric: x, goal: max"},
 	{"--parallel=1", sweepJobFile, "parallel: 2", "parallel: 1"},
 }

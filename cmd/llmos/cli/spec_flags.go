@@ -85,7 +85,7 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 }
 
 // multiJobFlags lists the flags that create several jobs from one spec.
-var multiJobFlags = []string{"array", "cron", "time-zone", "overlap", "param", "param-file", "metric", "goal", "parallel"}
+var multiJobFlags = []string{"array", "cron", "time-zone", "overlap", "param", "param-file", "metric", "goal", "stored-model", "parallel"}
 
 // addInteractiveFlags registers the flags of a command that connects to the one job that it
 // submits. multiJobFlags are hidden, and specForInteractiveJob rejects them.

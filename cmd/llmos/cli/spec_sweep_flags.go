@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/spf13/pflag"
 
@@ -17,11 +18,12 @@ import (
 
 // sweepFlags holds the flags that define a sweep. The flags override a job file.
 type sweepFlags struct {
-	parameters []string
-	file       string
-	metric     string
-	goal       string
-	parallel   int32
+	parameters  []string
+	file        string
+	metric      string
+	goal        string
+	storedModel string
+	parallel    int32
 
 	rows []*pb.SweepParameter // the content of file
 	base jobspec.Sweep        // the sweep of the job file that the flags override
@@ -32,6 +34,7 @@ func (s *sweepFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.file, "param-file", "", "sweep over the rows of a CSV `FILE` whose header names the parameters")
 	f.StringVar(&s.metric, "metric", "", "rank the runs of a sweep by the reported metric `NAME` (default: a validation loss, else the loss)")
 	f.StringVar(&s.goal, "goal", "", "rank the runs of a sweep by this `GOAL`: min or max (default: derived from the metric's name)")
+	f.StringVar(&s.storedModel, "stored-model", "", "select a sweep's output by the `MODEL` that each run stores: last or best (default: best for a Trainer with load_best_model_at_end, else last)")
 	f.Int32Var(&s.parallel, "parallel", 0, "run at most `N` jobs of a sweep or job array at a time (default: no limit)")
 }
 
@@ -96,15 +99,15 @@ func (s *sweepFlags) expand(old *pb.ArraySpec) (*pb.ArraySpec, error) {
 		names = append(names, p.Name)
 		sweep.SetGridParameter(p)
 	}
-	array := &pb.ArraySpec{Parallel: old.GetParallel(), Metric: old.GetMetric(), Goal: old.GetGoal()}
+	array := &pb.ArraySpec{Parallel: old.GetParallel(), Metric: old.GetMetric(), Goal: old.GetGoal(), StoredModel: old.GetStoredModel()}
 	return array, sweep.Expand(array)
 }
 
-// applySettings applies --metric, --goal and --parallel to the array of spec.
+// applySettings applies --metric, --goal, --stored-model and --parallel to the array of spec.
 func (s *sweepFlags) applySettings(set changedFlags, spec *pb.JobSpec) jobspec.ErrorList {
-	for _, flag := range []string{"metric", "goal", "parallel"} {
+	for _, flag := range []string{"metric", "goal", "stored-model", "parallel"} {
 		if set.Changed(flag) && spec.Array == nil {
-			return jobspec.ErrorList{invalidInputf("the job is not a sweep or a job array").Hint("add parameters, such as --param lr=1e-3,1e-4").At("sweep."+flag, 0)}
+			return jobspec.ErrorList{invalidInputf("the job is not a sweep or a job array").Hint("add parameters, such as --param lr=1e-3,1e-4").At("sweep."+strings.ReplaceAll(flag, "-", "_"), 0)}
 		}
 	}
 	if set.Changed("metric") && s.metric != spec.Array.Metric {
@@ -119,6 +122,13 @@ func (s *sweepFlags) applySettings(set changedFlags, spec *pb.JobSpec) jobspec.E
 			return jobspec.ErrorList{errorAtField(err, "sweep.goal")}
 		}
 		spec.Array.Goal = goal
+	}
+	if set.Changed("stored-model") {
+		stored, err := jobspec.ParseStoredModel(s.storedModel)
+		if err != nil {
+			return jobspec.ErrorList{errorAtField(err, "sweep.stored_model")}
+		}
+		spec.Array.StoredModel = stored
 	}
 	return nil
 }

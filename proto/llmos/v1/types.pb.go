@@ -485,6 +485,57 @@ func (DependencyKind) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
 }
 
+// StoredModel states which value of a metric belongs to the model that a run stores.
+type StoredModel int32
+
+const (
+	// Same as BEST for a run that has MetricSummary.best_model, and otherwise same as LAST.
+	StoredModel_STORED_MODEL_UNSPECIFIED StoredModel = 0
+	StoredModel_STORED_MODEL_LAST        StoredModel = 1
+	StoredModel_STORED_MODEL_BEST        StoredModel = 2
+)
+
+// Enum value maps for StoredModel.
+var (
+	StoredModel_name = map[int32]string{
+		0: "STORED_MODEL_UNSPECIFIED",
+		1: "STORED_MODEL_LAST",
+		2: "STORED_MODEL_BEST",
+	}
+	StoredModel_value = map[string]int32{
+		"STORED_MODEL_UNSPECIFIED": 0,
+		"STORED_MODEL_LAST":        1,
+		"STORED_MODEL_BEST":        2,
+	}
+)
+
+func (x StoredModel) Enum() *StoredModel {
+	p := new(StoredModel)
+	*p = x
+	return p
+}
+
+func (x StoredModel) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (StoredModel) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_types_proto_enumTypes[8].Descriptor()
+}
+
+func (StoredModel) Type() protoreflect.EnumType {
+	return &file_llmos_v1_types_proto_enumTypes[8]
+}
+
+func (x StoredModel) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use StoredModel.Descriptor instead.
+func (StoredModel) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
+}
+
 // MetricGoal states whether lower or higher values of a metric are better.
 type MetricGoal int32
 
@@ -519,11 +570,11 @@ func (x MetricGoal) String() string {
 }
 
 func (MetricGoal) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[8].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[9].Descriptor()
 }
 
 func (MetricGoal) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[8]
+	return &file_llmos_v1_types_proto_enumTypes[9]
 }
 
 func (x MetricGoal) Number() protoreflect.EnumNumber {
@@ -532,7 +583,7 @@ func (x MetricGoal) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MetricGoal.Descriptor instead.
 func (MetricGoal) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 // CronOverlap selects the action taken when a cron run is due while an earlier run is unfinished.
@@ -572,11 +623,11 @@ func (x CronOverlap) String() string {
 }
 
 func (CronOverlap) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[9].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[10].Descriptor()
 }
 
 func (CronOverlap) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[9]
+	return &file_llmos_v1_types_proto_enumTypes[10]
 }
 
 func (x CronOverlap) Number() protoreflect.EnumNumber {
@@ -585,7 +636,7 @@ func (x CronOverlap) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CronOverlap.Descriptor instead.
 func (CronOverlap) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 // JobState is the lifecycle state of a job.
@@ -637,11 +688,11 @@ func (x JobState) String() string {
 }
 
 func (JobState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[10].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[11].Descriptor()
 }
 
 func (JobState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[10]
+	return &file_llmos_v1_types_proto_enumTypes[11]
 }
 
 func (x JobState) Number() protoreflect.EnumNumber {
@@ -650,7 +701,7 @@ func (x JobState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JobState.Descriptor instead.
 func (JobState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 // RestoreSupport states how an agent restores the checkpoint files of other ranks.
@@ -690,11 +741,11 @@ func (x RestoreSupport) String() string {
 }
 
 func (RestoreSupport) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[11].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
 }
 
 func (RestoreSupport) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[11]
+	return &file_llmos_v1_types_proto_enumTypes[12]
 }
 
 func (x RestoreSupport) Number() protoreflect.EnumNumber {
@@ -703,7 +754,7 @@ func (x RestoreSupport) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RestoreSupport.Descriptor instead.
 func (RestoreSupport) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 // ClaimKind is the reason that capacity is reserved for a job's next attempt.
@@ -743,11 +794,11 @@ func (x ClaimKind) String() string {
 }
 
 func (ClaimKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
 }
 
 func (ClaimKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[12]
+	return &file_llmos_v1_types_proto_enumTypes[13]
 }
 
 func (x ClaimKind) Number() protoreflect.EnumNumber {
@@ -756,7 +807,7 @@ func (x ClaimKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ClaimKind.Descriptor instead.
 func (ClaimKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 // AttemptState is the lifecycle state of an attempt.
@@ -797,11 +848,11 @@ func (x AttemptState) String() string {
 }
 
 func (AttemptState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
 }
 
 func (AttemptState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[13]
+	return &file_llmos_v1_types_proto_enumTypes[14]
 }
 
 func (x AttemptState) Number() protoreflect.EnumNumber {
@@ -810,7 +861,7 @@ func (x AttemptState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AttemptState.Descriptor instead.
 func (AttemptState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 // Later releases can add kinds.
@@ -907,11 +958,11 @@ func (x EndKind) String() string {
 }
 
 func (EndKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
 }
 
 func (EndKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[14]
+	return &file_llmos_v1_types_proto_enumTypes[15]
 }
 
 func (x EndKind) Number() protoreflect.EnumNumber {
@@ -920,7 +971,7 @@ func (x EndKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use EndKind.Descriptor instead.
 func (EndKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 // EvictionKind is the reason that llmos stopped an attempt and requeued the job.
@@ -979,11 +1030,11 @@ func (x EvictionKind) String() string {
 }
 
 func (EvictionKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
 }
 
 func (EvictionKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[15]
+	return &file_llmos_v1_types_proto_enumTypes[16]
 }
 
 func (x EvictionKind) Number() protoreflect.EnumNumber {
@@ -992,7 +1043,7 @@ func (x EvictionKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use EvictionKind.Descriptor instead.
 func (EvictionKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 // TaskState is the lifecycle state of a task.
@@ -1044,11 +1095,11 @@ func (x TaskState) String() string {
 }
 
 func (TaskState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
 }
 
 func (TaskState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[16]
+	return &file_llmos_v1_types_proto_enumTypes[17]
 }
 
 func (x TaskState) Number() protoreflect.EnumNumber {
@@ -1057,7 +1108,7 @@ func (x TaskState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskState.Descriptor instead.
 func (TaskState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 // TaskDesired is the desired state of a task, set by the servers.
@@ -1094,11 +1145,11 @@ func (x TaskDesired) String() string {
 }
 
 func (TaskDesired) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
 }
 
 func (TaskDesired) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[17]
+	return &file_llmos_v1_types_proto_enumTypes[18]
 }
 
 func (x TaskDesired) Number() protoreflect.EnumNumber {
@@ -1107,7 +1158,7 @@ func (x TaskDesired) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskDesired.Descriptor instead.
 func (TaskDesired) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 // DeviceHealth is the health of a device as the agent reports it.
@@ -1156,11 +1207,11 @@ func (x DeviceHealth) String() string {
 }
 
 func (DeviceHealth) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[19].Descriptor()
 }
 
 func (DeviceHealth) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[18]
+	return &file_llmos_v1_types_proto_enumTypes[19]
 }
 
 func (x DeviceHealth) Number() protoreflect.EnumNumber {
@@ -1169,7 +1220,7 @@ func (x DeviceHealth) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceHealth.Descriptor instead.
 func (DeviceHealth) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
 }
 
 // NodeState describes whether the servers can reach a node.
@@ -1212,11 +1263,11 @@ func (x NodeState) String() string {
 }
 
 func (NodeState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[19].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[20].Descriptor()
 }
 
 func (NodeState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[19]
+	return &file_llmos_v1_types_proto_enumTypes[20]
 }
 
 func (x NodeState) Number() protoreflect.EnumNumber {
@@ -1225,7 +1276,7 @@ func (x NodeState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeState.Descriptor instead.
 func (NodeState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
 }
 
 // NetworkReach is a network policy that limits the destinations that a task can reach.
@@ -1265,11 +1316,11 @@ func (x NetworkReach) String() string {
 }
 
 func (NetworkReach) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[20].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[21].Descriptor()
 }
 
 func (NetworkReach) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[20]
+	return &file_llmos_v1_types_proto_enumTypes[21]
 }
 
 func (x NetworkReach) Number() protoreflect.EnumNumber {
@@ -1278,7 +1329,7 @@ func (x NetworkReach) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NetworkReach.Descriptor instead.
 func (NetworkReach) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 // ReservationKind is the purpose of a reservation.
@@ -1316,11 +1367,11 @@ func (x ReservationKind) String() string {
 }
 
 func (ReservationKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[21].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[22].Descriptor()
 }
 
 func (ReservationKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[21]
+	return &file_llmos_v1_types_proto_enumTypes[22]
 }
 
 func (x ReservationKind) Number() protoreflect.EnumNumber {
@@ -1329,7 +1380,7 @@ func (x ReservationKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReservationKind.Descriptor instead.
 func (ReservationKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
 }
 
 // MemberRole is the kind of a cluster member.
@@ -1369,11 +1420,11 @@ func (x MemberRole) String() string {
 }
 
 func (MemberRole) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[22].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[23].Descriptor()
 }
 
 func (MemberRole) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[22]
+	return &file_llmos_v1_types_proto_enumTypes[23]
 }
 
 func (x MemberRole) Number() protoreflect.EnumNumber {
@@ -1382,7 +1433,7 @@ func (x MemberRole) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MemberRole.Descriptor instead.
 func (MemberRole) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
 }
 
 // Fault is a structured error with a message for users.
@@ -2278,8 +2329,10 @@ type ArraySpec struct {
 	// The parameters of a sweep. Each parameter has one value for every index of the whole array.
 	Parameters []*SweepParameter `protobuf:"bytes,1600,rep,name=parameters,proto3" json:"parameters,omitempty"`
 	// The metric by which the runs are ranked. Empty means that ListRuns selects a metric.
-	Metric        string     `protobuf:"bytes,1601,opt,name=metric,proto3" json:"metric,omitempty"`
-	Goal          MetricGoal `protobuf:"varint,1602,opt,name=goal,proto3,enum=llmos.v1.MetricGoal" json:"goal,omitempty"`
+	Metric string     `protobuf:"bytes,1601,opt,name=metric,proto3" json:"metric,omitempty"`
+	Goal   MetricGoal `protobuf:"varint,1602,opt,name=goal,proto3,enum=llmos.v1.MetricGoal" json:"goal,omitempty"`
+	// The model that each run stores in its outputs.
+	StoredModel   StoredModel `protobuf:"varint,2900,opt,name=stored_model,json=storedModel,proto3,enum=llmos.v1.StoredModel" json:"stored_model,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2361,6 +2414,13 @@ func (x *ArraySpec) GetGoal() MetricGoal {
 		return x.Goal
 	}
 	return MetricGoal_METRIC_GOAL_UNSPECIFIED
+}
+
+func (x *ArraySpec) GetStoredModel() StoredModel {
+	if x != nil {
+		return x.StoredModel
+	}
+	return StoredModel_STORED_MODEL_UNSPECIFIED
 }
 
 // SweepParameter is a named parameter of an array job.
@@ -3947,10 +4007,12 @@ func (x *Job) GetHookDrains() []*HookDrain {
 type BestRun struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The metric by which the runs are ranked. Empty if no finished run has reported the metric.
-	Metric        string  `protobuf:"bytes,2340,opt,name=metric,proto3" json:"metric,omitempty"`
-	JobId         string  `protobuf:"bytes,2341,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Empty if no run qualifies.
-	ArrayIndex    int32   `protobuf:"varint,2342,opt,name=array_index,json=arrayIndex,proto3" json:"array_index,omitempty"`
-	Cost          float64 `protobuf:"fixed64,2343,opt,name=cost,proto3" json:"cost,omitempty"` // The run's best value, negated if higher values are better.
+	Metric     string  `protobuf:"bytes,2340,opt,name=metric,proto3" json:"metric,omitempty"`
+	JobId      string  `protobuf:"bytes,2341,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Empty if no run qualifies.
+	ArrayIndex int32   `protobuf:"varint,2342,opt,name=array_index,json=arrayIndex,proto3" json:"array_index,omitempty"`
+	Cost       float64 `protobuf:"fixed64,2343,opt,name=cost,proto3" json:"cost,omitempty"` // The value that selected the run, negated if higher values are better.
+	// True if cost is the value of the run's stored model. Otherwise, cost is the run's best value.
+	ByStoredModel bool `protobuf:"varint,2900,opt,name=by_stored_model,json=byStoredModel,proto3" json:"by_stored_model,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4011,6 +4073,13 @@ func (x *BestRun) GetCost() float64 {
 		return x.Cost
 	}
 	return 0
+}
+
+func (x *BestRun) GetByStoredModel() bool {
+	if x != nil {
+		return x.ByStoredModel
+	}
+	return false
 }
 
 // The values that the evaluations of a job's checkpoints reported for one metric.
@@ -10136,7 +10205,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x03job\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x03job\x12,\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x18.llmos.v1.DependencyKindR\x04kind\x12\x19\n" +
 	"\x04each\x18\xaa\x01 \x01(\bB\x04\xc0\xf3\x18\x06R\x04each\x12\x1f\n" +
-	"\astarted\x18\x88\x0e \x01(\bB\x04\xc0\xf3\x18\bR\astarted\"\xa4\x02\n" +
+	"\astarted\x18\x88\x0e \x01(\bB\x04\xc0\xf3\x18\bR\astarted\"\xe5\x02\n" +
 	"\tArraySpec\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x05R\x05count\x12\x1a\n" +
 	"\bparallel\x18\x02 \x01(\x05R\bparallel\x12%\n" +
@@ -10150,7 +10219,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"parameters\x12#\n" +
 	"\x06metric\x18\xc1\f \x01(\tB\n" +
 	"\xc0\xf3\x18\b\x80\x99\x19\x80\x80@R\x06metric\x12/\n" +
-	"\x04goal\x18\xc2\f \x01(\x0e2\x14.llmos.v1.MetricGoalB\x04\xc0\xf3\x18\bR\x04goal\"R\n" +
+	"\x04goal\x18\xc2\f \x01(\x0e2\x14.llmos.v1.MetricGoalB\x04\xc0\xf3\x18\bR\x04goal\x12?\n" +
+	"\fstored_model\x18\xd4\x16 \x01(\x0e2\x15.llmos.v1.StoredModelB\x04\xc0\xf3\x18\n" +
+	"R\vstoredModel\"R\n" +
 	"\x0eSweepParameter\x12\x1a\n" +
 	"\x04name\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12$\n" +
 	"\x06values\x18\x02 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\x06values\"\x84\x01\n" +
@@ -10316,13 +10387,15 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0felement_notices\x18\xa6\x13 \x03(\v2\x17.llmos.v1.ElementNoticeB\x04\xc0\xf3\x18\tR\x0eelementNotices\x12\"\n" +
 	"\thook_hold\x18\xc4\x12 \x01(\tB\x04\xc0\xf3\x18\tR\bhookHold\x12;\n" +
 	"\vhook_drains\x18\xc5\x12 \x03(\v2\x13.llmos.v1.HookDrainB\x04\xc0\xf3\x18\tR\n" +
-	"hookDrains\"q\n" +
+	"hookDrains\"\xa0\x01\n" +
 	"\aBestRun\x12\x17\n" +
 	"\x06metric\x18\xa4\x12 \x01(\tR\x06metric\x12\x16\n" +
 	"\x06job_id\x18\xa5\x12 \x01(\tR\x05jobId\x12 \n" +
 	"\varray_index\x18\xa6\x12 \x01(\x05R\n" +
 	"arrayIndex\x12\x13\n" +
-	"\x04cost\x18\xa7\x12 \x01(\x01R\x04cost\"o\n" +
+	"\x04cost\x18\xa7\x12 \x01(\x01R\x04cost\x12-\n" +
+	"\x0fby_stored_model\x18\xd4\x16 \x01(\bB\x04\xc0\xf3\x18\n" +
+	"R\rbyStoredModel\"o\n" +
 	"\x10EvaluationMetric\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x121\n" +
@@ -11046,7 +11119,11 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x1bDEPENDENCY_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12DEPENDENCY_KIND_OK\x10\x01\x12\x17\n" +
 	"\x13DEPENDENCY_KIND_ANY\x10\x02\x12\x1a\n" +
-	"\x16DEPENDENCY_KIND_FAILED\x10\x03*S\n" +
+	"\x16DEPENDENCY_KIND_FAILED\x10\x03*Y\n" +
+	"\vStoredModel\x12\x1c\n" +
+	"\x18STORED_MODEL_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11STORED_MODEL_LAST\x10\x01\x12\x15\n" +
+	"\x11STORED_MODEL_BEST\x10\x02*S\n" +
 	"\n" +
 	"MetricGoal\x12\x1b\n" +
 	"\x17METRIC_GOAL_UNSPECIFIED\x10\x00\x12\x13\n" +
@@ -11166,7 +11243,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_types_proto_rawDescData
 }
 
-var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
+var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 24)
 var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
@@ -11177,265 +11254,267 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(CheckpointRanks)(0),       // 5: llmos.v1.CheckpointRanks
 	(Framework)(0),             // 6: llmos.v1.Framework
 	(DependencyKind)(0),        // 7: llmos.v1.DependencyKind
-	(MetricGoal)(0),            // 8: llmos.v1.MetricGoal
-	(CronOverlap)(0),           // 9: llmos.v1.CronOverlap
-	(JobState)(0),              // 10: llmos.v1.JobState
-	(RestoreSupport)(0),        // 11: llmos.v1.RestoreSupport
-	(ClaimKind)(0),             // 12: llmos.v1.ClaimKind
-	(AttemptState)(0),          // 13: llmos.v1.AttemptState
-	(EndKind)(0),               // 14: llmos.v1.EndKind
-	(EvictionKind)(0),          // 15: llmos.v1.EvictionKind
-	(TaskState)(0),             // 16: llmos.v1.TaskState
-	(TaskDesired)(0),           // 17: llmos.v1.TaskDesired
-	(DeviceHealth)(0),          // 18: llmos.v1.DeviceHealth
-	(NodeState)(0),             // 19: llmos.v1.NodeState
-	(NetworkReach)(0),          // 20: llmos.v1.NetworkReach
-	(ReservationKind)(0),       // 21: llmos.v1.ReservationKind
-	(MemberRole)(0),            // 22: llmos.v1.MemberRole
-	(*Fault)(nil),              // 23: llmos.v1.Fault
-	(*JobSpec)(nil),            // 24: llmos.v1.JobSpec
-	(*Standby)(nil),            // 25: llmos.v1.Standby
-	(*CheckpointSpec)(nil),     // 26: llmos.v1.CheckpointSpec
-	(*ResumeSpec)(nil),         // 27: llmos.v1.ResumeSpec
-	(*TimeLimitWarning)(nil),   // 28: llmos.v1.TimeLimitWarning
-	(*Dependency)(nil),         // 29: llmos.v1.Dependency
-	(*ArraySpec)(nil),          // 30: llmos.v1.ArraySpec
-	(*SweepParameter)(nil),     // 31: llmos.v1.SweepParameter
-	(*CronSpec)(nil),           // 32: llmos.v1.CronSpec
-	(*PlacementSpec)(nil),      // 33: llmos.v1.PlacementSpec
-	(*Expr)(nil),               // 34: llmos.v1.Expr
-	(*ExprList)(nil),           // 35: llmos.v1.ExprList
-	(*ExprMatch)(nil),          // 36: llmos.v1.ExprMatch
-	(*RoleSpec)(nil),           // 37: llmos.v1.RoleSpec
-	(*SecretUse)(nil),          // 38: llmos.v1.SecretUse
-	(*MountSpec)(nil),          // 39: llmos.v1.MountSpec
-	(*Resources)(nil),          // 40: llmos.v1.Resources
-	(*Job)(nil),                // 41: llmos.v1.Job
-	(*BestRun)(nil),            // 42: llmos.v1.BestRun
-	(*EvaluationMetric)(nil),   // 43: llmos.v1.EvaluationMetric
-	(*EvaluationScore)(nil),    // 44: llmos.v1.EvaluationScore
-	(*JobChange)(nil),          // 45: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 46: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 47: llmos.v1.ServiceStatus
-	(*CrashSeries)(nil),        // 48: llmos.v1.CrashSeries
-	(*Checkpoint)(nil),         // 49: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 50: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 51: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 52: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 53: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 54: llmos.v1.Attempt
-	(*EndReason)(nil),          // 55: llmos.v1.EndReason
-	(*FoundImage)(nil),         // 56: llmos.v1.FoundImage
-	(*Task)(nil),               // 57: llmos.v1.Task
-	(*Device)(nil),             // 58: llmos.v1.Device
-	(*Node)(nil),               // 59: llmos.v1.Node
-	(*TaskNetwork)(nil),        // 60: llmos.v1.TaskNetwork
-	(*TaskInterface)(nil),      // 61: llmos.v1.TaskInterface
-	(*NodeSandbox)(nil),        // 62: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 63: llmos.v1.Departure
-	(*Stray)(nil),              // 64: llmos.v1.Stray
-	(*HostFolder)(nil),         // 65: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 66: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 67: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 68: llmos.v1.HugePages
-	(*Drain)(nil),              // 69: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 70: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 71: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 72: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 73: llmos.v1.Allocation
-	(*Queue)(nil),              // 74: llmos.v1.Queue
-	(*LogBounds)(nil),          // 75: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 76: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 77: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 78: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 79: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 80: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 81: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 82: llmos.v1.Enrollment
-	(*Event)(nil),              // 83: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 84: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 85: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 86: llmos.v1.Progress
-	(*Sample)(nil),             // 87: llmos.v1.Sample
-	(*Rate)(nil),               // 88: llmos.v1.Rate
-	(*NodeSample)(nil),         // 89: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 90: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 91: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 92: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 93: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 94: llmos.v1.XIDAction
-	nil,                        // 95: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 96: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 97: llmos.v1.Node.LabelsEntry
-	nil,                        // 98: llmos.v1.TaskNetwork.RdmaSettingsEntry
-	nil,                        // 99: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 100: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 101: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 102: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 103: llmos.v1.JobNotify
-	(*SlurmSpec)(nil),          // 104: llmos.v1.SlurmSpec
-	(*InputSpec)(nil),          // 105: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 106: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 107: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 108: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 109: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 110: llmos.v1.MetricSummary
-	(*SlurmStep)(nil),          // 111: llmos.v1.SlurmStep
-	(*ElementNotice)(nil),      // 112: llmos.v1.ElementNotice
-	(*HookDrain)(nil),          // 113: llmos.v1.HookDrain
-	(*SlurmChange)(nil),        // 114: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 115: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 116: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 117: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 118: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 119: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 120: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 121: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 122: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 123: llmos.v1.HookFailure
-	(*LocalData)(nil),          // 124: llmos.v1.LocalData
-	(*ChargedGpuMeter)(nil),    // 125: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 126: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 127: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 128: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 129: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 130: llmos.v1.GpuMeter
-	(Doing)(0),                 // 131: llmos.v1.Doing
+	(StoredModel)(0),           // 8: llmos.v1.StoredModel
+	(MetricGoal)(0),            // 9: llmos.v1.MetricGoal
+	(CronOverlap)(0),           // 10: llmos.v1.CronOverlap
+	(JobState)(0),              // 11: llmos.v1.JobState
+	(RestoreSupport)(0),        // 12: llmos.v1.RestoreSupport
+	(ClaimKind)(0),             // 13: llmos.v1.ClaimKind
+	(AttemptState)(0),          // 14: llmos.v1.AttemptState
+	(EndKind)(0),               // 15: llmos.v1.EndKind
+	(EvictionKind)(0),          // 16: llmos.v1.EvictionKind
+	(TaskState)(0),             // 17: llmos.v1.TaskState
+	(TaskDesired)(0),           // 18: llmos.v1.TaskDesired
+	(DeviceHealth)(0),          // 19: llmos.v1.DeviceHealth
+	(NodeState)(0),             // 20: llmos.v1.NodeState
+	(NetworkReach)(0),          // 21: llmos.v1.NetworkReach
+	(ReservationKind)(0),       // 22: llmos.v1.ReservationKind
+	(MemberRole)(0),            // 23: llmos.v1.MemberRole
+	(*Fault)(nil),              // 24: llmos.v1.Fault
+	(*JobSpec)(nil),            // 25: llmos.v1.JobSpec
+	(*Standby)(nil),            // 26: llmos.v1.Standby
+	(*CheckpointSpec)(nil),     // 27: llmos.v1.CheckpointSpec
+	(*ResumeSpec)(nil),         // 28: llmos.v1.ResumeSpec
+	(*TimeLimitWarning)(nil),   // 29: llmos.v1.TimeLimitWarning
+	(*Dependency)(nil),         // 30: llmos.v1.Dependency
+	(*ArraySpec)(nil),          // 31: llmos.v1.ArraySpec
+	(*SweepParameter)(nil),     // 32: llmos.v1.SweepParameter
+	(*CronSpec)(nil),           // 33: llmos.v1.CronSpec
+	(*PlacementSpec)(nil),      // 34: llmos.v1.PlacementSpec
+	(*Expr)(nil),               // 35: llmos.v1.Expr
+	(*ExprList)(nil),           // 36: llmos.v1.ExprList
+	(*ExprMatch)(nil),          // 37: llmos.v1.ExprMatch
+	(*RoleSpec)(nil),           // 38: llmos.v1.RoleSpec
+	(*SecretUse)(nil),          // 39: llmos.v1.SecretUse
+	(*MountSpec)(nil),          // 40: llmos.v1.MountSpec
+	(*Resources)(nil),          // 41: llmos.v1.Resources
+	(*Job)(nil),                // 42: llmos.v1.Job
+	(*BestRun)(nil),            // 43: llmos.v1.BestRun
+	(*EvaluationMetric)(nil),   // 44: llmos.v1.EvaluationMetric
+	(*EvaluationScore)(nil),    // 45: llmos.v1.EvaluationScore
+	(*JobChange)(nil),          // 46: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 47: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 48: llmos.v1.ServiceStatus
+	(*CrashSeries)(nil),        // 49: llmos.v1.CrashSeries
+	(*Checkpoint)(nil),         // 50: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 51: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 52: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 53: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 54: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 55: llmos.v1.Attempt
+	(*EndReason)(nil),          // 56: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 57: llmos.v1.FoundImage
+	(*Task)(nil),               // 58: llmos.v1.Task
+	(*Device)(nil),             // 59: llmos.v1.Device
+	(*Node)(nil),               // 60: llmos.v1.Node
+	(*TaskNetwork)(nil),        // 61: llmos.v1.TaskNetwork
+	(*TaskInterface)(nil),      // 62: llmos.v1.TaskInterface
+	(*NodeSandbox)(nil),        // 63: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 64: llmos.v1.Departure
+	(*Stray)(nil),              // 65: llmos.v1.Stray
+	(*HostFolder)(nil),         // 66: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 67: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 68: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 69: llmos.v1.HugePages
+	(*Drain)(nil),              // 70: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 71: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 72: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 73: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 74: llmos.v1.Allocation
+	(*Queue)(nil),              // 75: llmos.v1.Queue
+	(*LogBounds)(nil),          // 76: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 77: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 78: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 79: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 80: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 81: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 82: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 83: llmos.v1.Enrollment
+	(*Event)(nil),              // 84: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 85: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 86: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 87: llmos.v1.Progress
+	(*Sample)(nil),             // 88: llmos.v1.Sample
+	(*Rate)(nil),               // 89: llmos.v1.Rate
+	(*NodeSample)(nil),         // 90: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 91: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 92: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 93: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 94: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 95: llmos.v1.XIDAction
+	nil,                        // 96: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 97: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 98: llmos.v1.Node.LabelsEntry
+	nil,                        // 99: llmos.v1.TaskNetwork.RdmaSettingsEntry
+	nil,                        // 100: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 101: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 102: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 103: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 104: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 105: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 106: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 107: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 108: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 109: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 110: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 111: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 112: llmos.v1.SlurmStep
+	(*ElementNotice)(nil),      // 113: llmos.v1.ElementNotice
+	(*HookDrain)(nil),          // 114: llmos.v1.HookDrain
+	(*SlurmChange)(nil),        // 115: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 116: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 117: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 118: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 119: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 120: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 121: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 122: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 123: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 124: llmos.v1.HookFailure
+	(*LocalData)(nil),          // 125: llmos.v1.LocalData
+	(*ChargedGpuMeter)(nil),    // 126: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 127: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 128: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 129: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 130: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 131: llmos.v1.GpuMeter
+	(Doing)(0),                 // 132: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
-	37,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	95,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
-	29,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
-	30,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
-	32,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
-	33,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
-	26,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	27,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
+	38,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
+	96,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	30,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
+	31,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
+	33,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
+	34,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
+	27,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	28,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	101, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	102, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	102, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	103, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
-	24,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
-	24,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
-	28,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
-	104, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	103, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	104, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	25,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
+	25,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
+	29,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
+	105, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
 	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
-	31,  // 23: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
-	8,   // 24: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
-	9,   // 25: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	34,  // 26: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	35,  // 27: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	35,  // 28: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	34,  // 29: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	36,  // 30: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	34,  // 31: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	96,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	40,  // 33: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	105, // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	106, // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	39,  // 36: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	38,  // 37: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
-	6,   // 38: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	24,  // 39: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	10,  // 40: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	52,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	51,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	47,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	107, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	25,  // 45: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	108, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	109, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	55,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	110, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	111, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
-	43,  // 51: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
-	42,  // 52: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
-	40,  // 53: llmos.v1.Job.allocated:type_name -> llmos.v1.Resources
-	112, // 54: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
-	113, // 55: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
-	44,  // 56: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
-	46,  // 57: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	114, // 58: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	29,  // 59: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	24,  // 60: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	115, // 61: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	116, // 62: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	117, // 63: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	118, // 64: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	119, // 65: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	48,  // 66: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
-	120, // 67: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	121, // 68: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	12,  // 69: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	53,  // 70: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	72,  // 71: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	13,  // 72: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	15,  // 73: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	50,  // 74: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	55,  // 75: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	122, // 76: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	14,  // 77: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	17,  // 78: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	16,  // 79: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	60,  // 80: llmos.v1.Task.network:type_name -> llmos.v1.TaskNetwork
-	18,  // 81: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	19,  // 82: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	58,  // 83: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	97,  // 84: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	69,  // 85: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	67,  // 86: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	68,  // 87: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	66,  // 88: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	65,  // 89: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	64,  // 90: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	63,  // 91: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	11,  // 92: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	62,  // 93: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	123, // 94: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	124, // 95: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	123, // 96: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
-	60,  // 97: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
-	61,  // 98: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
-	98,  // 99: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
-	70,  // 100: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	72,  // 101: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	125, // 102: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	76,  // 103: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	75,  // 104: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	126, // 105: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	20,  // 106: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	127, // 107: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	128, // 108: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	21,  // 109: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	34,  // 110: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	22,  // 111: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	81,  // 112: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	99,  // 113: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	81,  // 114: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	129, // 115: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	100, // 116: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	87,  // 117: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	110, // 118: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	130, // 119: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	88,  // 120: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	88,  // 121: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	131, // 122: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	68,  // 123: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	91,  // 124: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	92,  // 125: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	90,  // 126: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	94,  // 127: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	128, // [128:128] is the sub-list for method output_type
-	128, // [128:128] is the sub-list for method input_type
-	128, // [128:128] is the sub-list for extension type_name
-	128, // [128:128] is the sub-list for extension extendee
-	0,   // [0:128] is the sub-list for field type_name
+	32,  // 23: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
+	9,   // 24: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
+	8,   // 25: llmos.v1.ArraySpec.stored_model:type_name -> llmos.v1.StoredModel
+	10,  // 26: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
+	35,  // 27: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	36,  // 28: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	36,  // 29: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	35,  // 30: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	37,  // 31: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	35,  // 32: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	97,  // 33: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	41,  // 34: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	106, // 35: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	107, // 36: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	40,  // 37: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	39,  // 38: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	6,   // 39: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
+	25,  // 40: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	11,  // 41: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	53,  // 42: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	52,  // 43: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	48,  // 44: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	108, // 45: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	26,  // 46: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	109, // 47: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	110, // 48: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	56,  // 49: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	111, // 50: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	112, // 51: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	44,  // 52: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
+	43,  // 53: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
+	41,  // 54: llmos.v1.Job.allocated:type_name -> llmos.v1.Resources
+	113, // 55: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
+	114, // 56: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
+	45,  // 57: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
+	47,  // 58: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	115, // 59: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	30,  // 60: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	25,  // 61: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	116, // 62: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	117, // 63: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	118, // 64: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	119, // 65: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	120, // 66: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	49,  // 67: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
+	121, // 68: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	122, // 69: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	13,  // 70: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	54,  // 71: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	73,  // 72: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	14,  // 73: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	16,  // 74: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	51,  // 75: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	56,  // 76: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	123, // 77: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	15,  // 78: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	18,  // 79: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	17,  // 80: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	61,  // 81: llmos.v1.Task.network:type_name -> llmos.v1.TaskNetwork
+	19,  // 82: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	20,  // 83: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	59,  // 84: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	98,  // 85: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	70,  // 86: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	68,  // 87: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	69,  // 88: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	67,  // 89: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	66,  // 90: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	65,  // 91: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	64,  // 92: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	12,  // 93: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	63,  // 94: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	124, // 95: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	125, // 96: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	124, // 97: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
+	61,  // 98: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
+	62,  // 99: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
+	99,  // 100: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
+	71,  // 101: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	73,  // 102: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	126, // 103: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	77,  // 104: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	76,  // 105: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	127, // 106: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	21,  // 107: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	128, // 108: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	129, // 109: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	22,  // 110: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	35,  // 111: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	23,  // 112: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	82,  // 113: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	100, // 114: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	82,  // 115: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	130, // 116: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	101, // 117: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	88,  // 118: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	111, // 119: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	131, // 120: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	89,  // 121: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	89,  // 122: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	132, // 123: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	69,  // 124: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	92,  // 125: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	93,  // 126: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	91,  // 127: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	95,  // 128: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	129, // [129:129] is the sub-list for method output_type
+	129, // [129:129] is the sub-list for method input_type
+	129, // [129:129] is the sub-list for extension type_name
+	129, // [129:129] is the sub-list for extension extendee
+	0,   // [0:129] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -11471,7 +11550,7 @@ func file_llmos_v1_types_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
-			NumEnums:      23,
+			NumEnums:      24,
 			NumMessages:   78,
 			NumExtensions: 0,
 			NumServices:   0,

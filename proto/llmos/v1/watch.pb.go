@@ -442,11 +442,13 @@ func (x *Remark) GetDivergence() *Divergence {
 
 // MetricSummary summarizes the metrics that one rank has reported.
 type MetricSummary struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rank          int32                  `protobuf:"varint,1,opt,name=rank,proto3" json:"rank,omitempty"`           // The lowest rank that reported a metric.
-	Step          int64                  `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`           // The latest step.
-	Metrics       []*Metric              `protobuf:"bytes,3,rep,name=metrics,proto3" json:"metrics,omitempty"`      // Sorted by name. At most 32.
-	Automatic     bool                   `protobuf:"varint,4,opt,name=automatic,proto3" json:"automatic,omitempty"` // All metrics were read from a Trainer's output.
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Rank      int32                  `protobuf:"varint,1,opt,name=rank,proto3" json:"rank,omitempty"`           // The lowest rank that reported a metric.
+	Step      int64                  `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`           // The latest step.
+	Metrics   []*Metric              `protobuf:"bytes,3,rep,name=metrics,proto3" json:"metrics,omitempty"`      // Sorted by name. At most 32.
+	Automatic bool                   `protobuf:"varint,4,opt,name=automatic,proto3" json:"automatic,omitempty"` // All metrics were read from a Trainer's output.
+	// Set if a Hugging Face Trainer has loaded its best checkpoint at the end of the training.
+	BestModel     *BestModel `protobuf:"bytes,2900,opt,name=best_model,json=bestModel,proto3" json:"best_model,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -509,6 +511,120 @@ func (x *MetricSummary) GetAutomatic() bool {
 	return false
 }
 
+func (x *MetricSummary) GetBestModel() *BestModel {
+	if x != nil {
+		return x.BestModel
+	}
+	return nil
+}
+
+// BestModel describes the checkpoint that a Trainer has selected as its best model.
+type BestModel struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Step  int64                  `protobuf:"varint,1,opt,name=step,proto3" json:"step,omitempty"`
+	// The Trainer's metrics at that step, each with one value. Sorted by name. At most 32.
+	Metrics       []*Metric `protobuf:"bytes,2,rep,name=metrics,proto3" json:"metrics,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BestModel) Reset() {
+	*x = BestModel{}
+	mi := &file_llmos_v1_watch_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BestModel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BestModel) ProtoMessage() {}
+
+func (x *BestModel) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_watch_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BestModel.ProtoReflect.Descriptor instead.
+func (*BestModel) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_watch_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *BestModel) GetStep() int64 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
+
+func (x *BestModel) GetMetrics() []*Metric {
+	if x != nil {
+		return x.Metrics
+	}
+	return nil
+}
+
+// MetricRange is the lowest and the highest finite value of a metric.
+type MetricRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Min           float64                `protobuf:"fixed64,1,opt,name=min,proto3" json:"min,omitempty"`
+	Max           float64                `protobuf:"fixed64,2,opt,name=max,proto3" json:"max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetricRange) Reset() {
+	*x = MetricRange{}
+	mi := &file_llmos_v1_watch_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetricRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetricRange) ProtoMessage() {}
+
+func (x *MetricRange) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_watch_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetricRange.ProtoReflect.Descriptor instead.
+func (*MetricRange) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_watch_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *MetricRange) GetMin() float64 {
+	if x != nil {
+		return x.Min
+	}
+	return 0
+}
+
+func (x *MetricRange) GetMax() float64 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
 // Metric summarizes the values of one metric, such as the loss. last, min and max are finite values,
 // and are meaningful only if count is positive.
 type Metric struct {
@@ -523,13 +639,15 @@ type Metric struct {
 	// "NaN", "+Inf" or "-Inf" if the latest value is not finite. Empty otherwise.
 	NonFinite     string `protobuf:"bytes,8,opt,name=non_finite,json=nonFinite,proto3" json:"non_finite,omitempty"`
 	NonFiniteStep int64  `protobuf:"varint,9,opt,name=non_finite_step,json=nonFiniteStep,proto3" json:"non_finite_step,omitempty"` // With non_finite: the first step since which no value was finite.
+	// For an element of an array that has restarted without a checkpoint: the range since that restart.
+	SinceRestart  *MetricRange `protobuf:"bytes,2900,opt,name=since_restart,json=sinceRestart,proto3" json:"since_restart,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Metric) Reset() {
 	*x = Metric{}
-	mi := &file_llmos_v1_watch_proto_msgTypes[6]
+	mi := &file_llmos_v1_watch_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -541,7 +659,7 @@ func (x *Metric) String() string {
 func (*Metric) ProtoMessage() {}
 
 func (x *Metric) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_watch_proto_msgTypes[6]
+	mi := &file_llmos_v1_watch_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -554,7 +672,7 @@ func (x *Metric) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Metric.ProtoReflect.Descriptor instead.
 func (*Metric) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_watch_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_watch_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Metric) GetName() string {
@@ -620,6 +738,13 @@ func (x *Metric) GetNonFiniteStep() int64 {
 	return 0
 }
 
+func (x *Metric) GetSinceRestart() *MetricRange {
+	if x != nil {
+		return x.SinceRestart
+	}
+	return nil
+}
+
 // Divergence states that a rank's loss is no longer a finite number.
 type Divergence struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -633,7 +758,7 @@ type Divergence struct {
 
 func (x *Divergence) Reset() {
 	*x = Divergence{}
-	mi := &file_llmos_v1_watch_proto_msgTypes[7]
+	mi := &file_llmos_v1_watch_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -645,7 +770,7 @@ func (x *Divergence) String() string {
 func (*Divergence) ProtoMessage() {}
 
 func (x *Divergence) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_watch_proto_msgTypes[7]
+	mi := &file_llmos_v1_watch_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -658,7 +783,7 @@ func (x *Divergence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Divergence.ProtoReflect.Descriptor instead.
 func (*Divergence) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_watch_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_watch_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Divergence) GetMetric() string {
@@ -720,12 +845,21 @@ const file_llmos_v1_watch_proto_rawDesc = "" +
 	"\amessage\x18\xb6\x06 \x01(\tB\x04\xc0\xf3\x18\x06R\amessage\x12;\n" +
 	"\n" +
 	"divergence\x18\xc0\f \x01(\v2\x14.llmos.v1.DivergenceB\x04\xc0\xf3\x18\bR\n" +
-	"divergence\"\x8f\x01\n" +
+	"divergence\"\xca\x01\n" +
 	"\rMetricSummary\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x122\n" +
 	"\ametrics\x18\x03 \x03(\v2\x10.llmos.v1.MetricB\x06\x88\x99\x19\x80\xb5\x18R\ametrics\x12\"\n" +
-	"\tautomatic\x18\x04 \x01(\bB\x04\xc0\xf3\x18\tR\tautomatic\"\xf7\x01\n" +
+	"\tautomatic\x18\x04 \x01(\bB\x04\xc0\xf3\x18\tR\tautomatic\x129\n" +
+	"\n" +
+	"best_model\x18\xd4\x16 \x01(\v2\x13.llmos.v1.BestModelB\x04\xc0\xf3\x18\n" +
+	"R\tbestModel\"S\n" +
+	"\tBestModel\x12\x12\n" +
+	"\x04step\x18\x01 \x01(\x03R\x04step\x122\n" +
+	"\ametrics\x18\x02 \x03(\v2\x10.llmos.v1.MetricB\x06\x88\x99\x19\x80\xb5\x18R\ametrics\"1\n" +
+	"\vMetricRange\x12\x10\n" +
+	"\x03min\x18\x01 \x01(\x01R\x03min\x12\x10\n" +
+	"\x03max\x18\x02 \x01(\x01R\x03max\"\xba\x02\n" +
 	"\x06Metric\x12\x1a\n" +
 	"\x04name\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +
@@ -736,7 +870,9 @@ const file_llmos_v1_watch_proto_rawDesc = "" +
 	"\bmax_step\x18\a \x01(\x03R\amaxStep\x12%\n" +
 	"\n" +
 	"non_finite\x18\b \x01(\tB\x06\x80\x99\x19\x80\x80@R\tnonFinite\x12&\n" +
-	"\x0fnon_finite_step\x18\t \x01(\x03R\rnonFiniteStep\"b\n" +
+	"\x0fnon_finite_step\x18\t \x01(\x03R\rnonFiniteStep\x12A\n" +
+	"\rsince_restart\x18\xd4\x16 \x01(\v2\x15.llmos.v1.MetricRangeB\x04\xc0\xf3\x18\n" +
+	"R\fsinceRestart\"b\n" +
 	"\n" +
 	"Divergence\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
@@ -766,7 +902,7 @@ func file_llmos_v1_watch_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_watch_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_llmos_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_llmos_v1_watch_proto_goTypes = []any{
 	(Doing)(0),            // 0: llmos.v1.Doing
 	(*LeaseReport)(nil),   // 1: llmos.v1.LeaseReport
@@ -775,20 +911,25 @@ var file_llmos_v1_watch_proto_goTypes = []any{
 	(*LeaseWitness)(nil),  // 4: llmos.v1.LeaseWitness
 	(*Remark)(nil),        // 5: llmos.v1.Remark
 	(*MetricSummary)(nil), // 6: llmos.v1.MetricSummary
-	(*Metric)(nil),        // 7: llmos.v1.Metric
-	(*Divergence)(nil),    // 8: llmos.v1.Divergence
+	(*BestModel)(nil),     // 7: llmos.v1.BestModel
+	(*MetricRange)(nil),   // 8: llmos.v1.MetricRange
+	(*Metric)(nil),        // 9: llmos.v1.Metric
+	(*Divergence)(nil),    // 10: llmos.v1.Divergence
 }
 var file_llmos_v1_watch_proto_depIdxs = []int32{
-	2, // 0: llmos.v1.LeaseReport.wards:type_name -> llmos.v1.LeaseWard
-	4, // 1: llmos.v1.LeaseOrder.witnesses:type_name -> llmos.v1.LeaseWitness
-	2, // 2: llmos.v1.LeaseOrder.shut:type_name -> llmos.v1.LeaseWard
-	8, // 3: llmos.v1.Remark.divergence:type_name -> llmos.v1.Divergence
-	7, // 4: llmos.v1.MetricSummary.metrics:type_name -> llmos.v1.Metric
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	2,  // 0: llmos.v1.LeaseReport.wards:type_name -> llmos.v1.LeaseWard
+	4,  // 1: llmos.v1.LeaseOrder.witnesses:type_name -> llmos.v1.LeaseWitness
+	2,  // 2: llmos.v1.LeaseOrder.shut:type_name -> llmos.v1.LeaseWard
+	10, // 3: llmos.v1.Remark.divergence:type_name -> llmos.v1.Divergence
+	9,  // 4: llmos.v1.MetricSummary.metrics:type_name -> llmos.v1.Metric
+	7,  // 5: llmos.v1.MetricSummary.best_model:type_name -> llmos.v1.BestModel
+	9,  // 6: llmos.v1.BestModel.metrics:type_name -> llmos.v1.Metric
+	8,  // 7: llmos.v1.Metric.since_restart:type_name -> llmos.v1.MetricRange
+	8,  // [8:8] is the sub-list for method output_type
+	8,  // [8:8] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_watch_proto_init() }
@@ -804,7 +945,7 @@ func file_llmos_v1_watch_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_watch_proto_rawDesc), len(file_llmos_v1_watch_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

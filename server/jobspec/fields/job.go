@@ -88,6 +88,7 @@ var sweep = mapping(
 	Field{"runs", listOf(mapOf(scalar)), "none", "[{lr: 1e-3, layers: 2}, {lr: 1e-4, layers: 8}]", "The rows of the sweep, as an alternative to `file`."},
 	Field{"metric", text, "a validation loss, else the loss, else the first metric", "accuracy", "The reported metric by which `llmos runs` ranks the runs."},
 	Field{"goal", enum("min", "max"), "derived from the metric's name", "max", "Whether lower (`min`) or higher (`max`) values of the metric are better."},
+	Field{"stored_model", enum("last", "best"), "`best` for a Trainer with `load_best_model_at_end`, else `last`", "best", "Whether each run stores its final model (`last`) or the model with its best value (`best`). The sweep selects its output by the value of that model."},
 	Field{"parallel", integer, "no limit", "4", "The maximum number of runs that run at the same time."},
 )
 
