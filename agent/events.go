@@ -110,6 +110,8 @@ type (
 		id      string
 		network *pb.TaskNetwork
 	}
+	// inputWarningEvent sets TaskReport.input_warning before a task starts.
+	inputWarningEvent struct{ id, text string }
 	// taskViolationEvent requests that a task be killed because it exceeded its device memory grant
 	// or its idle timeout.
 	taskViolationEvent struct{ id, reason string }
@@ -141,6 +143,7 @@ func (e taskExitedEvent) apply(v *supervisor)         { v.handleTaskExit(e.id, e
 func (e probeStatusEvent) apply(v *supervisor)        { v.handleProbeStatus(e) }
 func (e taskWarningEvent) apply(v *supervisor)        { v.setTaskWarning(e) }
 func (e taskNetworkEvent) apply(v *supervisor)        { v.setTaskNetwork(e) }
+func (e inputWarningEvent) apply(v *supervisor)       { v.setInputWarning(e) }
 func (e taskViolationEvent) apply(v *supervisor)      { v.killForViolation(e) }
 func (e devicesFailedEvent) apply(v *supervisor)      { v.stopTasksOnFailedDevices(e) }
 func (e deviceFaultCheckedEvent) apply(v *supervisor) { v.handleDeviceFaultCheck(e) }

@@ -262,6 +262,12 @@ func (sup *supervisor) markReportsAcked(reports []*pb.TaskReport) {
 	}
 }
 
+func (sup *supervisor) setInputWarning(e inputWarningEvent) {
+	if t := sup.tasks[e.id]; t != nil {
+		t.inputWarning = e.text
+	}
+}
+
 func (sup *supervisor) handleShimStatus(n shimStatusEvent) {
 	t := sup.tasks[n.id]
 	if t == nil || t.phase == reconcile.Ended {

@@ -40,7 +40,8 @@ type task struct {
 	probeStatus         probe.Status // set only for rank 0 of a service replica
 	// image resolved while waiting for the gang; nil if unresolved or no container is used.
 	image           *container.ResolvedImage
-	network         *pb.TaskNetwork      // nil if the task uses the node's defaults
+	network         *pb.TaskNetwork // nil if the task uses the node's defaults
+	inputWarning    string
 	parking         *taskapi.ParkingSlot // nil if the task's processes cannot be parked
 	parkable        bool                 // the task is rank 0 and its program supports parking
 	parkRequestedAt time.Time            // time at which the program was asked to park
@@ -82,7 +83,7 @@ func (t *task) id() string { return t.assignment.GetTask().GetId() }
 func (t *task) buildReport() *pb.TaskReport {
 	r := &pb.TaskReport{TaskId: t.id(), Epoch: t.assignment.GetTask().GetEpoch(),
 		State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: t.startedMS, Answers: t.isServing(), Listens: t.parkable && t.phase == reconcile.Running,
-		Weights: t.weightsReport, Network: t.network}
+		Weights: t.weightsReport, Network: t.network, InputWarning: t.inputWarning}
 	if !r.Answers && needsProbes(t.assignment) {
 		r.Reason = t.unreadyReason()
 	}

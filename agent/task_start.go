@@ -134,6 +134,9 @@ func (s *taskStart) stageContent(ctx context.Context) error {
 	}
 	err := s.restorer.StageTaskContent(ctx, s.assignment, &s.spec)
 	s.restored = s.restorer.ServeMount(s.assignment)
+	if len(s.spec.InputWarnings) > 0 {
+		s.post(inputWarningEvent{s.taskID(), s.spec.InputWarnings[0]})
+	}
 	return err
 }
 

@@ -46,6 +46,9 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 			return false, f
 		}
 	}
+	if f := a.recordInputWarning(task.JobId, report.InputWarning); f != nil {
+		return false, f
+	}
 	if report.Listens && task.Desired == pb.TaskDesired_TASK_DESIRED_RUN {
 		if f := a.createMissingSpares(a.txn.Job(task.JobId)); f != nil {
 			return false, f

@@ -69,3 +69,13 @@ func (a *applier) recordArrayOutputUse(newest *pb.ArtifactVersion) {
 		a.recordUse(part.Version)
 	}
 }
+
+// recordInputWarning keeps the first warning of a job.
+func (a *applier) recordInputWarning(jobID, warning string) *pb.Fault {
+	if warning == "" || !a.txn.Supports(stateversion.ArrayOutputs) || a.txn.Job(jobID).InputWarning != "" {
+		return nil
+	}
+	job := state.CopyJob(a.txn.Job(jobID))
+	job.InputWarning = truncateText(warning)
+	return a.txn.PutJob(job)
+}

@@ -168,6 +168,8 @@ func (i outputIndex) checkArrayOutput(a *applier, v *pb.ArtifactVersion) *pb.Fau
 type upstreamVersion struct {
 	ref     *pb.ArtifactRef
 	isArray bool // the version stands for the output of a whole array
+	// Several arrays have published the artifact, and the input has the output of only one.
+	omitsArrays bool
 }
 
 // bindInput pins an upstream input.
@@ -211,6 +213,9 @@ func (a *applier) bindUpstreamInputs(job *pb.Job, outputs outputIndex) *pb.Fault
 				continue
 			}
 			found, f := a.findUpstreamVersion(job, in.Artifact, outputs)
+			if found.omitsArrays {
+				job.InputWarning = a.txn.Textf("input %s has the output of only the newest of the arrays that published it; to read all, give each array its own artifact", found.ref.Name)
+			}
 			if found.ref != nil {
 				if job.Spec == shared {
 					job.Spec = proto.CloneOf(shared)
@@ -252,8 +257,11 @@ func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs 
 		}
 		part := outputs.newestPart(a, name, producerID)
 		version := cmp.Or(part, outputs.newestVersion(a, name, producerID))
+		isOtherOutput := found.ref != nil && version > 0 && version != found.ref.Version
+		found.omitsArrays = found.omitsArrays || isOtherOutput && found.isArray && part > 0
 		if version > found.ref.GetVersion() {
-			found = upstreamVersion{ref: &pb.ArtifactRef{Name: name, Version: version}, isArray: part > 0}
+			found.ref = &pb.ArtifactRef{Name: name, Version: version}
+			found.isArray = part > 0
 		}
 	}
 	switch {

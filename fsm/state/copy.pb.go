@@ -342,6 +342,7 @@ func CopyJob(m *pb.Job) *pb.Job {
 		EvaluationMetrics: m.EvaluationMetrics,
 		WrittenRanks:      m.WrittenRanks,
 		FilesNotice:       m.FilesNotice,
+		InputWarning:      m.InputWarning,
 		BestRun:           m.BestRun,
 		Allocated:         m.Allocated,
 		CopiesStarted:     m.CopiesStarted,

@@ -78,6 +78,9 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	for _, notice := range writtenFilesNotices(s.b.LocalState(), st, job) {
 		x.Reason += "; " + notice
 	}
+	if job.InputWarning != "" {
+		x.Reason += "; warning: " + job.InputWarning
+	}
 	if job.Unkept != "" {
 		x.Reason += "; " + job.Unkept
 	}

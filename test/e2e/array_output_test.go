@@ -98,7 +98,7 @@ outputs: [{path: out, artifact: tokens}]
 		t.Errorf("the later job read %s, want %s", got, want)
 	}
 	const warning = `several indices wrote 1 path with different content, such as "vocab"`
-	for _, args := range [][]string{{"logs", "later"}, {"data", "pull", "tokens", t.TempDir()}} {
+	for _, args := range [][]string{{"logs", "later"}, {"why", "later"}, {"data", "pull", "tokens", t.TempDir()}} {
 		if r := runCLI(t, c, args...); r.code != 0 || !strings.Contains(r.stdout+r.stderr, warning) {
 			t.Errorf("llmos %s: %v, want a warning with %q", args[0], r, warning)
 		}

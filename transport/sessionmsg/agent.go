@@ -45,6 +45,7 @@ func shortenHello(hello *pb.Hello) *pb.Hello {
 		r = without(r)
 		r.Reason, r.Unkept = shortenText(r.Reason), shortenText(r.Unkept)
 		r.FilesNotice = shortenText(r.FilesNotice)
+		r.InputWarning = shortenText(r.InputWarning)
 		r.Network = nil
 		short.Tasks = append(short.Tasks, r)
 	}

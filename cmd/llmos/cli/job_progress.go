@@ -249,6 +249,9 @@ func (f *jobStatusFormatter) summaryLine() string {
 	if n := compat.AttemptCount(job); n > 1 {
 		text += fmt.Sprintf(" (%d attempts)", n)
 	}
+	if job.GetInputWarning() != "" {
+		text += "; warning: " + sanitizeLine(job.InputWarning)
+	}
 	return text + formatFilesNotice(job)
 }
 

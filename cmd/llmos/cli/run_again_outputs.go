@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/fsm/stateversion"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
@@ -18,6 +19,10 @@ func linkRerunOutputs(ctx context.Context, s *session, id, arrayFlag string, spe
 		out.Completes = ""
 	}
 	if spec.Array == nil || isSweep(spec) || len(outputs) == 0 {
+		return nil
+	}
+	status, err := s.GetStatus(ctx, &pb.GetStatusRequest{Local: true})
+	if err == nil && status.StateVersion < stateversion.ArrayOutputs {
 		return nil
 	}
 	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: id})

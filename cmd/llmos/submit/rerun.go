@@ -128,7 +128,7 @@ func subsetArraySpec(of *pb.ArraySpec, which indices.Set) *pb.ArraySpec {
 		return proto.CloneOf(of)
 	}
 	return &pb.ArraySpec{Indices: which.String(), Parallel: of.Parallel, Whole: indices.Whole(of).String(),
-		Parameters: of.Parameters, Metric: of.Metric, Goal: of.Goal}
+		Parameters: of.Parameters, Metric: of.Metric, Goal: of.Goal, StoredModel: of.StoredModel}
 }
 
 // adjustSpecForChildJob adapts the spec of an array job or cron run for a rerun. An array job

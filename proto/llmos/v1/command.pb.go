@@ -2025,7 +2025,9 @@ type TaskReport struct {
 	// With state SUCCEEDED: see Task.saves_stored.
 	SavesStored bool `protobuf:"varint,2800,opt,name=saves_stored,json=savesStored,proto3" json:"saves_stored,omitempty"`
 	// See Task.network.
-	Network       *TaskNetwork `protobuf:"bytes,2801,opt,name=network,proto3" json:"network,omitempty"`
+	Network *TaskNetwork `protobuf:"bytes,2801,opt,name=network,proto3" json:"network,omitempty"`
+	// See Job.input_warning.
+	InputWarning  string `protobuf:"bytes,3000,opt,name=input_warning,json=inputWarning,proto3" json:"input_warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2233,6 +2235,13 @@ func (x *TaskReport) GetNetwork() *TaskNetwork {
 		return x.Network
 	}
 	return nil
+}
+
+func (x *TaskReport) GetInputWarning() string {
+	if x != nil {
+		return x.InputWarning
+	}
+	return ""
 }
 
 // LoseTasks marks tasks on an unreachable node as lost. The allocations of the tasks remain until
@@ -4225,7 +4234,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xfd\a\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xb0\b\n" +
 	"\n" +
 	"TaskReport\x12\x1e\n" +
 	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x14\n" +
@@ -4257,7 +4266,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\fsaves_stored\x18\xf0\x15 \x01(\bB\x04\xc0\xf3\x18\n" +
 	"R\vsavesStored\x126\n" +
 	"\anetwork\x18\xf1\x15 \x01(\v2\x15.llmos.v1.TaskNetworkB\x04\xc0\xf3\x18\n" +
-	"R\anetwork\"W\n" +
+	"R\anetwork\x121\n" +
+	"\rinput_warning\x18\xb8\x17 \x01(\tB\v\xc0\xf3\x18\n" +
+	"\x80\x99\x19\x80\x80\x80\bR\finputWarning\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +

@@ -3490,6 +3490,8 @@ type Job struct {
 	WrittenRanks int32 `protobuf:"varint,2360,opt,name=written_ranks,json=writtenRanks,proto3" json:"written_ranks,omitempty"`
 	// Describes written files that are only on a task's node.
 	FilesNotice string `protobuf:"bytes,2361,opt,name=files_notice,json=filesNotice,proto3" json:"files_notice,omitempty"`
+	// Describes files of the job's dependencies that an input does not have.
+	InputWarning string `protobuf:"bytes,3000,opt,name=input_warning,json=inputWarning,proto3" json:"input_warning,omitempty"`
 	// For a sweep with an output that all runs share, the best of the runs that have finished.
 	BestRun *BestRun `protobuf:"bytes,2340,opt,name=best_run,json=bestRun,proto3" json:"best_run,omitempty"`
 	// With PlacementSpec.any_node_size, the total CPU, memory and GPUs of the latest attempt.
@@ -3943,6 +3945,13 @@ func (x *Job) GetWrittenRanks() int32 {
 func (x *Job) GetFilesNotice() string {
 	if x != nil {
 		return x.FilesNotice
+	}
+	return ""
+}
+
+func (x *Job) GetInputWarning() string {
+	if x != nil {
+		return x.InputWarning
 	}
 	return ""
 }
@@ -9213,7 +9222,8 @@ type RequestRecord struct {
 	Index     uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
 	TimeMs    int64                  `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	JobId     string                 `protobuf:"bytes,4,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
-	// Hash of the request. A different request with the same idempotency key is rejected.
+	// SHA-256 digest of the spec, followed from state version 10 by the request's request_digests. A request
+	// with the same idempotency key and no digest in common is rejected.
 	SpecSha256    []byte `protobuf:"bytes,5,opt,name=spec_sha256,json=specSha256,proto3" json:"spec_sha256,omitempty"`
 	Revision      uint64 `protobuf:"varint,65,opt,name=revision,proto3" json:"revision,omitempty"` // Revision of the service that the request submitted or updated.
 	User          string `protobuf:"bytes,930,opt,name=user,proto3" json:"user,omitempty"`         // ID of the user who made the request.
@@ -10307,7 +10317,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xbc\x14\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xe8\x14\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -10378,7 +10388,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0elast_rejection\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\rlastRejection\x12P\n" +
 	"\x12evaluation_metrics\x18\xfc\x11 \x03(\v2\x1a.llmos.v1.EvaluationMetricB\x04\xc0\xf3\x18\tR\x11evaluationMetrics\x12*\n" +
 	"\rwritten_ranks\x18\xb8\x12 \x01(\x05B\x04\xc0\xf3\x18\tR\fwrittenRanks\x12(\n" +
-	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\x123\n" +
+	"\ffiles_notice\x18\xb9\x12 \x01(\tB\x04\xc0\xf3\x18\tR\vfilesNotice\x12*\n" +
+	"\rinput_warning\x18\xb8\x17 \x01(\tB\x04\xc0\xf3\x18\n" +
+	"R\finputWarning\x123\n" +
 	"\bbest_run\x18\xa4\x12 \x01(\v2\x11.llmos.v1.BestRunB\x04\xc0\xf3\x18\tR\abestRun\x128\n" +
 	"\tallocated\x18\x88\x13 \x01(\v2\x13.llmos.v1.ResourcesB\x04\xc0\xf3\x18\tR\tallocated\x12,\n" +
 	"\x0ecopies_started\x18\x89\x13 \x01(\x05B\x04\xc0\xf3\x18\tR\rcopiesStarted\x120\n" +
