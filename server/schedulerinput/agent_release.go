@@ -3,6 +3,7 @@ package schedulerinput
 import (
 	"slices"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
@@ -15,6 +16,18 @@ const labelOldAgent = "runs an old agent"
 // Node.sandbox, which every agent sets, were added in the same release.
 func hasOldAgent(n *pb.Node) bool { return n.GetSandbox() == nil }
 
+// labelNoArrayInputs marks nodes whose agents cannot stage the output of a whole array. Operator-defined
+// labels cannot have this key.
+const labelNoArrayInputs = "stages only single versions"
+
+// stagesArrayInputs reports whether the node's agent has that feature. The feature and Node.task_network,
+// which every agent sets, were added in the same release.
+func stagesArrayInputs(n *pb.Node) bool { return n.GetTaskNetwork() != nil }
+
+func hasArrayInput(spec *pb.JobSpec) bool {
+	return slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return slices.ContainsFunc(r.Inputs, state.IsArrayInput) })
+}
+
 // UsesRay reports whether the job or one of its roles sets framework: ray.
 func UsesRay(spec *pb.JobSpec) bool {
 	return spec.GetFramework() == pb.Framework_FRAMEWORK_RAY ||
@@ -24,7 +37,11 @@ func UsesRay(spec *pb.JobSpec) bool {
 // withAgentRequirement returns where, extended by the agent release that the job needs.
 func withAgentRequirement(where *scheduler.NodeExpr, spec *pb.JobSpec) *scheduler.NodeExpr {
 	var description string
+	label := labelOldAgent
 	switch {
+	case hasArrayInput(spec): // the newest feature comes first
+		description = "the agent is new enough to read the output of a job array"
+		label = labelNoArrayInputs
 	case UsesRay(spec):
 		description = "the agent is new enough for framework: ray"
 	case spec.GetSlurm() != nil:
@@ -34,7 +51,7 @@ func withAgentRequirement(where *scheduler.NodeExpr, spec *pb.JobSpec) *schedule
 	default:
 		return where
 	}
-	all := []scheduler.NodeExpr{{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelOldAgent}},
+	all := []scheduler.NodeExpr{{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: label}},
 		Description: description, Remedy: "ask a cluster operator to upgrade the agents"}}
 	if where != nil {
 		all = append(all, *where)

@@ -96,6 +96,9 @@ func NodeLabels(n *pb.Node) map[string]string {
 	if !n.GetCheckpointTrees() {
 		labels[labelNoCheckpointTrees] = ""
 	}
+	if !stagesArrayInputs(n) {
+		labels[labelNoArrayInputs] = ""
+	}
 	if hasOldAgent(n) {
 		labels[labelOldAgent] = ""
 	}
