@@ -15,6 +15,7 @@ import (
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
+	"llmos/proto/taskconventions"
 )
 
 // Limits on the number of inputs and outputs per role.
@@ -105,9 +106,13 @@ func (a *applier) pinInput(in *pb.InputSpec, v *pb.ArtifactVersion, tag string) 
 	return nil
 }
 
-// checkInputsReachable returns an error if no ready node holds one of the job's inputs.
+// checkInputsReachable returns an error if no ready node holds one of the job's inputs. An
+// environment build can run without its stored wheels.
 func (a *applier) checkInputsReachable(job *pb.Job) *pb.Fault {
 	for in := range state.JobInputs(job.Spec) {
+		if in.Path == taskconventions.WheelsDir && a.txn.Supports(stateversion.StoredWheels) {
+			continue
+		}
 		v := a.txn.ArtifactVersion(in.Artifact.Name, in.Artifact.Version)
 		if v != nil && state.IsArrayInput(in) {
 			if f := a.checkArrayOutputReachable(job, v); f != nil {

@@ -66,9 +66,12 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 		all.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			if isArrayInput(in) {
+			switch {
+			case isArrayInput(in):
 				warnings[i], errs[i] = mgr.stageArrayInput(ctx, a, in, staging)
-			} else {
+			case isWheelsInput(in):
+				warnings[i], errs[i] = mgr.stageWheels(ctx, in, staging)
+			default:
 				errs[i] = mgr.stageInputWithRetry(ctx, in, staging)
 			}
 			if errs[i] != nil {
@@ -84,6 +87,19 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 		return "", errs[i]
 	}
 	return dir, errors.Join(errs...)
+}
+
+func isWheelsInput(in *pb.AssignedInput) bool { return in.GetPath() == taskconventions.WheelsDir }
+
+// stageWheels stages the stored wheels of an environment build. The wheels are only a cache, so the build
+// gets an empty directory and a warning if they are unavailable.
+func (mgr *Manager) stageWheels(ctx context.Context, in *pb.AssignedInput, s inputStaging) (warning string, err error) {
+	err = mgr.stageInputWithRetry(ctx, in, s)
+	if err == nil || ctx.Err() != nil {
+		return "", err
+	}
+	warning = fmt.Sprintf("the build continues without the wheels of earlier builds: %v", err)
+	return warning, os.MkdirAll(filepath.Join(s.dir, in.GetPath()), 0o755)
 }
 
 // stageInputWithRetry stages one input, fetching it first if the local copy is missing or corrupt.
@@ -114,7 +130,7 @@ func (mgr *Manager) retryInput(ctx context.Context, in *pb.AssignedInput, read f
 		if ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) || isPermanentFetchError(err) {
 			return fmt.Errorf("cannot fetch input %s: %w", in.GetName(), err)
 		}
-		if mgr.now().After(deadline) {
+		if isWheelsInput(in) || mgr.now().After(deadline) {
 			return starterror.Wrap(starterror.ContentPeers, false, fmt.Errorf("cannot fetch input %s, because the nodes that store it are unreachable: %w", in.GetName(), err))
 		}
 		_ = ctxtime.Sleep(ctx, retry.Next())

@@ -7,10 +7,12 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 	"llmos/server/scheduler"
 )
 
 // taskInputs returns the input artifacts of a task, each with the nodes that can serve the content.
+// It omits stored wheels that no node can serve, because an agent of an earlier release would fail the task.
 func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb.AssignedInput) {
 	for i, role := range j.GetSpec().GetRoles() {
 		if role.Name != t.Role {
@@ -23,6 +25,10 @@ func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb
 				assigned.Part, assigned.Parts = t.Index, state.AttemptRoleCounts(j.Spec, a)[i]
 			}
 			assigned.Content = c.planner.VersionHolding(ref, t.NodeId)
+			isAvailable := assigned.Content.Held || len(assigned.Content.Sources) > 0
+			if !isAvailable && in.Path == taskconventions.WheelsDir && c.st.Supports(stateversion.StoredWheels) {
+				continue
+			}
 			out = append(out, assigned)
 		}
 	}
