@@ -46,7 +46,7 @@ func (s *wheelServer) wheelKey(ctx context.Context, r wheelRequest) string {
 	}
 	system, _ := readStart("/etc/os-release")
 	seesEnvironment := slices.Contains(r.Path, findSitePackages(s.prefix))
-	return envspec.Digest(source, describeCommit(ctx, top), strings.TrimPrefix(r.Source, top), r.Settings, s.buildVariables(r, named),
+	return envspec.Digest(s.owner, source, describeCommit(ctx, top), strings.TrimPrefix(r.Source, top), r.Settings, s.buildVariables(r, named),
 		s.buildRequirements(r.Path, top), strconv.FormatBool(seesEnvironment), runtime.GOARCH, r.Python, system, compilerVersions(ctx, r.Variables))
 }
 
@@ -186,7 +186,7 @@ func compilerVersions(ctx context.Context, variables map[string]string) (version
 
 // newRecord describes the parts of the environment that the build of a wheel has used.
 func (s *wheelServer) newRecord(request wheelRequest, result wheelResult, accesses envspec.Accesses) (wheelRecord, error) {
-	r := wheelRecord{Wheel: filepath.Base(result.Wheel), Files: map[string]string{}}
+	r := wheelRecord{Wheel: filepath.Base(result.Wheel), Files: map[string]string{}, Lookups: map[string]bool{}}
 	if accesses.Unknown {
 		return r, errors.New("llmos cannot observe which files the build reads; an administrator can raise the node's inotify limits")
 	}
@@ -205,7 +205,10 @@ func (s *wheelServer) newRecord(request wheelRequest, result wheelResult, access
 			r.Files[name] = digest
 		}
 	}
-	r.Missing = slices.DeleteFunc(result.Missing, func(module string) bool { return hasModule(request.Path, module) })
+	finder := newPackageFinder(s.root, request.Path)
+	for _, name := range result.Lookups {
+		r.Lookups[name] = finder.has(name)
+	}
 	return r, nil
 }
 
@@ -226,13 +229,13 @@ func (s *wheelServer) matchesEnvironment(r wheelRecord, searchPath []string) boo
 			return false
 		}
 	}
-	return !slices.ContainsFunc(r.Missing, func(module string) bool { return hasModule(searchPath, module) })
-}
-
-func hasModule(searchPath []string, module string) bool {
-	return slices.ContainsFunc(searchPath, func(dir string) bool {
-		return exists(filepath.Join(dir, module)) || exists(filepath.Join(dir, module+".py"))
-	})
+	finder := newPackageFinder(s.root, searchPath)
+	for name, wasFound := range r.Lookups {
+		if finder.has(name) != wasFound {
+			return false
+		}
+	}
+	return true
 }
 
 // digestEnvironmentFile returns the digest of a file in the environment, or "" if no such file exists.

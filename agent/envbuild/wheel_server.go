@@ -38,7 +38,7 @@ type wheelRequest struct {
 // wheelResult describes a finished build of a wheel.
 type wheelResult struct {
 	Wheel   string   `json:"wheel"`   // file name
-	Missing []string `json:"missing"` // the modules that the build has failed to import
+	Lookups []string `json:"lookups"` // the packages that the build has looked for; see packageFinder.has
 	Modules []string `json:"modules"` // the files of the imported modules
 }
 
@@ -48,6 +48,7 @@ type wheelServer struct {
 	root, prefix string // of the environment
 	project      string // the build's copy of the project
 	setup        string
+	owner        string            // see envspec.Options.Owner
 	env          []string          // the variables with which the build has started
 	jobVariables map[string]string // see envspec.Options.Variables
 	noCache      bool

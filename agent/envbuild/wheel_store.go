@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -34,7 +35,7 @@ type wheelRecord struct {
 	Wheel   string            `json:"wheel"`             // file name
 	Digest  string            `json:"digest"`            // of the wheel
 	Files   map[string]string `json:"files,omitempty"`   // digests of the opened files, by path in the environment
-	Missing []string          `json:"missing,omitempty"` // the modules that the build has failed to import
+	Lookups map[string]bool   `json:"lookups,omitempty"` // whether the environment had each package that the build looked for
 }
 
 // wheelUse is the last use of an entry. The time is rounded to a day, so that most builds publish the
@@ -82,7 +83,7 @@ func (s *wheelStore) restore(key string, matches func(wheelRecord) bool, dir str
 
 // add stores the wheel in file. It replaces a wheel that was built from the same inputs.
 func (s *wheelStore) add(key string, r wheelRecord, file string) error {
-	entry := filepath.Join(key, envspec.Digest(r.Files, r.Missing))
+	entry := filepath.Join(key, envspec.Digest(r.Files, fmt.Sprint(r.Lookups)))
 	if err := os.MkdirAll(filepath.Join(s.node, key), 0o755); err != nil {
 		return err
 	}

@@ -19,6 +19,7 @@ func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (fin
 		prefix:       b.prefix,
 		project:      project,
 		setup:        b.Setup,
+		owner:        b.Owner,
 		env:          b.Env,
 		jobVariables: b.Variables,
 		noCache:      b.settings.noCache,

@@ -65,7 +65,7 @@ func Measure(t Tree, o Options, names []string) (Inputs, error) {
 			})
 			inputs[name] = Digest(t.MentionedVariables(files, o.Variables))
 		case namedVariablesInput:
-			inputs[name] = Digest(selectVariables(o.Variables, at))
+			inputs[name], _ = MeasureNamedVariables(o, name)
 		case runsUVInput + ":":
 			inputs[name] = Digest(strconv.FormatBool(o.RunsUV))
 		case GitTagsInput + ":":

@@ -27,6 +27,9 @@ type Options struct {
 	// MeasuresNamedVariables is true if the CLI can measure the inputs for Accesses.Variables. A CLI that
 	// cannot measure an input considers the environment outdated.
 	MeasuresNamedVariables bool `json:"measures_named_variables,omitempty"`
+	// Owner is a digest of the user, the queue, the platform and the Unix user. A build reuses only the wheels
+	// of builds with the same owner, also if jobs share a cache directory.
+	Owner string `json:"owner,omitempty"`
 }
 
 // GitVersion describes a commit as the tools do that derive a package's version from git.

@@ -3,6 +3,7 @@ package envspec
 import (
 	"path"
 	"slices"
+	"strings"
 
 	"llmos/proto/limits"
 )
@@ -57,10 +58,15 @@ func namedVariableInputs(variables []string) (inputs []string) {
 	return inputs
 }
 
-// selectVariables returns the entries of variables that the list of a namedVariablesInput selects.
-func selectVariables(variables map[string]string, list string) map[string]string {
-	if list == allVariables {
-		return variables
+// MeasureNamedVariables returns the digest of an input that lists environment variables. It returns false
+// for any other input.
+func MeasureNamedVariables(o Options, input string) (digest string, isNamed bool) {
+	list, isNamed := strings.CutPrefix(input, namedVariablesInput)
+	if !isNamed {
+		return "", false
 	}
-	return VariablesIn([]byte(list), variables)
+	if list == allVariables {
+		return Digest(o.Variables), true
+	}
+	return Digest(VariablesIn([]byte(list), o.Variables)), true
 }

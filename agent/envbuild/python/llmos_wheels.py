@@ -1,7 +1,8 @@
 """Lets an environment build reuse a wheel instead of compiling the package again.
 
 Every Python process of a build imports this module. The module does nothing unless an installer
-has started the process to build a wheel. wheel_server.go has the other side of the protocol.
+has started the process or an ancestor to build a wheel.
+wheel_server.go has the other side of the protocol.
 """
 
 from __future__ import annotations
@@ -13,16 +14,35 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable
 
+# The file to which all Python processes of a wheel's build append their lookups.
+LOOKUPS_VARIABLE = "LLMOS_WHEEL_LOOKUPS"
 
-class MissingModules:
-    """The last finder of the import system. It records the modules that no other finder has."""
 
-    def __init__(self) -> None:
+class LookupRecorder:
+    """The first finder of the import system. It records each search for a package, and finds nothing."""
+
+    def __init__(self, file: str) -> None:
+        self.file = file
         self.names: set[str] = set()
 
+    def record(self, name: str) -> None:
+        if name in self.names:
+            return
+        self.names.add(name)
+        try:
+            with open(self.file, "ab") as file:
+                file.write(os.fsencode(name) + b"\n")
+        except OSError:
+            pass  # the process has outlived the build
+
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
-        if path is None:
-            self.names.add(name)
+        self.record(name)
+
+    def find_distributions(self, context: object = None) -> list[object]:
+        name = getattr(context, "name", None)
+        if name:
+            self.record("distribution:" + name)
+        return []
 
 
 class WheelBuild:
@@ -40,8 +60,10 @@ class WheelBuild:
         self.stream.readline()
         self.source = os.getcwd()
         self.variables = dict(os.environ)
-        self.missing = MissingModules()
-        sys.meta_path.append(self.missing)
+        self.lookups = os.path.join(os.path.dirname(__file__), "lookups-%d" % os.getpid())
+        with open(self.lookups, "wb"):
+            os.environ[LOOKUPS_VARIABLE] = self.lookups
+        sys.meta_path.insert(0, LookupRecorder(self.lookups))
 
     def call(self, **request: object) -> str:
         import json
@@ -68,7 +90,9 @@ class WheelBuild:
     def store(self, wheel: str) -> None:
         files = [getattr(module, "__dict__", {}).get("__file__") for module in list(sys.modules.values())]
         modules = [file for file in files if isinstance(file, str)]
-        self.call(wheel=wheel, missing=sorted(self.missing.names), modules=modules)
+        with open(self.lookups, "rb") as lookups:
+            names = os.fsdecode(lookups.read()).splitlines()
+        self.call(wheel=wheel, lookups=names, modules=modules)
 
 
 def read_command(pid: int) -> list[str]:
@@ -160,6 +184,8 @@ def wrap_setup_script(build: WheelBuild, arguments: list[str]) -> None:
 
 
 def main() -> None:
+    if LOOKUPS_VARIABLE in os.environ:
+        sys.meta_path.insert(0, LookupRecorder(os.environ[LOOKUPS_VARIABLE]))
     command = read_command(os.getpid())
     arguments = command[command.index("-c") + 1 :] if "-c" in command else []
     script = arguments.pop(0) if arguments else ""
