@@ -223,7 +223,7 @@ func (p *Preparer) findDependencies(ctx context.Context, r *environmentRequest, 
 		p.searched = append(p.searched, r.role)
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.role.Env)) {
-		if isBuildVariable(name) {
+		if envspec.IsBuildVariable(name) {
 			req.Scripts = append(req.Scripts, r.role.Env[name])
 		}
 	}

@@ -42,8 +42,6 @@ const (
 // the release with state version 7, which ignores envspec.Options.
 const CheckBuildOptionsArg = "--supports-options"
 
-func isBuildVariable(name string) bool { return envspec.IsBuildVariable(name) }
-
 // environmentRequest describes the environment that one role needs.
 type environmentRequest struct {
 	spec    *pb.JobSpec
@@ -101,16 +99,31 @@ func (p *Preparer) attachEnvironment(ctx context.Context, r *environmentRequest)
 			Hint("correct the error in the output above, and submit the job again")
 	}
 	found, err := p.findEnvironment(ctx, r, in.Artifact.Name)
-	if in.Artifact = found.GetArtifact(); err != nil || in.Artifact != nil {
+	if err != nil {
 		return err
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s did not store the environment", build).Hint("for details, run: llmos why %s", build)
+	if found.GetArtifact() == nil {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s did not store the environment", build).Hint("for details, run: llmos why %s", build)
+	}
+	if slices.ContainsFunc(found.BuildInputs, r.hasOtherVariables) {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "a build with other environment variables has replaced the result of job %s", build).
+			Hint("submit the job again")
+	}
+	in.Artifact = found.Artifact
+	return nil
+}
+
+// hasOtherVariables reports whether a recorded input names a variable that has another value in the request.
+func (r *environmentRequest) hasOtherVariables(in *pb.BuildInput) bool {
+	digest, isNamed := envspec.MeasureNamedVariables(r.options, in.Name)
+	return isNamed && digest != hex.EncodeToString(in.Digest)
 }
 
 // setVariables selects the environment variables of the build.
 func (r *environmentRequest) setVariables(ctx context.Context) {
 	r.env, r.options.Variables = map[string]string{}, map[string]string{}
 	r.options.MeasuresNamedVariables = true
+	r.options.Owner = envspec.Digest(r.nodes.GetCaller(), r.queue(), r.nodes.GetPlatform(), r.role.User)
 	maps.Copy(r.env, r.project.VersionVariables(ctx))
 	maps.Copy(r.env, r.role.Env)
 	// These variables can refer to ports, inputs and devices that the build does not have.
@@ -124,12 +137,12 @@ func (r *environmentRequest) setVariables(ctx context.Context) {
 func (r *environmentRequest) firstKey() (string, error) {
 	variables := envspec.VariablesIn([]byte(r.setup), r.options.Variables)
 	for name, digest := range r.options.Variables {
-		if isBuildVariable(name) {
+		if envspec.IsBuildVariable(name) {
 			variables[name] = digest
 		}
 	}
 	for _, use := range r.role.Secrets {
-		if isBuildVariable(use.Name) {
+		if envspec.IsBuildVariable(use.Name) {
 			variables[use.Name] = use.Secret
 		}
 	}
@@ -221,9 +234,9 @@ func describeChangedInputs(names []string) string {
 }
 
 // joinOrStartBuild returns the ID of a job that builds the artifact from this project. running is the
-// caller's unfinished build of the artifact, or "". If that build has other files, only its result shows
-// whether they matter, so joinOrStartBuild waits for the build and returns "". With isLast, it always
-// starts a build instead.
+// caller's unfinished build of the artifact, or "". If that build has other files or variables, only its
+// result shows whether they matter, so joinOrStartBuild waits for the build and returns "". With isLast, it
+// always starts a build instead.
 func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, artifact, running string, isLast bool) (string, error) {
 	build, err := p.newBuildSpec(ctx, r, artifact)
 	if err != nil {
@@ -236,10 +249,10 @@ func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, 
 		if err != nil {
 			return "", err
 		}
-		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && r.buildsSameEnvironment(roles[0], build.Roles[0]) {
+		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && buildsSameEnvironment(roles[0], build.Roles[0]) {
 			return running, nil
 		}
-		p.Notify("waiting for job %s, which is building the environment for an earlier version of the project", running)
+		p.Notify("waiting for job %s, which is building the environment for an earlier version of the project or for other variables", running)
 		_, err = p.Terminal.FollowBuild(ctx, running)
 		return "", err
 	}
@@ -250,21 +263,20 @@ func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, 
 	return resp.GetJobId(), err
 }
 
-// buildsSameEnvironment reports whether two builds with the same key have the same files, and differ only
-// in variables that no file mentions.
-func (r *environmentRequest) buildsSameEnvironment(a, b *pb.RoleSpec) bool {
-	differing := map[string]string{}
-	for _, env := range []map[string]string{a.Env, b.Env} {
-		for name := range env {
-			if a.Env[name] != b.Env[name] && name != envspec.OptionsEnv {
-				differing[name] = ""
-			}
-		}
-	}
-	t := r.project.Tree()
-	return slices.EqualFunc(withoutWheels(a.Inputs), withoutWheels(b.Inputs), func(a, b *pb.InputSpec) bool {
+// buildsSameEnvironment reports whether two builds with the same key have the same files and variables.
+// Every variable counts, because the build script of a dependency can read any variable.
+func buildsSameEnvironment(a, b *pb.RoleSpec) bool {
+	hasSameFiles := slices.EqualFunc(withoutWheels(a.Inputs), withoutWheels(b.Inputs), func(a, b *pb.InputSpec) bool {
 		return bytes.Equal(a.GetArtifact().GetManifestSha256(), b.GetArtifact().GetManifestSha256())
-	}) && len(t.MentionedVariables(t.Names(t.Has), differing)) == 0
+	})
+	return hasSameFiles && maps.Equal(withoutOptions(a.Env), withoutOptions(b.Env))
+}
+
+// withoutOptions returns the variables that a build has received from the job.
+func withoutOptions(env map[string]string) map[string]string {
+	env = maps.Clone(env)
+	delete(env, envspec.OptionsEnv)
+	return env
 }
 
 // newBuildSpec uploads the project, and returns the job that builds its environment. The job has the role's

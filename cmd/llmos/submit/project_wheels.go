@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"llmos/agent/envspec"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -24,8 +23,7 @@ func (p *Preparer) attachWheels(ctx context.Context, r *environmentRequest, buil
 	if status.GetStateVersion() < stateversion.StoredWheels {
 		return
 	}
-	key := envspec.Digest(r.nodes.GetCaller(), r.queue(), r.nodes.GetPlatform(), r.role.User)
-	name := r.queue() + "/wheels-" + key[:nameDigits]
+	name := r.queue() + "/wheels-" + r.options.Owner[:nameDigits]
 	output := &pb.OutputSpec{Artifact: name, Path: taskconventions.WheelsDir, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}
 	build.Outputs = append(build.Outputs, output)
 	if ref := p.findWheels(ctx, r, name); ref != nil {
@@ -33,7 +31,7 @@ func (p *Preparer) attachWheels(ctx context.Context, r *environmentRequest, buil
 	}
 }
 
-// findWheels returns the caller's newest version of an artifact that has wheels and is on a ready node, or nil.
+// findWheels returns the caller's newest version of an artifact that has wheels and is not lost, or nil.
 func (p *Preparer) findWheels(ctx context.Context, r *environmentRequest, name string) *pb.ArtifactRef {
 	// Wheels are executable code, so the servers select them by the rules for an environment.
 	found, _ := p.findEnvironment(ctx, r, name)
@@ -49,18 +47,12 @@ func (p *Preparer) findWheels(ctx context.Context, r *environmentRequest, name s
 			}
 			isOwn := own != nil && v.JobId != "" && v.User == own.User && proto.Equal(v.Origin, own.Origin)
 			hasWheels := v.Files > 1 // the other file is the index
-			if isOwn && hasWheels && slices.ContainsFunc(v.NodeIds, func(id string) bool { return p.isNodeReady(ctx, id) }) {
+			if isOwn && hasWheels && len(v.NodeIds) > 0 {
 				return &pb.ArtifactRef{Name: name, Version: v.Version, ManifestSha256: v.ManifestSha256}
 			}
 		}
 	}
 	return nil
-}
-
-// isNodeReady reports false only if the node is known not to be ready. Some callers cannot list nodes.
-func (p *Preparer) isNodeReady(ctx context.Context, id string) bool {
-	list, _ := p.Cluster.ListNodes(ctx, &pb.ListNodesRequest{Node: id})
-	return !slices.ContainsFunc(list.GetNodes(), func(view *pb.NodeView) bool { return view.GetNode().GetState() != pb.NodeState_NODE_STATE_READY })
 }
 
 // withoutWheels returns the inputs that determine the result of a build.

@@ -2,23 +2,36 @@ package laptop
 
 import (
 	"archive/tar"
+	"bufio"
 	"bytes"
 	"compress/gzip"
 	"errors"
+	"net/http"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/test/harness/wait"
 )
 
 // compilerBackend is the build backend of a package that stands for a compiled extension. The module
 // kernels prints what the build has seen, and an ID that differs in every compilation.
-const compilerBackend = `import os, uuid, zipfile
+const compilerBackend = `import importlib.metadata, os, subprocess, sys, uuid, zipfile
 try:
     from a import VERSION
 except ImportError:
     VERSION = "none"
+def find_optional_packages():
+    child = subprocess.run([sys.executable, "-c", "import importlib.util as u; exit(u.find_spec('d') is None)"])
+    return "d=%s e=%s" % (child.returncode == 0, any(True for _ in importlib.metadata.distributions(name="E")))
 def build_wheel(directory, *_, **__):
     facts = "arch=%s mode=%s a=%s source=SOURCE id=%s" % (os.environ.get("TORCH_CUDA_ARCH_LIST"), os.environ.get("KERNEL_MODE"), VERSION, uuid.uuid4())
+    facts = "%s %s" % (find_optional_packages(), facts)
     with zipfile.ZipFile(os.path.join(directory, "kernels-1-py3-none-any.whl"), "w") as z:
         z.writestr("kernels.py", "print(%r)" % facts)
         z.writestr("kernels-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: kernels\nVersion: 1\n")
@@ -58,10 +71,22 @@ func (p *pythonLaptop) runKernels(requirements, want string, flags ...string) (i
 	return id
 }
 
-// forEachInstaller runs a test with uv and with pip. install is the command for a setup script.
+// skipUnlessFullSuite skips a test that is too slow for every run.
+func skipUnlessFullSuite(t *testing.T) {
+	t.Helper()
+	if os.Getenv("LLMOS_TEST_PREFILLED") == "" {
+		t.Skip("make e2e-laptop runs this test")
+	}
+}
+
+// forEachInstaller runs a test with uv, and in the full suite also with pip. install is the command for a
+// setup script.
 func forEachInstaller(t *testing.T, test func(l *pythonLaptop, install string)) {
 	t.Run("uv", func(t *testing.T) { test(startPythonLaptop(t), "uv pip install") })
-	t.Run("pip", func(t *testing.T) { test(startPythonLaptop(t), "pip install") })
+	t.Run("pip", func(t *testing.T) {
+		skipUnlessFullSuite(t)
+		test(startPythonLaptop(t), "pip install")
+	})
 }
 
 func TestWheelMatchesItsVariablesAndSource(t *testing.T) {
@@ -80,6 +105,7 @@ func TestWheelMatchesItsVariablesAndSource(t *testing.T) {
 }
 
 func TestWheelMatchesThePackagesOfItsBuild(t *testing.T) {
+	skipUnlessFullSuite(t)
 	forEachInstaller(t, func(l *pythonLaptop, install string) {
 		l.publishKernels("first", "")
 		const script = "sh install.sh"
@@ -95,6 +121,7 @@ func TestWheelMatchesThePackagesOfItsBuild(t *testing.T) {
 }
 
 func TestWheelOfAProjectMatchesItsBuildRequirements(t *testing.T) {
+	skipUnlessFullSuite(t)
 	l := startPythonLaptop(t)
 	l.publishKernels("first", "'a'")
 	run := func(dependencies, settings, want string) (id string) {
@@ -107,6 +134,7 @@ func TestWheelOfAProjectMatchesItsBuildRequirements(t *testing.T) {
 }
 
 func TestDisabledCacheCompilesAgain(t *testing.T) {
+	skipUnlessFullSuite(t)
 	l := startPythonLaptop(t)
 	l.publishKernels("first", "")
 	first := l.runKernels("kernels", "a=none")
@@ -115,10 +143,120 @@ func TestDisabledCacheCompilesAgain(t *testing.T) {
 }
 
 func TestWheelIsReusedOnAnotherNode(t *testing.T) {
+	skipUnlessFullSuite(t)
 	l := startPythonLaptop(t)
 	l.laptop = startLaptop(t, 2)
 	l.publishKernels("first", "")
 	first := l.runKernels("kernels", "arch=None", "--where", "node=agent1")
 	l.runKernels("b kernels", "arch=9.0", "--where", "node=agent2", "-e", "TORCH_CUDA_ARCH_LIST=9.0")
 	l.runKernels("c kernels", "id="+first, "--where", "node=agent2")
+}
+
+func TestWheelMatchesThePackagesThatItsBuildLookedFor(t *testing.T) {
+	skipUnlessFullSuite(t)
+	forEachInstaller(t, func(l *pythonLaptop, install string) {
+		l.publishKernels("first", "")
+		const script = "sh install.sh"
+		install += " --no-build-isolation kernels"
+		l.writeProjectFiles("install.sh", install)
+		l.runKernels("d", "d=True e=False", "--setup", script)
+		l.runKernels("b", "d=False e=False", "--setup", script)
+		l.writeProjectFiles("install.sh", `cd "$LLMOS_ENV"/lib/*/site-packages; mkdir e-1.dist-info; printf 'Name: e\nVersion: 1\n' > e-1.dist-info/METADATA; `+install)
+		l.runKernels("b", "d=False e=True", "--setup", script)
+	})
+}
+
+func TestJobSharesARunningBuildOnlyIfTheUsedVariablesMatch(t *testing.T) {
+	for _, c := range []struct {
+		variable string
+		isUsed   bool
+		want     []string
+	}{
+		{"KERNEL_MODE=fast", true, []string{"mode=fast"}},
+		{"SEED=2", false, []string{"mode=None", "!installing the dependencies from requirements.txt in job"}},
+	} {
+		t.Run(c.variable, func(t *testing.T) {
+			if !c.isUsed {
+				skipUnlessFullSuite(t)
+			}
+			proceed := make(chan struct{})
+			index := startPackageIndex(t, func(_ int32, r *http.Request) {
+				select {
+				case <-proceed:
+				case <-r.Context().Done():
+				}
+			})
+			l := startPythonLaptop(t)
+			l.publishKernels("first", "")
+			l.writeProjectFiles("requirements.txt", "kernels\n"+index.url+"/"+wheelName+"\n")
+			command := []string{"--", "python", "-m", "kernels"}
+			detached := slices.DeleteFunc(slices.Clone(l.flags), func(flag string) bool { return flag == "--follow" })
+			l.runCLI(slices.Concat(detached, []string{"--name", "first"}, command)...).checkOutput(0, "installing")
+			l.runCLI(slices.Concat(detached, command)...).checkOutput(0, "installing", "!waiting")
+
+			cmd := l.Command(l.Ctx, slices.Concat(l.flags, []string{"-e", c.variable}, command)...)
+			cmd.Dir, cmd.Env = l.dir, append(cmd.Env, l.env...)
+			out, err := cmd.StdoutPipe()
+			cmd.Stderr = cmd.Stdout
+			if err = errors.Join(err, cmd.Start()); err != nil {
+				t.Fatalf("cannot start llmos run: %v", err)
+			}
+			release := sync.OnceFunc(func() { close(proceed) })
+			r := commandResult{t: t, command: "llmos run"}
+			for lines := bufio.NewScanner(out); lines.Scan(); {
+				r.stdout += lines.Text() + "\n"
+				if strings.Contains(lines.Text(), "job env-") { // the submission has found the running build
+					release()
+				}
+			}
+			_ = cmd.Wait() // checkOutput checks the exit code
+			r.code = cmd.ProcessState.ExitCode()
+			r.checkOutput(0, c.want...)
+			l.runCLI("logs", "--follow", "first").checkOutput(0, "mode=None")
+		})
+	}
+}
+
+func TestBuildContinuesIfTheStoredWheelsAreUnreachable(t *testing.T) {
+	l := startPythonLaptop(t)
+	l.publishKernels("first", "")
+	first := l.runKernels("kernels", "arch=None")
+	l.Agents[0].KillHost()
+	_, err := l.AddAgent(l.Ctx, 1)
+	l.Must(err)
+	api, err := l.Client()
+	l.Must(err)
+	defer api.Close()
+	isReady := func(node string) bool {
+		list, _ := api.ListNodes(l.Ctx, &pb.ListNodesRequest{Node: node})
+		return len(list.GetNodes()) == 1 && list.Nodes[0].Node.State == pb.NodeState_NODE_STATE_READY
+	}
+	wait.For(t, "only agent2 to be ready", func() bool { return isReady("agent2") && !isReady("agent1") })
+	l.runKernels("b kernels", "!id="+first, "--name", "second")
+	build := l.WaitForJob("second", "the job", func(*pb.JobView) bool { return true }).Job.Spec.After[0].Job
+	l.WaitForJob(build, "a build with the wheels input", func(view *pb.JobView) bool {
+		return slices.ContainsFunc(view.Job.Spec.Roles[0].Inputs, func(in *pb.InputSpec) bool { return in.Path == taskconventions.WheelsDir })
+	})
+}
+
+func TestOwnersDoNotShareWheels(t *testing.T) {
+	l := startPythonLaptop(t)
+	l.publishKernels("first", "")
+	cache := publicTempDir(t)
+	if err := os.Chmod(cache, 0o777); err != nil {
+		t.Fatal(err)
+	}
+	l.flags = append(l.flags, "-e", "XDG_CACHE_HOME="+cache)
+	ann, bob := *l, *l
+	ann.laptop = l.loginAs("ann", "default")
+	bob.laptop = l.loginAs("bob", "default")
+	first := ann.runKernels("kernels", "arch=None")
+	name := regexp.MustCompile(`default/wheels-\w+`).FindString(ann.runCLI("data", "ls", "-o", "json").checkOutput(0, "default/wheels-").stdout)
+	bob.runKernels("kernels", "!id="+first)
+
+	// A version that another user has added to the artifact is not an input of the owner's next build.
+	planted := t.TempDir()
+	writeFiles(t, planted, "index.json", "[]", "planted", "")
+	bob.runCLI("data", "push", planted, name).checkOutput(0)
+	ann.runKernels("b kernels", "id="+first, "--setup", `cd "$LLMOS_INPUTS/.llmos-wheels"; test ! -e planted`)
 }
