@@ -70,3 +70,23 @@ func MeasureNamedVariables(o Options, input string) (digest string, isNamed bool
 	}
 	return Digest(VariablesIn([]byte(list), o.Variables)), true
 }
+
+// UnverifiedEnv is a variable of a job that has joined a running build. It lists the variables whose values
+// differ between the job and that build, separated by commas.
+const UnverifiedEnv = "UNVERIFIED_VARIABLES_FOR_LLMOS"
+
+// UsedVariables returns the names in a value of UnverifiedEnv that a build has used, sorted.
+func (inputs Inputs) UsedVariables(unverified string) (used []string) {
+	var named []string
+	for input := range inputs {
+		if list, isNamed := strings.CutPrefix(input, namedVariablesInput); isNamed {
+			named = append(named, strings.Split(list, ",")...)
+		}
+	}
+	for name := range strings.SplitSeq(unverified, ",") {
+		if slices.Contains(named, name) || slices.Contains(named, allVariables) {
+			used = append(used, name)
+		}
+	}
+	return used
+}

@@ -85,8 +85,7 @@ func (p *Preparer) attachEnvironment(ctx context.Context, r *environmentRequest)
 		return nil
 	}
 	p.Notify("installing the dependencies from %s in job %s", source, build)
-	// Only a batch job can wait for the output of another job.
-	if !p.WaitForBuilds && r.spec.Cron == nil && r.spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
+	if !p.waitsForBuild(r) {
 		if !slices.ContainsFunc(r.spec.After, func(d *pb.Dependency) bool { return d.Job == build }) {
 			r.spec.After = append(r.spec.After, &pb.Dependency{Job: build})
 		}
@@ -113,6 +112,12 @@ func (p *Preparer) attachEnvironment(ctx context.Context, r *environmentRequest)
 	return nil
 }
 
+// waitsForBuild reports whether the CLI submits the job only after the build. Only a batch job can wait for
+// the output of another job.
+func (p *Preparer) waitsForBuild(r *environmentRequest) bool {
+	return p.WaitForBuilds || r.spec.Cron != nil || r.spec.Kind == pb.JobKind_JOB_KIND_SERVICE
+}
+
 // hasOtherVariables reports whether a recorded input names a variable that has another value in the request.
 func (r *environmentRequest) hasOtherVariables(in *pb.BuildInput) bool {
 	digest, isNamed := envspec.MeasureNamedVariables(r.options, in.Name)
@@ -125,6 +130,7 @@ func (r *environmentRequest) setVariables(ctx context.Context) {
 	r.options.MeasuresNamedVariables = true
 	r.options.Owner = envspec.Digest(r.nodes.GetCaller(), r.queue(), r.nodes.GetPlatform(), r.role.User)
 	maps.Copy(r.env, r.project.VersionVariables(ctx))
+	delete(r.role.Env, envspec.UnverifiedEnv) // from the job that this job repeats
 	maps.Copy(r.env, r.role.Env)
 	// These variables can refer to ports, inputs and devices that the build does not have.
 	maps.DeleteFunc(r.env, func(name, value string) bool { return name != "PATH" && strings.Contains(value, "${") })
@@ -234,9 +240,9 @@ func describeChangedInputs(names []string) string {
 }
 
 // joinOrStartBuild returns the ID of a job that builds the artifact from this project. running is the
-// caller's unfinished build of the artifact, or "". If that build has other files or variables, only its
-// result shows whether they matter, so joinOrStartBuild waits for the build and returns "". With isLast, it
-// always starts a build instead.
+// caller's unfinished build of the artifact, or "". If the request cannot join that build,
+// joinOrStartBuild waits for the build and returns "". With isLast, it always
+// starts a build instead.
 func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, artifact, running string, isLast bool) (string, error) {
 	build, err := p.newBuildSpec(ctx, r, artifact)
 	if err != nil {
@@ -249,7 +255,7 @@ func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, 
 		if err != nil {
 			return "", err
 		}
-		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && buildsSameEnvironment(roles[0], build.Roles[0]) {
+		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && r.join(roles[0], build.Roles[0], p.waitsForBuild(r)) {
 			return running, nil
 		}
 		p.Notify("waiting for job %s, which is building the environment for an earlier version of the project or for other variables", running)
@@ -263,20 +269,33 @@ func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, 
 	return resp.GetJobId(), err
 }
 
-// buildsSameEnvironment reports whether two builds with the same key have the same files and variables.
-// Every variable counts, because the build script of a dependency can read any variable.
-func buildsSameEnvironment(a, b *pb.RoleSpec) bool {
-	hasSameFiles := slices.EqualFunc(withoutWheels(a.Inputs), withoutWheels(b.Inputs), func(a, b *pb.InputSpec) bool {
+// join reports whether the request can use a running build instead of its own build with the same key. Only
+// the finished build shows whether a dependency has read a variable that differs. A CLI that waits anyway
+// finds that out. Otherwise, join lists those variables in the role, and the task's agent checks them.
+func (r *environmentRequest) join(running, own *pb.RoleSpec, waits bool) bool {
+	hasSameFiles := slices.EqualFunc(withoutWheels(running.Inputs), withoutWheels(own.Inputs), func(a, b *pb.InputSpec) bool {
 		return bytes.Equal(a.GetArtifact().GetManifestSha256(), b.GetArtifact().GetManifestSha256())
 	})
-	return hasSameFiles && maps.Equal(withoutOptions(a.Env), withoutOptions(b.Env))
-}
-
-// withoutOptions returns the variables that a build has received from the job.
-func withoutOptions(env map[string]string) map[string]string {
-	env = maps.Clone(env)
-	delete(env, envspec.OptionsEnv)
-	return env
+	differing := map[string]string{}
+	for _, env := range []map[string]string{running.Env, own.Env} {
+		for name := range env {
+			if running.Env[name] != own.Env[name] && name != envspec.OptionsEnv {
+				differing[name] = ""
+			}
+		}
+	}
+	if !hasSameFiles || len(differing) == 0 {
+		return hasSameFiles
+	}
+	t := r.project.Tree()
+	if waits || len(t.MentionedVariables(t.Names(t.Has), differing)) > 0 {
+		return false
+	}
+	if r.role.Env == nil {
+		r.role.Env = map[string]string{}
+	}
+	r.role.Env[envspec.UnverifiedEnv] = strings.Join(slices.Sorted(maps.Keys(differing)), ",")
+	return true
 }
 
 // newBuildSpec uploads the project, and returns the job that builds its environment. The job has the role's

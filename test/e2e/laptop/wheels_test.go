@@ -193,6 +193,7 @@ func TestJobSharesARunningBuildOnlyIfTheUsedVariablesMatch(t *testing.T) {
 			detached := slices.DeleteFunc(slices.Clone(l.flags), func(flag string) bool { return flag == "--follow" })
 			l.runCLI(slices.Concat(detached, []string{"--name", "first"}, command)...).checkOutput(0, "installing")
 			l.runCLI(slices.Concat(detached, command)...).checkOutput(0, "installing", "!waiting")
+			l.runCLI(slices.Concat(detached, []string{"--name", "joined", "-e", c.variable}, command)...).checkOutput(0, "installing", "!waiting")
 
 			cmd := l.Command(l.Ctx, slices.Concat(l.flags, []string{"-e", c.variable}, command)...)
 			cmd.Dir, cmd.Env = l.dir, append(cmd.Env, l.env...)
@@ -213,6 +214,11 @@ func TestJobSharesARunningBuildOnlyIfTheUsedVariablesMatch(t *testing.T) {
 			r.code = cmd.ProcessState.ExitCode()
 			r.checkOutput(0, c.want...)
 			l.runCLI("logs", "--follow", "first").checkOutput(0, "mode=None")
+			if c.isUsed {
+				l.runCLI("wait", "joined").checkOutput(125, "compiled with another value of KERNEL_MODE")
+			} else {
+				l.runCLI("wait", "joined").checkOutput(0)
+			}
 		})
 	}
 }
