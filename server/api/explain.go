@@ -29,6 +29,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		return nil, err
 	}
 	x := &pb.Explanation{JobId: job.Id, State: job.State, Events: st.JobEvents(job.Id)}
+	x.Warnings = queueSecretWarnings(ctx, s.b.LocalState(), job)
 	steps := st.SavedSteps(job.Id)
 	x.CheckpointWarnings = jobreport.CheckpointWarnings(st, job, steps)
 	x.CheckpointProtection = st.CheckpointProtection(job, steps)

@@ -49,6 +49,7 @@ func (s *clusterService) explainFailures(ctx context.Context, st *state.State, j
 	}
 	_ = reads.Wait()
 	x.Failures = jobreport.GroupFailures(failures, isArray)
+	x.Warnings = append(x.Warnings, jobreport.MissingSDKWarnings(failures)...)
 	if !isArray && len(failures) > 0 && job.Metrics == nil && jobreport.ShowsUnreachablePeer(failures[0].Log) {
 		x.Remedy = jobreport.FirewallHint(st, job)
 	}

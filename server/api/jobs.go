@@ -73,7 +73,7 @@ func (s *clusterService) commitJob(ctx context.Context, req *pb.SubmitJobRequest
 	if err != nil {
 		return nil, err
 	}
-	resp := newSubmitResponse(st, req.GetSpec(), res)
+	resp := newSubmitResponse(ctx, s.b.LocalState(), req.GetSpec(), res)
 	if req.Spec.Service != nil {
 		resp.Warnings = append(resp.Warnings, nameConflictWarnings(s.b.LocalState().Job(res.JobId))...)
 		s.reportBlockedUpdate(ctx, resp)
@@ -103,7 +103,7 @@ func (s *clusterService) SubmitJobs(ctx context.Context, req *pb.SubmitJobsReque
 	if err != nil {
 		return nil, err
 	}
-	return newBatchSubmitResponse(st, req, results), nil
+	return newBatchSubmitResponse(ctx, s.b.LocalState(), req, results), nil
 }
 
 // proposeCommand commits one command. A fault in the result is returned as an error.
@@ -152,7 +152,11 @@ func (s *clusterService) GetJob(ctx context.Context, req *pb.GetJobRequest) (*pb
 	if err != nil {
 		return nil, err
 	}
-	st, job, err := s.findLiveOrArchivedJob(ctx, st, req.GetJobId(), access.ViewJobs)
+	name, err := s.resolveNameBeforeRequest(ctx, st, req.GetJobId(), req.GetBeforeRequestId())
+	if err != nil {
+		return nil, err
+	}
+	st, job, err := s.findLiveOrArchivedJob(ctx, st, name, access.ViewJobs)
 	if err != nil {
 		return nil, err
 	}

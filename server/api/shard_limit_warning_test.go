@@ -19,7 +19,7 @@ func TestSubmitWarnsIfKeptCheckpointsExceedShardLimit(t *testing.T) {
 		{&pb.CheckpointSpec{Keep: 17, Ranks: pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST}, false},
 	} {
 		spec := &pb.JobSpec{Checkpoint: c.checkpoint, Roles: []*pb.RoleSpec{{Count: 4000}, {Count: 96}}}
-		got := strings.Join(newSubmitResponse(state.New(), spec, &pb.Result{}).Warnings, "\n")
+		got := strings.Join(newSubmitResponse(t.Context(), state.New(), spec, &pb.Result{}).Warnings, "\n")
 		if strings.Contains(got, "keeps at most 16 checkpoints") != c.warns {
 			t.Errorf("the warnings for checkpoint {%v} are %q, want a warning: %t", c.checkpoint, got, c.warns)
 		}

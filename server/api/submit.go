@@ -173,8 +173,8 @@ func (s *clusterService) buildSubmitCommand(ctx context.Context, st *state.State
 		return nil, err
 	}
 	p := auth.FromContext(ctx)
-	if !p.ActsForJob() && (state.IsTaskRequestID(key) || strings.HasPrefix(key, state.UserRequestPrefix)) {
-		key = state.UserScopedRequestID(p.UserID(), key) // keys with these prefixes may belong to others
+	if !p.ActsForJob() {
+		key = userRequestID(p.UserID(), key)
 	}
 	// Skip these checks for a repeated request, which must return the original job ID even if the
 	// nodes have since been removed.
@@ -201,11 +201,6 @@ func (s *clusterService) buildSubmitCommand(ctx context.Context, st *state.State
 		submit.RequestDigests = req.RequestDigests
 	}
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: submit}}, nil
-}
-
-func isRepeatedRequest(st *state.State, user, key string) bool {
-	_, seen := state.FindUserRequest(st, user, key)
-	return seen != nil
 }
 
 // setAccounts sets the default Unix account in spec. A job that a task submits already has the task's
@@ -260,10 +255,11 @@ func (s *clusterService) buildSubmitCommands(ctx context.Context, st *state.Stat
 	return commands, nil
 }
 
-// newSubmitResponse builds the response for a committed job.
-func newSubmitResponse(st *state.State, spec *pb.JobSpec, res *pb.Result) *pb.SubmitJobResponse {
+// newSubmitResponse builds the response for a committed job. st must contain the job.
+func newSubmitResponse(ctx context.Context, st *state.State, spec *pb.JobSpec, res *pb.Result) *pb.SubmitJobResponse {
 	resp := &pb.SubmitJobResponse{JobId: res.JobId, JobNumber: res.JobNumber, Index: res.Index, RepeatedRequest: res.RepeatedRequest, Revision: res.Revision}
 	resp.Warnings = append(unenforcedLimitWarnings(st, spec), shardLimitWarnings(spec)...)
+	resp.Warnings = append(resp.Warnings, queueSecretWarnings(ctx, st, st.Job(res.JobId))...)
 	return resp
 }
 
@@ -282,12 +278,12 @@ func nameConflictWarnings(service *pb.Job) (warnings []string) {
 
 // newBatchSubmitResponse builds the SubmitJobs response, which has a job or a fault for each
 // submission.
-func newBatchSubmitResponse(st *state.State, req *pb.SubmitJobsRequest, results []*pb.Result) *pb.SubmitJobsResponse {
+func newBatchSubmitResponse(ctx context.Context, st *state.State, req *pb.SubmitJobsRequest, results []*pb.Result) *pb.SubmitJobsResponse {
 	resp := &pb.SubmitJobsResponse{}
 	for i, res := range results {
 		one := &pb.SubmittedJob{Refused: res.Fault}
 		if res.Fault == nil {
-			one.Job = newSubmitResponse(st, req.Jobs[i].Spec, res)
+			one.Job = newSubmitResponse(ctx, st, req.Jobs[i].Spec, res)
 		}
 		resp.Jobs = append(resp.Jobs, one)
 	}

@@ -114,7 +114,11 @@ func confineTaskSubmissions(ctx context.Context, b Backend, reqs ...*pb.SubmitJo
 		if err := a.confineSubmittedSpec(req.Spec); err != nil {
 			return err
 		}
-		req.RequestId = taskScopedRequestID(a.job.Id, cmp.Or(req.RequestId, b.NewRequestID()))
+		if len(req.RequestDigests) > 0 && req.RequestId != "" { // the CLI sends digests
+			req.RequestId = taskCLIRequestID(st, a.job.Id, req.RequestId)
+		} else {
+			req.RequestId = taskScopedRequestID(a.job.Id, cmp.Or(req.RequestId, b.NewRequestID()))
+		}
 	}
 	return nil
 }

@@ -3,8 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -28,10 +26,6 @@ import (
 //
 // The service has no state of its own. A job that a task submitted is recognized by its request ID,
 // whose prefix contains the ID of the submitting job.
-
-const (
-	requestIDHashBytes = 16 // hash bytes kept by taskScopedRequestID
-)
 
 type taskService struct {
 	pb.UnimplementedTaskServiceServer
@@ -194,13 +188,6 @@ func (c callingTask) inheritProject(spec *pb.JobSpec) {
 	if inherited {
 		jobspec.RequirePlatform(spec, c.st.Node(c.task.NodeId).GetTaskPlatform())
 	}
-}
-
-// taskScopedRequestID converts a request ID chosen by a task to an ID that cannot collide with the
-// IDs of other jobs' tasks.
-func taskScopedRequestID(job, key string) string {
-	sum := sha256.Sum256([]byte(key))
-	return state.TaskRequestID(job, hex.EncodeToString(sum[:requestIDHashBytes]))
 }
 
 // GetForTask returns the status of the calling task's job, or of a job that this job submitted. Any

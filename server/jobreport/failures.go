@@ -29,6 +29,8 @@ var (
 	numberPattern   = lazyregexp.New(`0x[0-9a-fA-F]+|\d+(\.\d+)?(e-?\d+)?`)
 	// connectPattern matches the messages of PyTorch, Gloo and NCCL for a peer that never answered.
 	connectPattern = lazyregexp.New(`(?i)socket has timed out|no route to host|connect(ion)? timed out|timed out after \d+ seconds waiting for clients`)
+	// missingSDKPattern matches Python's error for a failed import of the SDK.
+	missingSDKPattern = lazyregexp.New(`No module named '?llmos('|\s*$)`)
 )
 
 // Failure is a failed job with the end of the log of the rank that caused the failure.
@@ -98,6 +100,17 @@ func GroupFailures(failures []Failure, isArray bool) []*pb.FailureGroup {
 
 func truncateLine(line string) string {
 	return strings.ToValidUTF8(line[:min(len(line), maxLogLineBytes)], "\uFFFD")
+}
+
+// MissingSDKWarnings returns the cause and the fix if a log states that Python did not find the SDK.
+func MissingSDKWarnings(failures []Failure) []string {
+	lacksSDK := func(f Failure) bool { return slices.ContainsFunc(f.Log, missingSDKPattern().MatchString) }
+	if !slices.ContainsFunc(failures, lacksSDK) {
+		return nil
+	}
+	return []string{"Python did not find the llmos SDK, which a task gets through PYTHONPATH; " +
+		"if a script sets that variable, keep the old value, as in: export PYTHONPATH=src:$PYTHONPATH; " +
+		"with python -I, -E or -S, or with your own sitecustomize.py, install the SDK in the job's environment"}
 }
 
 // ShowsUnreachablePeer reports whether a log states that a rank could not connect to another rank.

@@ -16,11 +16,11 @@ func isInteractiveSpec(spec *pb.JobSpec) bool {
 	return taskconventions.IsInteractive(spec.Roles[0].Command, spec.Roles[0].Ports)
 }
 
-// waitUntilFilesAreStored waits for the job to continue, if it is a shell or notebook that is stopping.
-func (a *app) waitUntilFilesAreStored(ctx context.Context, s *session, r *runFlags) error {
+// waitUntilFilesAreStored waits for the job with the given ID, if it is a shell or notebook that is stopping.
+func (a *app) waitUntilFilesAreStored(ctx context.Context, s *session, r *runFlags, id string) error {
 	callCtx, cancel := context.WithTimeout(ctx, r.conn.timeout)
 	defer cancel()
-	view, err := s.GetJob(callCtx, &pb.GetJobRequest{JobId: r.continued}, client.DiscardNotices())
+	view, err := s.GetJob(callCtx, &pb.GetJobRequest{JobId: id}, client.DiscardNotices())
 	job := view.GetJob()
 	if job.GetState() != pb.JobState_JOB_STATE_STOPPING || !isInteractiveSpec(job.Spec) {
 		return err
@@ -73,7 +73,7 @@ func (a *app) prepareInteractiveJob(cmd *cobra.Command, s *session, r *runFlags,
 	if err := r.rejectFlagsForRerun(cmd); err != nil {
 		return nil, err
 	}
-	spec, err := a.specForRerun(cmd, s, r)
+	spec, _, err := a.specForRerun(cmd, s, r)
 	if err != nil {
 		return nil, err
 	}

@@ -172,7 +172,7 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 	}
 	if s.taskSocket != "" && !r.follow {
 		code, err := submitViaTaskSocket(cmd.Context(), s.taskSocket, taskSubmitRequest{Specs: b.specs, Needs: b.dependencies, RequestID: cmp.Or(r.requestID, newRequestID()),
-			Digests: b.digests, Wait: r.wait, JSON: r.output.json, Timeout: r.conn.timeout, Out: a.out})
+			Digests: b.digests, Wait: r.wait, JSON: r.output.json, Timeout: r.conn.timeout, Out: a.out, Warn: a.printWarnings})
 		return cmp.Or(err, error(exitStatus(code)))
 	}
 	return a.submitAll(cmd.Context(), s, r, b)
@@ -202,6 +202,7 @@ func (a *app) submitJob(ctx context.Context, s *session, r *runFlags, requestID 
 	ctx, cancel := context.WithTimeout(ctx, r.conn.timeout)
 	defer cancel()
 	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: requestID, Spec: spec})
+	a.printWarnings(resp.GetWarnings())
 	return resp, r.explainSubmitError(s, spec, err)
 }
 

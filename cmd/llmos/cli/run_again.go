@@ -2,9 +2,12 @@ package cli
 
 import (
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
@@ -34,11 +37,14 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 		return err
 	}
 	defer s.close()
-	spec, err := a.specForRerun(cmd, s, r)
+	spec, id, err := a.specForRerun(cmd, s, r)
 	if err != nil {
 		return err
 	}
 	b := &submission{specs: []*pb.JobSpec{spec}}
+	if r.requestID != "" {
+		b.digests = submit.RequestDigests{spec: {digestRerun(cmd.Flags(), r, id, spec)}}
+	}
 	if err := r.validateWaitFlags(b); err != nil {
 		return err
 	}
@@ -63,62 +69,84 @@ func (r *runFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
 	return nil
 }
 
-// specForRerun returns the spec of the earlier job, modified by the flags.
-func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.JobSpec, error) {
-	if r.continued != "" {
-		if err := a.waitUntilFilesAreStored(cmd.Context(), s, r); err != nil {
-			return nil, s.diagnoseError(err)
-		}
+// specForRerun returns the spec of the earlier job, modified by the flags, and that job's ID.
+func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.JobSpec, string, error) {
+	id, err := resolveRerunJob(cmd.Context(), s, r)
+	if err == nil && r.continued != "" {
+		err = a.waitUntilFilesAreStored(cmd.Context(), s, r, id)
 	}
-	_, earlier := r.earlierJob()
+	if err != nil {
+		return nil, "", s.diagnoseError(err)
+	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.timeout)
 	defer cancel()
-	id, err := resolveRerunJob(ctx, s, earlier)
-	if err != nil {
-		return nil, s.diagnoseError(err)
-	}
 	spec, err := submit.BuildRerunSpec(ctx, s, id, a.now())
 	if err != nil {
-		return nil, s.diagnoseError(err)
+		return nil, "", s.diagnoseError(err)
 	}
 	if r.continued != "" {
 		if err := a.continueFrom(ctx, s, id, spec); err != nil {
-			return nil, s.diagnoseError(err)
+			return nil, "", s.diagnoseError(err)
 		}
 	} else {
 		removeWrittenFilesInput(spec.Roles[0])
 	}
 	submit.RemoveSharedGitLabels(spec)
 	if err := labelSweepRerun(ctx, s, id, spec); err != nil {
-		return nil, s.diagnoseError(err)
+		return nil, "", s.diagnoseError(err)
 	}
 	if spec.Array != nil && (cmd.Flags().Changed("array") || cmd.Flags().Changed("after")) {
 		if err := submit.RestorePerIndexDependencies(ctx, s, id, spec); err != nil {
-			return nil, s.diagnoseError(err)
+			return nil, "", s.diagnoseError(err)
 		}
 	}
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	if err := linkRerunOutputs(ctx, s, id, cmd.Flags().Lookup("array").Value.String(), spec); err != nil {
-		return nil, s.diagnoseError(err)
+		return nil, "", s.diagnoseError(err)
 	}
 	if cmd.Flags().Changed("after") && slices.ContainsFunc(subjobs.Roles(spec), func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
 		if err := submit.UnpinUpstreamInputs(ctx, s, spec); err != nil {
-			return nil, s.diagnoseError(err)
+			return nil, "", s.diagnoseError(err)
 		}
 	}
 	if cmd.Flags().Changed("env") {
 		a.printWarnings(submit.LiteralReferenceWarnings(spec))
 	}
 	a.warnIfCodeChanged(cmd.Context(), s, id, spec)
-	return spec, nil
+	return spec, id, nil
 }
 
-// resolveRerunJob returns the ID of the job that idOrName selects. A job that another user wrote must be
-// selected by its ID, because any user can submit a newer job with the same name.
-func resolveRerunJob(ctx context.Context, s *session, idOrName string) (string, error) {
-	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: idOrName}, client.DiscardNotices())
+// digestRerun identifies a request to rerun the job with the given ID. The spec of the rerun cannot do
+// that, because the spec also depends on the time and on the state of other jobs.
+func digestRerun(flags *pflag.FlagSet, r *runFlags, id string, spec *pb.JobSpec) []byte {
+	mode, _ := r.earlierJob()
+	text := fmt.Appendf(nil, "%s %q\n", mode, id)
+	for _, name := range specFlagNames() {
+		if flags.Changed(name) {
+			text = fmt.Appendf(text, "%s %q\n", name, flags.Lookup(name).Value)
+		}
+	}
+	for _, role := range spec.Roles { // --workdir and --env can depend on the shell
+		text = fmt.Appendf(text, "%q %q\n", role.Workdir, role.Env)
+	}
+	digest := sha256.Sum256(text)
+	return digest[:]
+}
+
+// resolveRerunJob returns the ID of the job to resubmit. A retry selects the same job as the first try.
+// A job that another user wrote must be selected by its ID, because any user can submit a newer job
+// with the same name.
+func resolveRerunJob(ctx context.Context, s *session, r *runFlags) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.conn.timeout)
+	defer cancel()
+	_, idOrName := r.earlierJob()
+	req := &pb.GetJobRequest{JobId: idOrName}
+	if r.requestID != "" {
+		req.BeforeRequestId = submit.JobRequestID(r.requestID, 0, s.taskSocket != "")
+	}
+	view, err := s.GetJob(ctx, req, client.DiscardNotices())
 	job := view.GetJob()
 	if err != nil || job.GetId() == idOrName || s.taskSocket != "" { // a task sees only the jobs that it submitted
 		return job.GetId(), err

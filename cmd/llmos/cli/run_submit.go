@@ -99,7 +99,7 @@ func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submiss
 		}
 	}
 	r.requestID = cmp.Or(r.requestID, newRequestID())
-	jobs := &submit.Batcher{Specs: b.specs, Dependencies: b.dependencies, RequestID: r.requestID, Digests: b.digests}
+	jobs := &submit.Batcher{Specs: b.specs, Dependencies: b.dependencies, RequestID: r.requestID, InTask: s.taskSocket != "", Digests: b.digests}
 	var ids []string // "" for a rejected job
 	for len(ids) < len(b.specs) {
 		within, cancel := context.WithTimeout(ctx, r.conn.timeout)
@@ -108,6 +108,7 @@ func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submiss
 		for _, answer := range answers {
 			ids = append(ids, answer.Job.GetJobId())
 			if answer.Job == nil || r.wait || r.follow {
+				a.printWarnings(answer.Job.GetWarnings())
 				continue
 			}
 			if err := a.printSubmitResult(r, b.specs[len(ids)-1], answer.Job, len(ids) == len(b.specs)); err != nil {

@@ -82,7 +82,6 @@ func (j *jobFileSubmitter) Submit(ctx context.Context, i int, requestID string, 
 	if err != nil {
 		return "", j.jobs.addErrorLocation(err, i)
 	}
-	j.a.printWarnings(resp.Warnings)
 	return resp.JobId, nil
 }
 

@@ -68,13 +68,13 @@ var roleFlags = []struct {
 	{name: "disk", apply: func(e *roleEditor) {
 		e.resources().DiskBytes = e.quantity("disk", e.flags.disk, jobspec.ParseBytes)
 	}},
+	{name: "tasks", apply: (*roleEditor).setTasks},
+	{name: "gpus", apply: (*roleEditor).setGPUs}, // must precede the flags whose fields it can clear
 	{name: "gpu-memory", apply: func(e *roleEditor) {
 		e.resources().GpuMemoryBytes = e.quantity("gpu_memory", e.flags.gpuMemory, jobspec.ParseBytes)
 	}},
 	{name: "gpu-model", apply: (*roleEditor).setGPUModels},
 	{name: "gpu-share", apply: (*roleEditor).setGPUShare},
-	{name: "tasks", apply: (*roleEditor).setTasks},
-	{name: "gpus", apply: (*roleEditor).setGPUs}, // overrides the one GPU that --gpu-share sets
 	{name: "env", apply: (*roleEditor).mergeEnv},
 	{name: "mount", apply: (*roleEditor).mergeMounts},
 	{name: "secret", apply: (*roleEditor).mergeSecrets},
@@ -139,10 +139,15 @@ func (e *roleEditor) setGPUModels() {
 	}
 }
 
+// setGPUShare applies --gpu-share, which replaces a request for whole GPUs or for MIG instances.
 func (e *roleEditor) setGPUShare() {
 	r := e.resources()
 	r.GpuShareMilli = int32(e.quantity("gpu_share", e.flags.gpuShare, jobspec.ParseGPUShare))
-	if r.GpuShareMilli > 0 {
+	if r.GpuShareMilli == 0 {
+		return
+	}
+	r.MigProfile = ""
+	if e.flags.gpus == "" { // validation rejects any other count in --gpus
 		r.Gpus = 1
 	}
 }
@@ -156,17 +161,24 @@ func (e *roleEditor) setTasks() {
 	}
 }
 
+// setGPUs applies --gpus, which replaces a request for a GPU share. A count of 0 also removes the
+// requirements for the GPUs.
 func (e *roleEditor) setGPUs() {
-	r, text := e.resources(), e.flags.gpus
-	if text == "" {
-		if r.GpuShareMilli == 0 {
-			r.Gpus = 0
-		}
+	r := e.resources()
+	text := cmp.Or(e.flags.gpus, "0")
+	if e.flags.gpus == "" && r.GpuShareMilli > 0 {
 		return
 	}
+	r.GpuShareMilli = 0
 	low, high, err := jobspec.ParseIntRange(text)
 	switch {
 	case err != nil:
+	case high == 0:
+		r.Gpus = 0
+		r.GpuMemoryBytes = 0
+		r.GpuModel, r.GpuModels = "", nil
+		r.MigProfile = ""
+		r.Numa = false
 	case low == high:
 		r.Gpus = high
 	case e.set.Changed("tasks"):
@@ -177,6 +189,9 @@ func (e *roleEditor) setGPUs() {
 		r.Gpus = 1
 	}
 	e.record("resources.gpus", err)
+	if err == nil && r.MigProfile != "" && e.flags.gpuShare == "" {
+		e.a.eprintf("warning: --gpus counts MIG instances, because the job sets mig: %s; for whole GPUs, remove mig from the job file\n", sanitizeLine(r.MigProfile))
+	}
 }
 
 // mergeEnv applies --env. NAME=VALUE sets a value, and a bare NAME copies the value from the CLI's

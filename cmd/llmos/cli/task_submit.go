@@ -58,6 +58,7 @@ type taskSubmitRequest struct {
 	JSON      bool
 	Timeout   time.Duration // per request
 	Out       io.Writer
+	Warn      func(warnings []string)
 }
 
 // submitViaTaskSocket submits the jobs in order and prints their IDs. If o.Wait is set, it returns
@@ -77,13 +78,14 @@ func submitViaTaskSocket(ctx context.Context, socket string, o taskSubmitRequest
 			return 0, err
 		}
 		submitted := &pb.SubmitForTaskResponse{}
-		key := http.Header{"Content-Type": {"application/protobuf"}, "Idempotency-Key": {fmt.Sprintf("%s.%d", o.RequestID, i)}}
+		key := http.Header{"Content-Type": {"application/protobuf"}, "Idempotency-Key": {submit.JobRequestID(o.RequestID, i, true)}}
 		for _, digest := range o.Digests[spec] {
 			key.Add("Llmos-Request-Digest", hex.EncodeToString(digest))
 		}
 		if err := o.callAgent(ctx, c, http.MethodPost, "/v1/jobs", key, body, submitted); err != nil {
 			return 0, err
 		}
+		o.Warn(submitted.Warnings)
 		ids[i] = submitted.JobId
 		line := []byte(submitted.JobId)
 		if o.JSON {

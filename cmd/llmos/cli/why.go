@@ -78,7 +78,7 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 	for _, network := range e.Network {
 		a.printf("network %s\n", sanitizeLine(network))
 	}
-	for _, warning := range slices.Concat(e.CheckpointWarnings, e.NetworkWarnings) {
+	for _, warning := range slices.Concat(e.CheckpointWarnings, e.NetworkWarnings, e.Warnings) {
 		a.printf("warning: %s\n", sanitizeLine(warning))
 	}
 	if !verbose {

@@ -31,6 +31,7 @@ type Batcher struct {
 	Specs        []*pb.JobSpec
 	Dependencies [][]int // per spec, the index in Specs of each `after` job, or -1
 	RequestID    string  // base of each job's request ID
+	InTask       bool    // the CLI uses the credentials of a task
 	Digests      RequestDigests
 
 	batchingUnsupported bool // the server may not support SubmitJobs
@@ -103,9 +104,14 @@ func (b *Batcher) nextBatchSize(first int) int {
 }
 
 func (b *Batcher) requestFor(i int) *pb.SubmitJobRequest {
-	req := &pb.SubmitJobRequest{RequestId: b.RequestID, Spec: b.Specs[i], RequestDigests: b.Digests[b.Specs[i]]}
-	if i > 0 {
-		req.RequestId = fmt.Sprintf("%s.%d", b.RequestID, i)
+	return &pb.SubmitJobRequest{RequestId: JobRequestID(b.RequestID, i, b.InTask), Spec: b.Specs[i], RequestDigests: b.Digests[b.Specs[i]]}
+}
+
+// JobRequestID returns the request ID of job i of a command line. The servers store these IDs, so
+// their form must not change.
+func JobRequestID(base string, i int, inTask bool) string {
+	if i == 0 && !inTask {
+		return base
 	}
-	return req
+	return fmt.Sprintf("%s.%d", base, i)
 }

@@ -596,9 +596,12 @@ type GetJobRequest struct {
 	// Job ID or name. A name prefers the caller's own newest job.
 	JobId string `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
 	// Read the receiving server's local state, which may lag behind the leader's state.
-	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Stale bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
+	// An idempotency key of the caller. If the key has submitted a job, a name prefers the jobs that
+	// are older than that job. A retried submission then refers to the same job as the first try.
+	BeforeRequestId string `protobuf:"bytes,3050,opt,name=before_request_id,json=beforeRequestId,proto3" json:"before_request_id,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GetJobRequest) Reset() {
@@ -643,6 +646,13 @@ func (x *GetJobRequest) GetStale() bool {
 		return x.Stale
 	}
 	return false
+}
+
+func (x *GetJobRequest) GetBeforeRequestId() string {
+	if x != nil {
+		return x.BeforeRequestId
+	}
+	return ""
 }
 
 // JobView is a job and its latest attempt.
@@ -1776,8 +1786,10 @@ type Explanation struct {
 	Network []string `protobuf:"bytes,2800,rep,name=network,proto3" json:"network,omitempty"`
 	// Why the job's traffic between nodes may be slow or may hang, one sentence each.
 	NetworkWarnings []string `protobuf:"bytes,2801,rep,name=network_warnings,json=networkWarnings,proto3" json:"network_warnings,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Other potential problems with the job, one sentence each.
+	Warnings      []string `protobuf:"bytes,3050,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Explanation) Reset() {
@@ -1925,6 +1937,13 @@ func (x *Explanation) GetNetwork() []string {
 func (x *Explanation) GetNetworkWarnings() []string {
 	if x != nil {
 		return x.NetworkWarnings
+	}
+	return nil
+}
+
+func (x *Explanation) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -7380,10 +7399,11 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04jobs\x18\x01 \x03(\v2\x16.llmos.v1.SubmittedJobR\x04jobs\"h\n" +
 	"\fSubmittedJob\x12-\n" +
 	"\x03job\x18\x01 \x01(\v2\x1b.llmos.v1.SubmitJobResponseR\x03job\x12)\n" +
-	"\arefused\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\arefused\"C\n" +
+	"\arefused\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\arefused\"w\n" +
 	"\rGetJobRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xcb\x06\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\x122\n" +
+	"\x11before_request_id\x18\xea\x17 \x01(\tB\x05\x80\x99\x19\x80 R\x0fbeforeRequestId\"\xcb\x06\n" +
 	"\aJobView\x12\x1f\n" +
 	"\x03job\x18\x01 \x01(\v2\r.llmos.v1.JobR\x03job\x12+\n" +
 	"\aattempt\x18\x02 \x01(\v2\x11.llmos.v1.AttemptR\aattempt\x12$\n" +
@@ -7477,7 +7497,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04jobs\x18\x01 \x03(\v2\x19.llmos.v1.StopJobResponseR\x04jobs\"F\n" +
 	"\x11ExplainJobRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x13\n" +
-	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xb9\x05\n" +
+	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xd6\x05\n" +
 	"\vExplanation\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -7496,7 +7516,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bfailures\x18\xc1\f \x03(\v2\x16.llmos.v1.FailureGroupR\bfailures\x122\n" +
 	"\bservices\x18\xa4\r \x03(\v2\x15.llmos.v1.ExplanationR\bservices\x12\x19\n" +
 	"\anetwork\x18\xf0\x15 \x03(\tR\anetwork\x12*\n" +
-	"\x10network_warnings\x18\xf1\x15 \x03(\tR\x0fnetworkWarnings\"\xb2\x01\n" +
+	"\x10network_warnings\x18\xf1\x15 \x03(\tR\x0fnetworkWarnings\x12\x1b\n" +
+	"\bwarnings\x18\xea\x17 \x03(\tR\bwarnings\"\xb2\x01\n" +
 	"\fFailureGroup\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x18\n" +

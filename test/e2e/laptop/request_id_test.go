@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"llmos/test/harness/wait"
 )
 
 func TestRetryReturnsTheFirstJob(t *testing.T) {
@@ -46,4 +48,36 @@ func TestRetryReturnsTheFirstJob(t *testing.T) {
 		l.writeProjectFiles("train.sh", "echo changed\n")
 		step().checkOutput(6, conflict)
 	})
+}
+
+func TestRetriedRerunReturnsTheFirstRerun(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.runCLI("run", "--wait", "--name", "step", "--workdir", "/", "--", "sh", "-c", `sleep "${SECONDS_TO_RUN:-0}"`).checkOutput(0)
+	rerun := []string{"run", "--again", "step", "--request-id", "one", "-e", "SECONDS_TO_RUN=600"}
+	l.runCLI(rerun...).checkOutput(0, "step-2")
+	l.runCLI(rerun...).checkOutput(0, "step-2", "already submitted")
+	l.runCLI("stop", "step-2").checkOutput(0)
+	l.runCLI("wait", "step-2")
+	l.runCLI("run", "--wait", "--again", "step-1", "--retries", "1").checkOutput(0, "step-3")
+	l.runCLI(rerun...).checkOutput(0, "step-2", "already submitted")
+	l.runCLI(append(rerun, "--retries", "2")...).checkOutput(6, "was already used to submit a different job, step-2")
+
+	l.runCLI("run", "--wait", "--name", "shards", "--array", "2", "--workdir", "/", "--", "sh", "-c", `test -n "$FIXED"`).checkOutput(1)
+	for range 2 {
+		l.runCLI("run", "--wait", "--again", "shards_1", "--request-id", "two", "-e", "FIXED=1").checkOutput(0, "shards-2")
+		l.runCLI("run", "--wait", "--again", "shards-1", "--request-id", "three", "-e", "FIXED=1").checkOutput(0, "shards-3")
+	}
+}
+
+func TestRetryInTaskReturnsTheFirstJob(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.runCLI("run", "--name", "box", "--may", "submit", "--workdir", "/", "--", "sleep", "600").checkOutput(0)
+	wait.For(t, "the job to start", func() bool { return l.inShell("true").code == 0 })
+	for _, flag := range []string{"--follow", "--wait", ""} {
+		l.inShell("llmos run --name a --request-id a "+flag+" -- true").checkOutput(0, "a-1")
+	}
+	for _, flag := range []string{"", "--follow"} {
+		l.inShell("llmos run --name b --request-id b "+flag+" -- true").checkOutput(0, "b-1")
+		l.inShell("llmos run --again a --request-id c "+flag).checkOutput(0, "a-2")
+	}
 }

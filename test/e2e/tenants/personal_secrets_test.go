@@ -56,6 +56,13 @@ func TestPersonalSecretsReachOnlyOwnJobs(t *testing.T) {
 	c.mustRunCLI(rita, "give", given, "olga")
 	c.mustRunCLI(rita, "stop", own)
 	check(c.waitForLogAs(olga, given, "."), "value-of-red")
+	check(c.mustRunCLI(olga, "why", given), "warning: the job gets the queue's secret red/tracker instead of your personal secret tracker, "+
+		"because another user wrote or transferred the job; to use personal secrets, submit the job yourself\n")
+	for _, other := range []*loggedInUser{rita, nil} {
+		if out := c.mustRunCLI(other, "why", given); strings.Contains(out, "personal") {
+			t.Errorf("llmos why reveals a personal secret to another user:\n%s", out)
+		}
+	}
 
 	c.mustRunCLI(olga, "run", "--again", own, "--name", "again")
 	check(c.waitForLogAs(olga, "again-1", "."), "value-of-olga")

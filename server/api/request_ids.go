@@ -1,0 +1,96 @@
+package api
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"strings"
+
+	"llmos/fsm/state"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/auth"
+	"llmos/server/jobreport"
+)
+
+// This file converts the request IDs of callers to stored keys, and finds earlier requests.
+
+const requestIDHashBytes = 16 // hash bytes kept by taskScopedRequestID
+
+// taskScopedRequestID converts a request ID chosen by a task to an ID that cannot collide with the
+// IDs of other jobs' tasks.
+func taskScopedRequestID(job, key string) string {
+	sum := sha256.Sum256([]byte(key))
+	return state.TaskRequestID(job, hex.EncodeToString(sum[:requestIDHashBytes]))
+}
+
+// taskCLIRequestID is like taskScopedRequestID, for a request of the CLI. In a task, the CLI appends
+// ".0" to the request ID of its first job. Up to state version 9, the CLI omitted that suffix with
+// --follow, --again and --continue. Such a record has no client digests, and keeps its key.
+func taskCLIRequestID(st *state.State, job, key string) string {
+	scoped := taskScopedRequestID(job, key)
+	base, isFirstJob := strings.CutSuffix(key, ".0")
+	if !isFirstJob || st.RequestRecord(scoped) != nil {
+		return scoped
+	}
+	earlier := st.RequestRecord(taskScopedRequestID(job, base))
+	if len(earlier.GetSpecSha256()) == sha256.Size {
+		return earlier.RequestId
+	}
+	return scoped
+}
+
+// userRequestID moves a user's request ID out of the namespaces that may belong to others.
+func userRequestID(user, key string) string {
+	if state.IsTaskRequestID(key) || strings.HasPrefix(key, state.UserRequestPrefix) {
+		return state.UserScopedRequestID(user, key)
+	}
+	return key
+}
+
+func isRepeatedRequest(st *state.State, user, key string) bool {
+	_, seen := state.FindUserRequest(st, user, key)
+	return seen != nil
+}
+
+// findCallerRequest returns the record of one of the caller's request IDs, or nil.
+func findCallerRequest(ctx context.Context, st *state.State, key string) *pb.RequestRecord {
+	if key == "" {
+		return nil
+	}
+	p := auth.FromContext(ctx)
+	if p.ActsForJob() {
+		return st.RequestRecord(taskCLIRequestID(st, st.Task(p.TaskID()).GetJobId(), key))
+	}
+	_, seen := state.FindUserRequest(st, p.UserID(), userRequestID(p.UserID(), key))
+	return seen
+}
+
+// resolveNameBeforeRequest returns the ID of the job that ref selected before the caller's request
+// with the given key. It returns ref if there is no such request or job.
+func (s *clusterService) resolveNameBeforeRequest(ctx context.Context, st *state.State, ref, key string) (string, error) {
+	request := findCallerRequest(ctx, st, key)
+	if request == nil {
+		return ref, nil
+	}
+	isVisible := auth.JobVisibilityFilter(ctx)
+	isCandidate := func(job *pb.Job) bool { return job.SubmitIndex < request.Index && isVisible(job) }
+	own, err := auth.PreferOwnJob(ctx, st, ref, isCandidate)
+	if err != nil || own != ref || st.Job(ref) != nil {
+		return own, err
+	}
+	name, _, _ := strings.Cut(ref, "_")
+	for job := range st.JobsMatching(name) {
+		if isCandidate(job) {
+			return job.Id + ref[len(name):], nil
+		}
+	}
+	_, job, err := jobreport.LoadArchivedJob(s.b.Archive(), st, ref, isCandidate)
+	if err != nil {
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the job archive: %w", err)
+	}
+	if job == nil {
+		return ref, nil
+	}
+	return job.Id, nil
+}
