@@ -159,6 +159,7 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 	defer s.close()
 	p := a.newJobPreparer(s, &r.spec, r.conn.timeout)
 	p.HasRequestID = r.requestID != ""
+	p.WaitsForJobs = r.wait || r.follow
 	p.LocateError = b.addErrorLocation
 	if err := p.PrepareJobs(cmd.Context(), b.specs...); err != nil {
 		return err

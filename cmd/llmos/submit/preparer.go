@@ -23,6 +23,8 @@ type Preparer struct {
 	ListsAllFiles bool
 	// WaitForBuilds makes each job ready to start, instead of dependent on a build job.
 	WaitForBuilds bool
+	// WaitsForJobs is true if the command will wait for the jobs to end.
+	WaitsForJobs bool
 	// HasRequestID is true if the user has chosen the request ID, so the jobs may exist already.
 	HasRequestID bool
 	// LocateError adds the file and the line to the rejection of the job at an index. It may be nil.

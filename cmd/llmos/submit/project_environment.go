@@ -255,7 +255,7 @@ func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, 
 		if err != nil {
 			return "", err
 		}
-		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && r.join(roles[0], build.Roles[0], p.waitsForBuild(r)) {
+		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && r.join(roles[0], build.Roles[0], p.WaitsForJobs || p.waitsForBuild(r)) {
 			return running, nil
 		}
 		p.Notify("waiting for job %s, which is building the environment for an earlier version of the project or for other variables", running)

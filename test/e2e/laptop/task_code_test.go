@@ -43,8 +43,8 @@ func TestJobGetsTheFilesOfItsSubmittingTask(t *testing.T) {
 	})
 	t.Run("a pipeline can write files before it repeats a request", func(*testing.T) {
 		const step = "llmos run --name step --request-id step -- cat rate"
-		l.inShell(step + "; echo x > state; " + step).checkOutput(0, "step-1\nstep-1\n")
-		l.inShell("echo third > rate; " + step).checkOutput(6, "was already used to submit a different job, step-1")
+		l.inShell(step+"; echo x > state; "+step).checkOutput(0, "step-1\nstep-1\n")
+		l.inShell("echo third > rate; "+step).checkOutput(6, "was already used to submit a different job, step-1")
 	})
 }
 
