@@ -69,7 +69,8 @@ func TestTaskOutputCannotIncludeOtherTasksFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 			h.assignment.Role.Workdir = filepath.Join(h.dir, c.workdir)
-			_, err := NewResults(h.manager).storeOutput(t.Context(), h.assignment, &pb.OutputSpec{Path: c.output, Artifact: "out"}, nil)
+			h.assignment.Outputs = []*pb.OutputSpec{{Path: c.output, Artifact: "out"}}
+			_, err := NewResults(h.manager).storeOutput(t.Context(), h.assignment, 0, nil)
 			if (err == nil) != c.wantStored || (len(h.stored) > 0) != c.wantStored {
 				t.Errorf("storeOutput() stored %v and returned %v, want the output stored: %v", h.stored, err, c.wantStored)
 			}
@@ -108,6 +109,7 @@ func TestTaskOutputMustBeReadableByTaskUser(t *testing.T) {
 	a := h.assignment
 	a.Role.User = "nobody"
 	out := &pb.OutputSpec{Path: "project/step-1/weights", Artifact: "out"}
+	a.Outputs = []*pb.OutputSpec{out}
 	if err := h.manager.Site().ChownToTaskUser(a, []string{filepath.Join(h.dir, out.Path)}); err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +117,7 @@ func TestTaskOutputMustBeReadableByTaskUser(t *testing.T) {
 		if err := os.Chmod(h.dir+"/project", mode); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := NewResults(h.manager).storeOutput(t.Context(), a, out, nil); (err == nil) != wantStored {
+		if _, err := NewResults(h.manager).storeOutput(t.Context(), a, 0, nil); (err == nil) != wantStored {
 			t.Errorf("storeOutput() below a root-owned directory with mode %o returned %v, want success: %v", mode, err, wantStored)
 		}
 	}
