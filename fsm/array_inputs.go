@@ -44,7 +44,7 @@ func (a *applier) checkArrayOutput(newest *pb.ArtifactVersion) *pb.Fault {
 			"input %s is incomplete: it lacks the output of %s of job array %s", newest.Artifact, missing, newest.ArrayPart.Array)
 	}
 	if lost := output.Where(arrayoutput.IsLost); lost != "" {
-		return conflictError(fmt.Sprintf("rerun each of those indices with: llmos run --again %s_INDEX; %s", newest.ArrayPart.Array, alone),
+		return conflictError(fmt.Sprintf("rerun each of those indices with llmos run --again %s_INDEX, and then submit this job with --after and the ID of the last rerun; %s", newest.ArrayPart.Array, alone),
 			"input %s is incomplete: no node has the output of %s of job array %s", newest.Artifact, lost, newest.ArrayPart.Array)
 	}
 	return nil
@@ -56,8 +56,8 @@ func (a *applier) checkArrayOutputReachable(job *pb.Job, newest *pb.ArtifactVers
 	if unreachable == "" {
 		return nil
 	}
-	return state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node with a copy is reachable, or rerun those indices and submit the job again",
-		"no reachable node has the output of %s of job array %s, which is part of input %s of job %s", unreachable, arrayoutput.ID(newest), newest.Artifact, job.Id)
+	return state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node with a copy is reachable",
+		"no reachable node has the output of %s of job array %s, which is part of input %s of job %s; after a rerun of those indices, submit the job again", unreachable, arrayoutput.ID(newest), newest.Artifact, job.Id)
 }
 
 // recordArrayOutputUse is recordUse for all versions of an array's output.
@@ -78,4 +78,16 @@ func (a *applier) recordInputWarning(jobID, warning string) *pb.Fault {
 	job := state.CopyJob(a.txn.Job(jobID))
 	job.InputWarning = truncateText(warning)
 	return a.txn.PutJob(job)
+}
+
+// warnIfTagNamesOneIndex warns about a resolved input whose tag a user has given to one part of an array's
+// output. job must be a mutable copy.
+func (a *applier) warnIfTagNamesOneIndex(job *pb.Job, in *pb.InputSpec) {
+	ref := in.Artifact
+	if ref.Tag == "" || state.IsArrayInput(in) {
+		return
+	}
+	if v := a.txn.ArtifactVersion(ref.Name, ref.Version); arrayoutput.HasSeveralParts(v) {
+		job.InputWarning = a.txn.Textf("input %s:%s has only the output of job %s, which is one index of a job array", ref.Name, ref.Tag, v.JobId)
+	}
 }

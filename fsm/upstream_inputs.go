@@ -168,7 +168,7 @@ func (i outputIndex) checkArrayOutput(a *applier, v *pb.ArtifactVersion) *pb.Fau
 type upstreamVersion struct {
 	ref     *pb.ArtifactRef
 	isArray bool // the version stands for the output of a whole array
-	// Several arrays have published the artifact, and the input has the output of only one.
+	// Several arrays or indices have published the artifact, and the input has the output of only one.
 	omitsArrays bool
 }
 
@@ -210,11 +210,12 @@ func (a *applier) bindUpstreamInputs(job *pb.Job, outputs outputIndex) *pb.Fault
 	for i, role := range a.rolesWithInputs(shared) {
 		for k, in := range role.Inputs {
 			if in.Artifact.GetVersion() > 0 {
+				a.warnIfTagNamesOneIndex(job, in)
 				continue
 			}
 			found, f := a.findUpstreamVersion(job, in.Artifact, outputs)
 			if found.omitsArrays {
-				job.InputWarning = a.txn.Textf("input %s has the output of only the newest of the arrays that published it; to read all, give each array its own artifact", found.ref.Name)
+				job.InputWarning = a.txn.Textf("input %s has the output of only the newest of the dependencies that published it; to read all, depend on one whole array for each artifact", found.ref.Name)
 			}
 			if found.ref != nil {
 				if job.Spec == shared {
@@ -258,7 +259,7 @@ func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs 
 		part := outputs.newestPart(a, name, producerID)
 		version := cmp.Or(part, outputs.newestVersion(a, name, producerID))
 		isOtherOutput := found.ref != nil && version > 0 && version != found.ref.Version
-		found.omitsArrays = found.omitsArrays || isOtherOutput && found.isArray && part > 0
+		found.omitsArrays = found.omitsArrays || isOtherOutput && arrayoutput.HasSeveralParts(a.txn.ArtifactVersion(name, version))
 		if version > found.ref.GetVersion() {
 			found.ref = &pb.ArtifactRef{Name: name, Version: version}
 			found.isArray = part > 0

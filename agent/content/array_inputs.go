@@ -75,6 +75,8 @@ func (mgr *Manager) stageArrayInput(ctx context.Context, a *pb.Assignment, in *p
 	}
 	if conflicts := x.merger.Conflicts.Describe(); conflicts != "" {
 		warning = fmt.Sprintf("in input %s, %s; to get a directory for each index, set layout: by-index in the input", output.Artifact, conflicts)
+	} else if in.GetParts() > 1 && !x.merger.ByIndex && slices.ContainsFunc(files, func(f arraymerge.File) bool { return f.Path == "" }) {
+		warning = fmt.Sprintf("input %s has outputs with symbolic links or very many files, so a path that several indices wrote can reach several tasks", output.Artifact)
 	}
 	return warning, nil
 }

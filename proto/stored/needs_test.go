@@ -17,6 +17,10 @@ func fillHoldings(m protoreflect.Message, path string, depth int) (paths []strin
 		h.Checkpoint = &pb.Checkpoint{ManifestSha256: []byte(path)}
 		return []string{path}
 	}
+	if part, ok := m.Interface().(*pb.ArrayOutputPart); ok { // the compact form of a holding
+		part.ManifestSha256 = []byte(path)
+		return []string{path}
+	}
 	fields := m.Descriptor().Fields()
 	for i := 0; i < fields.Len() && depth > 0; i++ {
 		field := fields.Get(i)

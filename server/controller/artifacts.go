@@ -48,7 +48,7 @@ func (c *Controller) taskOutputs(t *pb.Task, job *pb.Job, role *pb.RoleSpec) (ou
 	}
 	for _, o := range role.GetOutputs() {
 		if t.Index == 0 || o.Ranks == pb.OutputRanks_OUTPUT_RANKS_EACH {
-			out = append(out, &pb.OutputSpec{Artifact: state.OutputArtifactName(o, index, t.Index), Path: o.Path, Tag: o.Tag})
+			out = append(out, &pb.OutputSpec{Artifact: state.OutputArtifactName(o, index, t.Index), Path: o.Path, Tag: o.Tag, Completes: o.Completes})
 		}
 	}
 	return out

@@ -135,3 +135,36 @@ func TestLongListOfIndicesReachesEachTask(t *testing.T) {
 		t.Errorf("the download has %d files, want %d", len(got), count)
 	}
 }
+
+func TestRerunOfListedIndicesCompletesTheWholeArray(t *testing.T) {
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "")
+	// The script skips the file that it has written before it failed.
+	const script = `mkdir -p out; i=$LLMOS_ARRAY_INDEX; test -e out/a$i || echo a > out/a$i; test -z "$FAIL" && echo $LLMOS_ARRAY_COUNT > out/b$i`
+	prepare := fmt.Sprintf("name: prepare\narray: {count: 3, parallel: 1}\nworkdir: %s\ncode: shared\nenv: {FAIL: yes}\ncommand: '%s'\n"+
+		"outputs: [{path: out, artifact: tokens}]", t.TempDir(), script)
+	runCLI(t, c, "run", "--wait", writeJobFile(t, prepare))
+	mustRun(t, c, "run", "--wait", "--again", "prepare", "--array", "0-1%1", "--env", "FAIL=")
+
+	dir := t.TempDir()
+	c.Must(os.Mkdir(filepath.Join(dir, "out"), 0o755))
+	c.Must(os.WriteFile(filepath.Join(dir, "out", "b2"), []byte("local"), 0o644))
+	if r := runCLI(t, c, "data", "pull", "--force", "--delete", "tokens", dir); r.code != 5 || !strings.Contains(r.stderr, "index 2") {
+		t.Errorf("a download without index 2: %v, want exit code 5 and that index", r)
+	}
+	if got, want := listFileTexts(t, dir), "out/a0=a out/a1=a out/b0=3 out/b1=3 out/b2=local"; got != want {
+		t.Errorf("the incomplete download has %s, want %s", got, want)
+	}
+
+	mustRun(t, c, "run", "--wait", "--again", "prepare-2", "--array", "2-2")
+	mustRun(t, c, "data", "pull", "--force", "tokens", dir)
+	if got, want := listFileTexts(t, dir), "out/a0=a out/a1=a out/a2=a out/b0=3 out/b1=3 out/b2=3"; got != want {
+		t.Errorf("the download has %s, want %s", got, want)
+	}
+	mustRun(t, c, "data", "tag", "tokens", "prod")
+	for _, args := range [][]string{{"data", "pull", "tokens:prod", t.TempDir()}, {"run", "--wait", "--input", "tokens:prod", "--", "true"}} {
+		if r := runCLI(t, c, args...); r.code != 0 || !strings.Contains(r.stdout+r.stderr, "one index of a job array") {
+			t.Errorf("llmos %s with the tag of one version: %v, want a warning", args[0], r)
+		}
+	}
+}

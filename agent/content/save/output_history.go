@@ -51,7 +51,7 @@ func readHistory(workdir *taskfs.Dir, output string) (h outputHistory) {
 // startTask returns the history for a starting task that finds the given files. The previous writer
 // gets the files that have changed since its start.
 func (h outputHistory) startTask(a *pb.Assignment, files []fingerprint) outputHistory {
-	job := a.GetTask().GetJobId()
+	job, isRerun := writerID(a)
 	resumed := a.GetResume().GetCheckpoint().GetJobId()
 	writers := map[fingerprint]string{}
 	for writer, list := range h.Files {
@@ -66,7 +66,7 @@ func (h outputHistory) startTask(a *pb.Assignment, files []fingerprint) outputHi
 			writer = h.Writer
 		}
 		switch {
-		case writer == job && a.GetTask().GetEpoch() <= 1: // a job of another cluster had the same ID
+		case writer == job && a.GetTask().GetEpoch() <= 1 && !isRerun: // a job of another cluster had the same ID
 			writer = ""
 		case writer == resumed && resumed != "": // the job continues that run
 			writer = job
@@ -74,6 +74,17 @@ func (h outputHistory) startTask(a *pb.Assignment, files []fingerprint) outputHi
 		next.Files[writer] = append(next.Files[writer], file[:]...)
 	}
 	return next
+}
+
+// writerID returns the ID under which a task's files are recorded. The rerun of an array's index has the
+// ID of that index's first job, because a script can skip the files that it has already written.
+func writerID(a *pb.Assignment) (id string, isRerun bool) {
+	for _, out := range a.GetOutputs() {
+		if out.Completes != "" {
+			return fmt.Sprintf("%s_%d", out.Completes, a.GetArrayIndex()), true
+		}
+	}
+	return a.GetTask().GetJobId(), false
 }
 
 // filesOfOthers returns the concatenated fingerprints of the files that the writer did not write.

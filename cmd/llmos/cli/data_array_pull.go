@@ -43,6 +43,11 @@ func (a *app) pullArrayOutput(ctx context.Context, output arrayoutput.Output, so
 		return invalidInputf("version %d of artifact %s is not from a job array, or is from a sweep", newest.Version, newest.Artifact).Hint("omit --by-index")
 	}
 	output.Parts = slices.DeleteFunc(output.Parts, func(p arrayoutput.Part) bool { return arrayoutput.IsLost(p.Version) })
+	missing := output.Missing(nil)
+	if missing != "" { // the local copy may have the only files of the missing indices
+		flags = new(*flags)
+		flags.delete = false
+	}
 	p := &outputPull{a: a, flags: flags, output: output, source: source}
 	p.merger.ByIndex = flags.byIndex
 	if err := p.download(ctx, dest); err != nil {
@@ -51,7 +56,7 @@ func (a *app) pullArrayOutput(ctx context.Context, output arrayoutput.Output, so
 	if conflicts := p.merger.Conflicts.Describe(); conflicts != "" {
 		a.eprintf("warning: %s; to get a directory for each index, add --by-index\n", sanitizeLine(conflicts))
 	}
-	if missing := output.Missing(nil); missing != "" {
+	if missing != "" {
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the download is incomplete: it lacks the output of %s of job array %s", missing, newest.ArrayPart.Array).
 			Hint("wait for the array, or rerun those indices with llmos run --again; to download one index, name its version, such as %s@%d", newest.Artifact, newest.Version)
 	}
@@ -117,12 +122,13 @@ func (p *outputPull) download(ctx context.Context, dest string) error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).Hint("add --force to update the local copy, or %s", alternative)
 	}
 	// The directory keeps the finished parts of an interrupted download, which must have had the same plan.
-	staging := filepath.Join(dest, fmt.Sprintf(".%s.indices-%d-%d-%t", name, newest.Version, len(p.output.Parts), p.flags.byIndex))
+	stagingRoot := filepath.Join(dest, "."+name+".llmos-indices")
+	staging := filepath.Join(stagingRoot, fmt.Sprintf("%d-%d-%t", newest.Version, len(p.output.Parts), p.flags.byIndex))
 	if err := p.downloadParts(ctx, files, filepath.Join(staging, "parts")); err != nil {
 		return err
 	}
 	err := p.install(files, staging, to)
-	if err = cmp.Or(err, os.RemoveAll(staging)); err != nil {
+	if err = cmp.Or(err, os.RemoveAll(stagingRoot)); err != nil {
 		return err
 	}
 	p.a.printData("%s\n", to)

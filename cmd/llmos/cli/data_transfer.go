@@ -267,6 +267,9 @@ func (a *app) downloadArtifact(ctx context.Context, s *session, timeout time.Dur
 		output := arrayoutput.Collect(v, slices.Values(list.Artifacts[0].Versions))
 		return s.diagnoseError(a.pullArrayOutput(ctx, output, source, p, dest))
 	}
+	if ref.Tag != "" && arrayoutput.HasSeveralParts(v) {
+		a.eprintf("warning: the tag %s names only the output of job %s, which is one index of a job array\n", sanitizeLine(ref.Tag), sanitizeLine(v.JobId))
+	}
 	return s.diagnoseError(a.pullContent(ctx, v.ManifestSha256, source(v), p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
 }
 

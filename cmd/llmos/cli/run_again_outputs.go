@@ -6,10 +6,12 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/fsm/stateversion"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
+
+// arrayOutputsStateVersion is the first state version that accepts OutputSpec.completes.
+const arrayOutputsStateVersion = 10
 
 // linkRerunOutputs makes the outputs of spec complete those of the array that spec reruns. id is that array or
 // one of its jobs. arrayFlag is the value of --array.
@@ -22,7 +24,7 @@ func linkRerunOutputs(ctx context.Context, s *session, id, arrayFlag string, spe
 		return nil
 	}
 	status, err := s.GetStatus(ctx, &pb.GetStatusRequest{Local: true})
-	if err == nil && status.StateVersion < stateversion.ArrayOutputs {
+	if err == nil && status.StateVersion < arrayOutputsStateVersion {
 		return nil
 	}
 	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: id})
@@ -35,6 +37,10 @@ func linkRerunOutputs(ctx context.Context, s *session, id, arrayFlag string, spe
 	earlier := view.Job
 	if earlier.Spec.Array == nil || !selectsEarlierIndices(arrayFlag, spec.Array, earlier.Spec.Array) {
 		return nil
+	}
+	// The indices must divide the work as before, and the output must have all of them.
+	if whole := indices.Whole(earlier.Spec.Array); whole.Count() > indices.Of(spec.Array).Count() {
+		spec.Array.Whole = whole.String()
 	}
 	for _, out := range outputs {
 		for _, old := range allOutputs(earlier.Spec) {

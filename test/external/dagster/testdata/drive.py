@@ -2,6 +2,7 @@
 
 import dagster
 import flow
+
 import llmos
 
 pending_faults = {"prepare-2", "train-1"}
