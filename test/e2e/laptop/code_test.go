@@ -105,7 +105,7 @@ func TestUploadHasGitsFilesWithoutOwnSecrets(t *testing.T) {
 		"hello.key", l.runCLI("key", "create", "--name", "hello", "--queue", "default", "--quiet").checkOutput(0).stdout,
 		"ci.token", l.runCLI("token", "create", "--for", "ci", "--role", "member", "--queue", "default", "--quiet").checkOutput(0).stdout)
 	l.runProgram("", "sh", "-c", "git init -q && git add --force data/tracked.json && mkdir data/run && ln -s data/run best").checkOutput(0)
-	l.runCLI("run", "--follow", "--", "find", ".").checkOutput(0, "./data/tracked.json", "./data/vocab.json", "!big.bin", "!./hello.key", "!./ci.token", "!./best",
+	l.runCLI("run", "--follow", "--", "find", ".").checkOutput(0, "./data/tracked.json", "./data/vocab.json", "!./data/big.bin", "!./hello.key", "!./ci.token", "!./best",
 		"looks like credentials: ci.token, hello.key", "to upload best, add the line !/data/run to .llmosignore")
 }
 
@@ -116,5 +116,5 @@ func TestRepositoryIgnoreFileAppliesToSubdirectory(t *testing.T) {
 	l := startLaptop(t, 1)
 	l.writeProjectFiles(".llmosignore", "*.ckpt\n/sub/data\n", "sub/train.py", "", "sub/old.ckpt", "", "sub/data/rows", "")
 	l.runProgram("", "git", "init", "-q").checkOutput(0)
-	l.runCLI("run", "--follow", "--workdir", "sub", "--", "find", ".").checkOutput(0, "./train.py", "!old.ckpt", "!rows")
+	l.runCLI("run", "--follow", "--workdir", "sub", "--", "find", ".").checkOutput(0, "./train.py", "!./old.ckpt", "!rows")
 }

@@ -138,7 +138,7 @@ func roleWithSecret(like *pb.RoleSpec, secret string) []*pb.RoleSpec {
 // design, and give no access to those jobs.
 var otherFields = strings.Fields(`
 	JobSpec.name JobSpec.generate_name JobSpec.labels JobSpec.may RoleSpec.name RoleSpec.args RoleSpec.stop_signal RoleSpec.ports RoleSpec.driver
-	OutputSpec.artifact OutputSpec.tag ArtifactRef.tag ServiceSpec.models ServiceSpec.port ServiceSpec.engine
+	OutputSpec.artifact OutputSpec.tag OutputSpec.completes ArtifactRef.tag ServiceSpec.models ServiceSpec.port ServiceSpec.engine
 	Resources.gpu_model Resources.gpu_models Resources.mig_profile ArraySpec.indices ArraySpec.whole ArraySpec.metric SweepParameter.name SweepParameter.values
 	CronSpec.schedule CronSpec.time_zone
 	ExprMatch.key ExprMatch.values PlacementSpec.within PlacementSpec.prefer_within PlacementSpec.spread Probe.http_path Probe.command Probe.port
