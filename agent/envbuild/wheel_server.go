@@ -71,22 +71,22 @@ func (s *wheelServer) start(ctx context.Context) (stop func(), err error) {
 	}
 	listener, err := net.Listen("unix", fmt.Sprintf("/proc/self/fd/%d/socket", dir.Fd())) // a socket's path must be short
 	if err != nil {
-		dir.Close()
+		_ = dir.Close()
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var group sync.WaitGroup
 	group.Go(func() {
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
-			context.AfterFunc(ctx, func() { conn.Close() })
+			context.AfterFunc(ctx, func() { _ = conn.Close() })
 			group.Go(func() { s.serve(ctx, conn) })
 		}
 	})
 	return func() {
 		cancel()
-		listener.Close()
+		_ = listener.Close()
 		group.Wait()
-		dir.Close()
+		_ = dir.Close()
 	}, nil
 }
 

@@ -46,7 +46,7 @@ func (vl *validator) checkSweep(a *pb.ArraySpec) {
 		vl.addErrorf("sweep.goal", "unknown goal %d", a.Goal).Hint("use min or max")
 	}
 	if _, known := pb.StoredModel_name[int32(a.GetStoredModel())]; !known {
-		vl.addErrorf("sweep.stored_model", "unknown stored model %d", a.StoredModel).Hint("use last or best")
+		_ = vl.addErrorf("sweep.stored_model", "unknown stored model %d", a.StoredModel).Hint("use last or best")
 	}
 	if len(a.GetParameters()) == 0 {
 		return
