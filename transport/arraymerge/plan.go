@@ -90,7 +90,7 @@ func (m *Merger) pathOf(part int, e chunk.Entry) string {
 }
 
 // Plan returns the files that the directory gets, in the order of the parts and their manifests. It needs
-// only the manifests, so nobody has to download the other files.
+// only the manifests, so the caller can skip the download of all other files.
 func (m *Merger) Plan() (files []File) {
 	taken := map[string]File{}
 	for _, part := range m.newestFirst() {

@@ -60,7 +60,7 @@ func allOutputs(spec *pb.JobSpec) (all []*pb.OutputSpec) {
 }
 
 // selectsEarlierIndices reports whether a rerun repeats some of the earlier work. A plain number in --array
-// divides the work anew.
+// starts a new array of that size.
 func selectsEarlierIndices(arrayFlag string, rerun, earlier *pb.ArraySpec) bool {
 	list, _, _ := strings.Cut(arrayFlag, "%")
 	if list != "" && !strings.ContainsAny(list, ",-") {
