@@ -156,7 +156,7 @@ func TestRerunOfListedIndicesCompletesTheWholeArray(t *testing.T) {
 		t.Errorf("the incomplete download has %s, want %s", got, want)
 	}
 
-	mustRun(t, c, "run", "--wait", "--again", "prepare-1_2", "--env", "FAIL=")
+	mustRun(t, c, "run", "--wait", "--again", "prepare-2", "--array", "2-2")
 	mustRun(t, c, "data", "pull", "--force", "tokens", dir)
 	if got, want := listFileTexts(t, dir), "out/a0=a out/a1=a out/a2=a out/b0=3 out/b1=3 out/b2=3"; got != want {
 		t.Errorf("the download has %s, want %s", got, want)

@@ -40,7 +40,7 @@ running.
 
 --again resubmits an earlier job with the same settings. Flags that you pass with --again override
 the earlier job's settings. For a job array, --again resubmits only the indices that failed, were
-stopped or were lost.
+stopped or were lost. To choose other indices, add --array.
 
 --continue is like --again, but the new job starts from the earlier job's latest checkpoint. Use
 --continue after a job was stopped or reached its time limit.

@@ -80,7 +80,8 @@ func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.Job
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.timeout)
 	defer cancel()
-	spec, err := submit.BuildRerunSpec(ctx, s, id, a.now())
+	options := submit.RerunOptions{Now: a.now(), ReplacesIndices: cmd.Flags().Changed("array")}
+	spec, err := submit.BuildRerunSpec(ctx, s, id, options)
 	if err != nil {
 		return nil, "", s.diagnoseError(err)
 	}

@@ -27,9 +27,17 @@ func conflictErrorf(format string, args ...any) *fault.Error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, format, args...)
 }
 
+// RerunOptions are the options of BuildRerunSpec.
+type RerunOptions struct {
+	Now time.Time
+	// ReplacesIndices is true if the caller selects the indices itself. An array that has succeeded can
+	// then be rerun too.
+	ReplacesIndices bool
+}
+
 // BuildRerunSpec returns a spec that reruns the job with the given ID or name. The rerun uses the
 // same input versions as the original.
-func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, now time.Time) (*pb.JobSpec, error) {
+func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, o RerunOptions) (*pb.JobSpec, error) {
 	view, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: name})
 	if err != nil {
 		return nil, err
@@ -46,8 +54,10 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, now time.Tim
 	case spec.Array != nil && job.State == pb.JobState_JOB_STATE_STOPPING: // the rerun would omit the stopping elements
 		return nil, conflictErrorf("cannot rerun job array %s, which is still stopping", job.Id).Hint("to wait for the job array, run: llmos wait %s", job.Id)
 	case spec.Array != nil:
-		if spec.Array, err = arraySpecForFailedIndices(ctx, c, job); err != nil {
-			return nil, err
+		if !o.ReplacesIndices || job.State != pb.JobState_JOB_STATE_SUCCEEDED {
+			if spec.Array, err = arraySpecForFailedIndices(ctx, c, job); err != nil {
+				return nil, err
+			}
 		}
 		if err := copyElementInputs(ctx, c, job.Id, spec); err != nil {
 			return nil, err
@@ -59,7 +69,7 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, now time.Tim
 			return nil, err
 		}
 	}
-	if spec.DeadlineMs <= now.UnixMilli() {
+	if spec.DeadlineMs <= o.Now.UnixMilli() {
 		spec.DeadlineMs = 0 // the deadline has passed
 	}
 	if err := copyServiceInputs(ctx, c, view.ServiceIds, spec); err != nil {

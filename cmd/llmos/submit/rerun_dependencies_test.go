@@ -2,7 +2,6 @@ package submit
 
 import (
 	"testing"
-	"time"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -32,7 +31,7 @@ func TestRerunKeepsOnlyUnmetDependencies(t *testing.T) {
 	} {
 		jobs["tune-1"] = &pb.Job{State: failed, Spec: &pb.JobSpec{Array: &pb.ArraySpec{Count: 2}, After: []*pb.Dependency{c.after}}}
 		cluster := fakeJobQuerier{jobs: jobs, failed: map[string]string{"tune-1": c.indices}}
-		spec, err := BuildRerunSpec(t.Context(), cluster, "tune-1", time.Time{})
+		spec, err := BuildRerunSpec(t.Context(), cluster, "tune-1", RerunOptions{})
 		if err != nil || len(spec.After) != c.wantKept {
 			t.Errorf("case %v: the rerun has the dependencies %v (error: %v)", c, spec.GetAfter(), err)
 		}
@@ -58,7 +57,7 @@ func TestArrayRerunTakesSharedInputVersionsFromElements(t *testing.T) {
 			"tune-1_0": {Spec: &pb.JobSpec{Roles: reads(c.first)}},
 			"tune-1_1": {Spec: &pb.JobSpec{Roles: reads(c.last)}},
 		}}
-		spec, err := BuildRerunSpec(t.Context(), cluster, "tune-1", time.Time{})
+		spec, err := BuildRerunSpec(t.Context(), cluster, "tune-1", RerunOptions{})
 		if err != nil || len(spec.After) != c.wantKept || spec.Roles[0].Inputs[0].Artifact.Version != c.wantVersion {
 			t.Errorf("case %+v: the rerun has the spec %v (error: %v)", c, spec, err)
 		}

@@ -63,7 +63,7 @@ func TestRerunSpecIsBuiltFromOriginalJob(t *testing.T) {
 		"runs-1":    "cannot rerun job runs-1, which has not finished",
 		"nobody-1":  `there is no job "nobody-1"`,
 	} {
-		spec, err := BuildRerunSpec(t.Context(), k, id, time.UnixMilli(5))
+		spec, err := BuildRerunSpec(t.Context(), k, id, RerunOptions{Now: time.UnixMilli(5)})
 		got := strings.Join(strings.Fields(spec.String()), " ")
 		if err != nil {
 			got = fault.From(err).Fault.Message

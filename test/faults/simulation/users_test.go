@@ -255,7 +255,7 @@ func (u *users) continueTrainer() {
 	if !state.IsJobFinished(job.GetState()) || !u.hasSaved(job) || c.lacksInput(job) {
 		return
 	}
-	spec, err := submit.BuildRerunSpec(context.Background(), u, job.Id, time.Now())
+	spec, err := submit.BuildRerunSpec(context.Background(), u, job.Id, submit.RerunOptions{Now: time.Now()})
 	c.FailOnError(err)
 	jobspec.NormalizeArray(spec.Array)
 	command := &pb.SubmitJob{User: "ada", Spec: spec}
