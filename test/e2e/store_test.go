@@ -102,3 +102,38 @@ func TestJobOutlivesFailingStoreAndLastCopy(t *testing.T) {
 	}
 	c.WaitForOutput("has step 2 of job train-1", "checkpoints", "train")
 }
+
+// TestStoreHasStepOnlyWithItsLaterChanges adds a file to a stored step while the store is unavailable.
+func TestStoreHasStepOnlyWithItsLaterChanges(t *testing.T) {
+	skipIfShort(t)
+	store := t.TempDir()
+	movedStore := filepath.Join(t.TempDir(), "store")
+	c := startCluster(t, 1, 1, "")
+	job := writeTempFile(t, "train.yaml", "name: train\nstore: "+store+`
+checkpoint: {path: out}
+command: |
+  mkdir -p out && cd out
+  echo weights > .tmp && mv .tmp step-1
+  until [ -d `+movedStore+` ]; do sleep 0.05; done
+  echo step-1 > latest
+`)
+	mustRunCombined(t, c, "run", job)
+	c.WaitForOutput("has step 1 of job train-1", "checkpoints", "train")
+
+	if err := os.Rename(store, movedStore); err != nil {
+		t.Fatal(err)
+	}
+	mustRunCombined(t, c, "wait", "train")
+	out := mustRunCombined(t, c, "checkpoints", "train")
+	if strings.Contains(out, "has step 1") || !strings.Contains(out, "has only an earlier save of step 1") {
+		t.Errorf("llmos checkpoints printed %q, want only an earlier save of step 1 in the store", out)
+	}
+
+	if err := os.Rename(movedStore, store); err != nil {
+		t.Fatal(err)
+	}
+	c.WaitForOutput("has step 1 of job train-1", "checkpoints", "train")
+	dest := t.TempDir()
+	mustRunCombined(t, c, "checkpoints", "pull", "--tree", "--store", store, "train", dest)
+	requireFileContent(t, filepath.Join(dest, "out", "latest"), "step-1\n")
+}
