@@ -19,7 +19,7 @@ type blockedKindCache struct {
 // jobKind holds all scheduling inputs of a simple job, except its ID, submission order and wait
 // time.
 type jobKind struct {
-	queue, user, group                  string
+	queue, user, group, partOf          string
 	priority, groupMax                  int32
 	limitMS, q50, q90                   int64
 	deadlineMS                          int64
@@ -41,7 +41,7 @@ func simpleJobKind(j *scheduler.Job) (k jobKind, simple bool) {
 		return jobKind{}, false
 	}
 	r := &j.Roles[0].Task
-	return jobKind{queue: j.Queue, user: j.User, group: j.Group, priority: j.Priority, groupMax: j.GroupMax, limitMS: j.LimitMS, q50: j.Q50, q90: j.Q90,
+	return jobKind{queue: j.Queue, user: j.User, group: j.Group, partOf: j.PartOf, priority: j.Priority, groupMax: j.GroupMax, limitMS: j.LimitMS, q50: j.Q50, q90: j.Q90,
 		deadlineMS: j.DeadlineMS, noPreempt: j.NoPreempt, antiAffinity: j.AntiAffinity, rendezvous: j.Rendezvous, within: j.Within, prefer: j.Prefer,
 		spread: j.Spread, skew: j.Skew, count: j.Roles[0].Count, cpu: r.CPU, memory: r.Memory, disk: r.Disk, gpuMemory: r.GPUMemory,
 		image: r.Image, numa: r.NUMA, gpus: r.GPUs, share: r.Share, ports: r.Ports, model: r.Model, exactModel: r.ExactModel, profile: r.Profile}, true

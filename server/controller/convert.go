@@ -79,6 +79,14 @@ func toSchedulerNodeStatus(s pb.NodeState) scheduler.NodeStatus {
 	return scheduler.NodeLost
 }
 
+// partOf returns the ID of the trainer or the service for which a job works, or "".
+func partOf(j *pb.Job) string {
+	if state.IsReplica(j) {
+		return cmp.Or(state.RunOwnerID(j), j.Parent)
+	}
+	return j.Evaluates
+}
+
 func toSchedulerJob(st *state.State, j *pb.Job) scheduler.Job {
 	v := schedulerinput.JobFromSpec(j.Spec)
 	v.Inputs = toSchedulerInputs(st, j.Spec)
@@ -87,6 +95,7 @@ func toSchedulerJob(st *state.State, j *pb.Job) scheduler.Job {
 	}
 	v.ID, v.Submit, v.Ordinal, v.Attempt, v.User = j.Id, j.SubmitIndex, j.SubmitOrdinal, compat.ClusterGeneration(st.Cluster()).NextNumberAfter(j.Epoch), j.User
 	v.Group, v.Claim, v.MovedToFrontAt = j.Parent, toSchedulerClaim(j.Claim), j.FirstIndex
+	v.PartOf = partOf(j)
 	if parent := st.Job(j.Parent); parent != nil {
 		v.GroupMax = parent.GetSpec().GetArray().GetParallel()
 	}
@@ -192,7 +201,7 @@ func toSchedulerRunning(st *state.State, j *pb.Job, a *pb.Attempt) scheduler.Run
 		Priority: spec.GetPriority(), Epoch: a.Epoch, Submit: j.SubmitIndex, Ordinal: j.SubmitOrdinal, StartedMS: a.PlacedMs,
 		RestartMS: spec.GetRestartMs(), MinRunMS: spec.GetMinRunMs(), Preemptions: j.Preemptions, NoPreempt: spec.GetNoPreempt(),
 		Ending: a.State == pb.AttemptState_ATTEMPT_STATE_ENDING || j.StopRequested, Reservation: spec.GetReservation(),
-		Claim: toSchedulerClaim(j.Claim), Unbounded: state.IsReplica(j) && state.RunOwnerID(j) == ""}
+		PartOf: partOf(j), Claim: toSchedulerClaim(j.Claim), Unbounded: state.IsReplica(j) && state.RunOwnerID(j) == ""}
 	for t := range st.JobTasks(j.Id, a.Epoch) {
 		alloc := st.Allocation(t.Id)
 		if alloc == nil {

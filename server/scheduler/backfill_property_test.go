@@ -129,7 +129,7 @@ func (w *simulatedCluster) checkClaimsAreExclusive(t *rapid.T, plan *scheduler.P
 		placed[p.JobID] = true
 	}
 	for _, j := range w.pending {
-		if !placed[j.ID] {
+		if !placed[j.ID] && !w.yieldsClaim(t, plan, &j) {
 			claim(j.ID, j.Claim)
 		}
 	}
@@ -148,6 +148,23 @@ func (w *simulatedCluster) checkClaimsAreExclusive(t *rapid.T, plan *scheduler.P
 			}
 		}
 	}
+}
+
+// yieldsClaim reports whether a plan cancels the claim of owner. The plan must then give capacity to a
+// job that has a higher priority or is in another queue.
+func (w *simulatedCluster) yieldsClaim(t *rapid.T, plan *scheduler.Plan, owner *scheduler.Job) bool {
+	if !slices.Contains(plan.Claims, scheduler.ClaimUpdate{JobID: owner.ID}) {
+		return false
+	}
+	isTaker := func(j scheduler.Job) bool {
+		starts := slices.ContainsFunc(plan.Placements, func(p scheduler.Placement) bool { return p.JobID == j.ID })
+		claims := slices.ContainsFunc(plan.Claims, func(c scheduler.ClaimUpdate) bool { return c.JobID == j.ID && c.Claim != nil })
+		return (starts || claims) && (j.Priority > owner.Priority || j.Queue != owner.Queue)
+	}
+	if !slices.ContainsFunc(w.pending, isTaker) {
+		t.Fatalf("at minute %d, Schedule() canceled the claim of %s, although no job outranks it", w.nowMS/minute, owner.ID)
+	}
+	return true
 }
 
 // runUntilJobStarts runs the cluster until the job starts, and returns the start time. It returns

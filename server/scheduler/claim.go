@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"slices"
 
 	"llmos/proto/taskconventions"
@@ -12,6 +13,7 @@ import (
 type activeClaim struct {
 	*Claim
 	jobID      string
+	owner      *Job            // set for the claims in schedulingPass.yieldingClaims
 	durationMS int64           // expected run time of the owner, or unknownTime
 	parts      []nodeResources // resources of the slots whose nodes still exist
 	slots      []int           // index in Claim.Slots of each part
@@ -29,6 +31,7 @@ func (sp *schedulingPass) activateClaims() {
 	for i := range sp.jobs {
 		if j := &sp.jobs[i]; j.Claim != nil && j.Claim.UntilMS > sp.snapshot.NowMS {
 			sp.activateJobClaim(i, j.Claim)
+			sp.reviewClaim(j, sp.claims[j.ID])
 		}
 	}
 	for i := range sp.snapshot.Running {
@@ -37,6 +40,34 @@ func (sp *schedulingPass) activateClaims() {
 		}
 	}
 	sp.activateKeptCapacity()
+}
+
+// reviewClaim cancels the claim of a preemption on a node that has left service, so that the job can
+// search again. It lets other claims yield, except if a job that is not preemptible is restarting.
+func (sp *schedulingPass) reviewClaim(job *Job, c *activeClaim) {
+	hasLeft := func(part nodeResources) bool {
+		node := &sp.current.free.specs[part.node]
+		return node.Drained || node.Status == NodeLost
+	}
+	switch {
+	case c.Kind == ClaimPreempt && (len(c.parts) < len(c.Slots) || slices.ContainsFunc(c.parts, hasLeft)):
+		sp.cancelClaim(c)
+	case c.Kind == ClaimPreempt || !job.NoPreempt:
+		c.owner = job
+		sp.yieldingClaims = append(sp.yieldingClaims, c)
+	}
+}
+
+// cancelClaim removes a claim from the pass and from the state.
+func (sp *schedulingPass) cancelClaim(c *activeClaim) {
+	sp.removeClaim(c)
+	sp.plan.Claims = append(sp.plan.Claims, ClaimUpdate{JobID: c.jobID})
+}
+
+// restoreClaim withholds and charges a released claim again.
+func (sp *schedulingPass) restoreClaim(c *activeClaim) {
+	sp.withholdClaim(c)
+	sp.setClaimCharged(c, true)
 }
 
 // activateJobClaim activates a claim of pending job i.
@@ -237,6 +268,9 @@ func (sp *schedulingPass) placeOnClaim(requested *Job, c *activeClaim, more bool
 	if missing > 0 && !more {
 		return nil, false
 	}
+	if missing > 0 && requested.Spread != "" { // a spread depends on all ranks
+		return sp.freshPlacer().placeGang(requested)
+	}
 	// Ignore other claims while allocating these slots. Other claims on the same nodes were planned
 	// around these slots, and may include resources that have not been released yet.
 	var others []*activeClaim
@@ -364,6 +398,7 @@ func (sp *schedulingPass) unclaimedSubJob(job *Job, slotOf []int, nodeOf func(ra
 	rest.Rendezvous = job.Rendezvous && slotOf[0] < 0
 	var ranks []int
 	var domain *Node
+	var claimedNodes []string
 	rank := 0
 	for i := range job.Roles {
 		role := &rest.Roles[i]
@@ -372,24 +407,31 @@ func (sp *schedulingPass) unclaimedSubJob(job *Job, slotOf []int, nodeOf func(ra
 			if slotOf[rank] < 0 {
 				ranks = append(ranks, rank)
 				role.Count++
-			} else if domain == nil {
-				domain = nodeOf(rank)
+			} else {
+				domain = cmp.Or(domain, nodeOf(rank))
+				claimedNodes = append(claimedNodes, nodeOf(rank).ID)
 			}
 			rank++
 		}
 	}
 	rest.Checkpoint = job.Checkpoint.ofRanks(ranks)
 	rest.Roles = slices.DeleteFunc(rest.Roles, func(r Role) bool { return r.Count == 0 })
+	var conditions []NodeExpr
+	if job.OnePerNode && domain != nil {
+		conditions = append(conditions, NodeExpr{Not: &NodeExpr{Match: &LabelMatch{Key: "node", Values: claimedNodes}}})
+	}
 	if job.Within != "" && domain != nil {
 		match := LabelMatch{Key: job.Within, Values: []string{domain.Labels[job.Within]}}
 		if job.Within == "node" {
 			match.Values[0] = domain.ID
 		}
-		here := []NodeExpr{{Match: &match}}
+		conditions = append(conditions, NodeExpr{Match: &match})
+	}
+	if len(conditions) > 0 {
 		if job.Where != nil {
-			here = append(here, *job.Where)
+			conditions = append(conditions, *job.Where)
 		}
-		rest.Where = &NodeExpr{All: here}
+		rest.Where = &NodeExpr{All: conditions}
 	}
 	return rest, ranks
 }

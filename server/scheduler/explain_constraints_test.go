@@ -77,6 +77,8 @@ func parsePlacementOption(t *testing.T, job *scheduler.Job, key, value string) b
 		job.Within = value
 	case "prefer":
 		job.Prefer = value
+	case "onepernode":
+		job.OnePerNode = true
 	case "spread":
 		job.Spread, job.Skew = value, max(1, job.Skew)
 	case "skew":

@@ -84,7 +84,7 @@ func (sp *schedulingPass) hasQuotas() bool { return sp.order.tree != nil && sp.o
 // requested resources. For example, only a job that requests devices can reclaim devices.
 func (sp *schedulingPass) hasNoMoreVictimsThan(job *Job, leaf int, b *failedPreemption) bool {
 	switch {
-	case b.job.Reservation != job.Reservation:
+	case b.job.Reservation != job.Reservation, sp.policy.Order == OrderIndex && b.job.PartOf != "" && b.job.PartOf != job.PartOf:
 		return false
 	case sp.hasQuotas() && (b.leaf != leaf || b.job.User != job.User || b.job.NoPreempt != job.NoPreempt || !b.demand.UsesSameResources(job.Demand(nil))):
 		return false

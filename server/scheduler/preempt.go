@@ -21,13 +21,8 @@ const (
 // victims, at least 1, or 0 if no claim was made.
 func (sp *schedulingPass) tryPreempt(i int, reason blockReason) int {
 	job := &sp.jobs[i]
-	if sp.policy.NoPreempt || len(sp.snapshot.Running) == 0 || sp.claims[job.ID] != nil {
+	if len(sp.snapshot.Running) == 0 || !sp.mayPreemptFor(job, reason) {
 		return 0
-	}
-	switch reason.verdict.Cause {
-	case fairshare.CauseNone, fairshare.CauseQuota, fairshare.CauseLent, fairshare.CauseGuarantee:
-	default:
-		return 0 // job count limits and user limits never cause preemption
 	}
 	hasOwnVictims := sp.isStarved(job) || sp.backfilledFor[job.ID]
 	if !hasOwnVictims && len(sp.failedPreemptions) > 0 && sp.isPreemptionKnownToFail(i) {
@@ -49,6 +44,24 @@ func (sp *schedulingPass) tryPreempt(i int, reason blockReason) int {
 	if len(s.chosen) == 0 && (len(s.leaving) == 0 || len(sp.claimList) == 0 && job.Claim == nil) {
 		return 0
 	}
+	return s.evictAndClaim(i)
+}
+
+// mayPreemptFor reports whether a job that is blocked for the given reason may search for victims.
+func (sp *schedulingPass) mayPreemptFor(job *Job, reason blockReason) bool {
+	if sp.policy.NoPreempt || sp.claims[job.ID] != nil {
+		return false
+	}
+	switch reason.verdict.Cause {
+	case fairshare.CauseNone, fairshare.CauseQuota, fairshare.CauseLent, fairshare.CauseGuarantee:
+		return reason.kind == blockedByCapacity || reason.kind == blockedByQuota
+	}
+	return false // job count limits and user limits never cause preemption
+}
+
+// evictAndClaim adds the result of the search for job i to the plan. It returns the number of victims,
+// but at least 1.
+func (s *preemptionSearch) evictAndClaim(i int) int {
 	victims := max(1, s.addEvictions())
 	s.claimForJob(i, fmt.Sprintf("%s being preempted for this job", humanize.JobCountWithVerb(victims)))
 	return victims
@@ -79,6 +92,7 @@ func (sp *schedulingPass) findVictimsToStart(job *Job) *preemptionSearch {
 	}
 	sp.victimScans += len(sp.snapshot.Running)
 	p := sp.newPreemptor(inside)
+	p.inheritsVictims = job.Claim != nil && job.Claim.UntilMS > sp.snapshot.NowMS // this pass has canceled the claim
 	p.beginSearches()
 	defer p.endSearches()
 	s := p.findVictims(inside.fixedAtSizeStep(0))

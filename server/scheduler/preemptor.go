@@ -21,6 +21,8 @@ type preemptor struct {
 	reclaimOnly bool // the searches are for tasks above the minimum size, which only a quota justifies
 	reclaimed   bool // some search was allowed to reclaim quota
 	builtTrial  bool // some search had enough candidates for a trial
+	// The attempts that stop for an earlier claim may suffice, so a search needs no candidates.
+	inheritsVictims bool
 
 	hasNewBorrower map[int]bool // by leaf; nil until first use
 }

@@ -26,6 +26,8 @@ type schedulingPass struct {
 	timeline                 releaseSchedule
 	claims                   map[string]*activeClaim // by job ID
 	claimList                []*activeClaim
+	yieldingClaims           []*activeClaim // claims that another job may take, by descending priority
+	takeovers                takeoverBudget
 	windows                  []*reservationWindow
 	busyNodes                map[int32]nodeOccupation // by node; nil until first use
 	desiredSizes             map[string][]int32       // Snapshot.Sizes by job ID; nil until first use
@@ -209,10 +211,15 @@ func (sp *schedulingPass) scheduleJob(i int) {
 		return
 	}
 	if claim != nil {
-		sp.withholdClaim(claim)
-		sp.setClaimCharged(claim, true)
+		sp.restoreClaim(claim)
 	}
 	w := UnplacedJob{JobID: job.ID}
+	if s := sp.takeClaims(i, reason); s != nil {
+		if _, ok := sp.tryStart(i, nil); ok {
+			return
+		}
+		reason = blockReason{kind: blockedByVictims, count: s.evictAndClaim(i)}
+	}
 	reason = sp.handleBlockedJob(i, claim, reason, &w)
 	if reason.kind != blockedByCapacity {
 		sp.plan.blocks[i] = reason

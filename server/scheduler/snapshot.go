@@ -125,6 +125,7 @@ type Job struct {
 	More           bool   // equivalent jobs behind this job were omitted and may be next, so placing this job ends the pass
 	Rendezvous     bool   // rank 0 needs an extra port
 	Replacement    bool   // running work waits for this job, so it gets free capacity before all other jobs
+	PartOf         string // ID of the trainer or the service for which the job works, if any
 
 	Queue        string // name of a leaf queue; empty if queues are not used
 	User         string
@@ -185,6 +186,7 @@ type Slot struct {
 // RunningAttempt is an attempt that currently has resources allocated.
 type RunningAttempt struct {
 	JobID        string
+	PartOf       string // see Job.PartOf
 	Name         string // job name, for near and apart
 	Queue, User  string
 	Group        string

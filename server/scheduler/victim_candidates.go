@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"slices"
 
 	"llmos/server/scheduler/fairshare"
@@ -43,12 +44,18 @@ func (s *preemptionSearch) evictionKindByRank(run *RunningAttempt) EvictionKind 
 		return 0
 	case run.Priority < s.job.Priority:
 		return EvictPriority
-	case s.policy.Order == OrderIndex && run.Priority == s.job.Priority && run.Index > fairPreemptionRatio*s.job.Index, s.yieldsToStarvedJob(run):
+	case s.policy.Order == OrderIndex && run.Priority == s.job.Priority && run.Index > fairPreemptionRatio*s.job.Index && !s.job.worksWith(run),
+		s.yieldsToStarvedJob(run):
 		return EvictFair
 	case run.Priority == s.job.Priority && len(run.Elastic) > 0:
 		return EvictResize // tasks above the minimum yield to jobs of equal priority
 	}
 	return 0
+}
+
+// worksWith reports whether a job and an attempt are parts of one run or one service.
+func (j *Job) worksWith(run *RunningAttempt) bool {
+	return cmp.Or(j.PartOf, j.ID) == cmp.Or(run.PartOf, run.JobID)
 }
 
 // collectCandidates fills s.victims with the attempts that may be evicted and would free useful

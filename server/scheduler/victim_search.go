@@ -63,7 +63,7 @@ func (p *preemptor) newSearch(job, focus *Job) *preemptionSearch {
 // search sets s.chosen and s.placement, and reports whether it found a set of victims. The set is
 // empty if the job fits once the leaving attempts have ended.
 func (s *preemptionSearch) search() bool {
-	if !s.collectCandidates() && !s.reclaimOnly || !s.couldFreeEnoughGPUs() {
+	if !s.collectCandidates() && !s.reclaimOnly && !s.inheritsVictims || !s.couldFreeEnoughGPUs() {
 		return false
 	}
 	choose := s.chooseVictims
