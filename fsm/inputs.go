@@ -52,7 +52,7 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 		for k, out := range role.Outputs {
 			var f *pb.Fault
 			if existing := a.txn.Artifact(out.Artifact); existing != nil {
-				f = a.checkOutputAccess(existing, who)
+				f = cmp.Or(a.checkOutputAccess(existing, who), a.checkTemporaryOutput(existing, out, who.queue))
 			} else {
 				_, f = a.claimArtifactName(out.Artifact, who.queue, who)
 			}

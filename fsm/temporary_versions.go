@@ -29,6 +29,14 @@ func checkTemporaryScope(artifact *pb.Artifact, v *pb.ArtifactVersion, queue str
 		"artifact %s already exists, and is not restricted to queue %s", artifact.Name, truncateText(queue))
 }
 
+// checkTemporaryOutput rejects a job at its submission if checkTemporaryScope would reject its output.
+func (a *applier) checkTemporaryOutput(artifact *pb.Artifact, out *pb.OutputSpec, queue string) *pb.Fault {
+	if !a.txn.Supports(stateversion.TemporaryOutputCheck) {
+		return nil
+	}
+	return checkTemporaryScope(artifact, &pb.ArtifactVersion{KeepMs: out.KeepMs}, queue)
+}
+
 // findTemporaryCopy returns a temporary version that the same user pushed with the same content and
 // source as next, or nil. Clients find an imported input by its source.
 func (a *applier) findTemporaryCopy(next *pb.ArtifactVersion) *pb.ArtifactVersion {
