@@ -227,9 +227,9 @@ chaos: programs ## inject faults into a real cluster for MINUTES and check its i
 
 SIMULATION_system := ./test/faults/simulation
 SIMULATION_content := ./agent/content
-simulate: ## run the deterministic simulations with random seeds for MINUTES, or print the trace of one seed (SIM=system|content ONLY=seed)
+simulate: ## run the deterministic simulations with random seeds for MINUTES, or print the trace of one seed (SIM=system|content ONLY=seed STEPS=list)
 	go test -count=1 -timeout 0 -v $(foreach name,$(or $(SIM),system content),$(or $(SIMULATION_$(name)),$(error SIM must be system or content))) \
-		-run 'TestControlPlaneKeepsItsPromises$$|TestContentSurvivesSimulatedClusterFaults$$' $(if $(ONLY),-simulation.seed=$(ONLY),-simulation.duration=$(MINUTES)m) | \
+		-run 'TestControlPlaneKeepsItsPromises$$|TestContentSurvivesSimulatedClusterFaults$$' $(if $(ONLY),-simulation.seed=$(ONLY) -simulation.steps=$(STEPS),-simulation.duration=$(MINUTES)m) | \
 		awk '/^FAIL/ { failed = 1 } !/=== RUN|--- PASS/; END { exit failed }'
 
 healthy: build ## check that partitions, paused agents, lost servers, slow disks, debuggers and evaluations never stop a healthy gang; needs root (RUNS=200 ILLS=n ONLY=NAME)

@@ -61,8 +61,10 @@ func runSimulation(world *sim.World) {
 	w.BeforeFailure = w.oracle.traceCopies
 	w.servers = sim.NewServers(world, sim.ServerOptions{
 		// The low limit on finished jobs makes the short jobs compete with the training jobs.
-		Controller:  controller.Config{LeaderID: "s-1", MaxRetainedJobs: 3},
-		FaultsUntil: faultPhaseDuration,
+		Controller:   controller.Config{LeaderID: "s-1", MaxRetainedJobs: 3},
+		FaultsUntil:  faultPhaseDuration,
+		HasOldAgents: true,
+		VerifyEvery:  4,
 		AfterEntry: func(before *state.State, _ []*pb.Command, _ []*pb.Result) {
 			w.oracle.checkLogEntryPreservesDurability(before, w.servers.State())
 		},

@@ -4,6 +4,7 @@
 package follower
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -35,6 +36,8 @@ type Cluster struct {
 	Agent   func(*pb.Node) (pb.AgentServiceClient, error)
 	Propose func(context.Context, ...*pb.Command) ([]*pb.Result, error)
 	Log     *slog.Logger
+	// ScanInterval is the time between two checks of a service. Zero selects the default.
+	ScanInterval time.Duration
 }
 
 // Run makes offers until ctx is canceled. Each service has its own goroutine.
@@ -65,7 +68,7 @@ func follows(service *pb.Job) bool {
 func (c Cluster) follow(ctx context.Context, id string) {
 	var seen *state.State
 	var seenAt time.Time
-	for failures := 0; ctxtime.Sleep(ctx, scanInterval) == nil; {
+	for failures := 0; ctxtime.Sleep(ctx, cmp.Or(c.ScanInterval, scanInterval)) == nil; {
 		st := c.State()
 		if st == seen && time.Since(seenAt) < idleScanInterval {
 			continue

@@ -7,6 +7,7 @@
 package pools
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -37,6 +38,9 @@ const (
 
 // Cluster is the leader's access to the cluster.
 type Cluster struct {
+	// ScanInterval is the shortest time between two scans. Zero selects the default.
+	ScanInterval time.Duration
+
 	State func() *state.State
 	// Snapshot returns the input of a scheduling pass. The state is nil if leadership has ended.
 	Snapshot     func() (*state.State, scheduler.Snapshot, scheduler.Policy)
@@ -66,9 +70,10 @@ func NewManager(c Cluster) *Manager { return &Manager{cluster: c} }
 // Run manages the pools until ctx is canceled. Commands that are running continue until their timeout,
 // because the next leader can use a host whose creation is complete.
 func (m *Manager) Run(ctx context.Context) {
-	for pause := scanInterval; ctxtime.Sleep(ctx, pause) == nil; {
+	interval := cmp.Or(m.cluster.ScanInterval, scanInterval)
+	for pause := interval; ctxtime.Sleep(ctx, pause) == nil; {
 		st := m.cluster.State()
-		if pause = scanInterval; len(slices.Collect(st.Pools())) == 0 || st.Cluster().GetPaused() {
+		if pause = interval; len(slices.Collect(st.Pools())) == 0 || st.Cluster().GetPaused() {
 			m.previous.Store(m.demand.Swap(nil))
 			continue
 		}

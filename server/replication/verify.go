@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"reflect"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -21,10 +22,8 @@ func (p *Planner) Verify(now Time) (compared bool, err error) {
 	}
 	fresh := p.planFromScratch(now)
 	for _, id := range fresh.nodes.sortedIDs {
-		got := p.EncodeHoldings(p.Holdings(id), NewProver(nil))
-		want := fresh.EncodeHoldings(fresh.Holdings(id), NewProver(nil))
-		if !proto.Equal(got, want) {
-			return true, fmt.Errorf("the holdings of node %s are %v, but a plan from scratch has %v", id, got, want)
+		if err := p.verifyHoldings(fresh, id); err != nil {
+			return true, err
 		}
 		if record := p.st.Node(id); record != nil && !proto.Equal(p.content.RemovalLoss(record), p.st.RemovalLoss(record)) {
 			return true, fmt.Errorf("the removal loss of node %s is %v, want %v", id, p.content.RemovalLoss(record), p.st.RemovalLoss(record))
@@ -41,6 +40,21 @@ func (p *Planner) Verify(now Time) (compared bool, err error) {
 		return true, fmt.Errorf("the content health is %v, want %v", got, want)
 	}
 	return true, nil
+}
+
+func (p *Planner) verifyHoldings(fresh *Planner, nodeID string) error {
+	own := p.Holdings(nodeID)
+	other := fresh.Holdings(nodeID)
+	// The copies usually point to the same records, which makes this comparison cheaper than the encoding.
+	if reflect.DeepEqual(own, other) {
+		return nil
+	}
+	got := p.EncodeHoldings(own, NewProver(nil))
+	want := fresh.EncodeHoldings(other, NewProver(nil))
+	if !proto.Equal(got, want) {
+		return fmt.Errorf("the holdings of node %s are %v, but a plan from scratch has %v", nodeID, got, want)
+	}
+	return nil
 }
 
 // planFromScratch returns a new planner that has planned all content. Its soft state is that of p: the

@@ -91,7 +91,7 @@ func (m mutant) runTest(root, overlay string) (outcome, string) {
 	case overlay == "":
 		cmd.Args = append(cmd.Args, "-short")
 	default:
-		cmd.Args = append(cmd.Args, "-failfast", "-simulation.seeds="+m.seeds)
+		cmd.Args = append(cmd.Args, "-failfast", "-simulation.shrink=0", "-simulation.seeds="+m.seeds)
 	}
 	cmd.Dir = root
 	// A failed property test must not spend time on shrinking or write a file into the source tree.

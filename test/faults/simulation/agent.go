@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -50,6 +51,10 @@ type Agent struct {
 	desired   reconcile.DesiredState
 	orphans   []*pb.Stray
 	gangLists map[string]*pb.GangList // by attemptName
+
+	// The reconciler runs again when the tasks differ from planned, or at planAt.
+	planned []reconcile.ObservedTask
+	planAt  time.Time
 }
 
 // NewAgent starts an agent process on host.
@@ -86,6 +91,7 @@ func (a *Agent) Receive(canConnect bool) {
 	for s := a.session(); s != nil && len(s.toAgent) > 0 && !w.OneIn(4); {
 		m := s.toAgent[0]
 		s.toAgent = s.toAgent[1:]
+		a.planAt = time.Time{}
 		a.desired.LastServerContact = time.Now()
 		a.handleAcknowledgment(m.GetAcknowledge())
 		if m.GetDesired() != nil {
@@ -115,7 +121,7 @@ func (a *Agent) connect() {
 		hello.Tasks = append(hello.Tasks, a.host.TaskReport(t.Assignment.Task.Id))
 	}
 	a.servers.lastSession++
-	if isOldAgent := a.servers.lastSession%3 == 0; isOldAgent {
+	if a.servers.options.HasOldAgents && a.servers.lastSession%3 == 0 {
 		hello.Protocol = compat.GangListProtocolVersion - 1
 	} else {
 		hello.AcceptsPartialHoldings = true
@@ -134,7 +140,7 @@ func (a *Agent) Send() {
 	w := a.servers.w
 	if m := a.Outbox.TakeReports(); m != nil {
 		s.toLeader = append(s.toLeader, controller.ReportsReceived{NodeID: a.nodeID, Session: s.id, Seq: m.Seq, Reports: m.Reports, Checkpoints: m.Checkpoints})
-	} else if len(s.toLeader) == 0 {
+	} else if len(s.toLeader) == 0 && w.Now()%time.Second == 0 {
 		s.toLeader = append(s.toLeader, controller.HeartbeatReceived{NodeID: a.nodeID})
 	}
 	for a.session() == s && len(s.toLeader) > 0 && !w.OneIn(4) {
@@ -230,11 +236,22 @@ func (a *Agent) handleGangList(encoded *pb.EncodedGangList) {
 
 // reconcileTasks executes the actions of reconcile.Plan, as the agent's supervisor does.
 func (a *Agent) reconcileTasks() {
-	var observed []reconcile.ObservedTask
-	for _, t := range a.host.Tasks() {
-		observed = append(observed, *t)
+	now := time.Now()
+	tasks := a.host.Tasks()
+	isSame := func(t *reconcile.ObservedTask, planned reconcile.ObservedTask) bool { return *t == planned }
+	if now.Before(a.planAt) && slices.EqualFunc(tasks, a.planned, isSame) {
+		return
 	}
-	for _, action := range reconcile.Plan(a.desired, observed, time.Now()).Actions {
+	a.planned = a.planned[:0]
+	for _, t := range tasks {
+		a.planned = append(a.planned, *t)
+	}
+	plan := reconcile.Plan(a.desired, a.planned, now)
+	a.planAt = cmp.Or(plan.NextDeadline, now.Add(math.MaxInt64))
+	if len(plan.Actions) > 0 {
+		a.planAt = now
+	}
+	for _, action := range plan.Actions {
 		switch action.Kind {
 		case reconcile.Report:
 			a.findTask(action.TaskID).Unreported = false
@@ -250,6 +267,9 @@ func (a *Agent) reconcileTasks() {
 
 // reportOrphans tells the leader about running tasks that a restored state does not contain.
 func (a *Agent) reportOrphans() {
+	if len(a.desired.Orphans) == 0 && len(a.orphans) == 0 {
+		return
+	}
 	var orphans []*pb.Stray
 	for _, t := range a.host.Tasks() {
 		if !a.desired.Orphans[t.Assignment.Task.Id] || t.Phase == reconcile.Ended {
@@ -275,7 +295,10 @@ func (a *Agent) ReportInventory() {
 }
 
 // SetDeparture limits how long the tasks may run.
-func (a *Agent) SetDeparture(d reconcile.Departure) { a.desired.Departure = d }
+func (a *Agent) SetDeparture(d reconcile.Departure) {
+	a.desired.Departure = d
+	a.planAt = time.Time{}
+}
 
 // NewInventory describes a node with two GPUs.
 func NewInventory(id, machine string) *pb.Node {

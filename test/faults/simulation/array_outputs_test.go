@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/proto/arrayoutput"
+	pb "llmos/proto/llmos/v1"
 )
 
 const (
@@ -14,6 +15,17 @@ const (
 	readingJob   = "read"    // a job that depends on such an array, and reads the shards
 	shardCount   = 3
 )
+
+// lacksShard reports whether a fault has destroyed a part of an array's output.
+func (c *cluster) lacksShard(ref *pb.ArtifactRef) bool {
+	st := c.State()
+	for _, part := range arrayoutput.Collect(st.ArtifactVersion(ref.Name, ref.Version), st.ArtifactVersions(ref.Name)).Parts {
+		if c.promises.lost[string(part.Version.ManifestSha256)] {
+			return true
+		}
+	}
+	return false
+}
 
 // checkArrayInput checks that a job after an array starts with the output of each index of that array.
 func (p *promises) checkArrayInput(t *task) {

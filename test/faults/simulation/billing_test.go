@@ -3,6 +3,7 @@
 package simulation
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -21,9 +22,9 @@ type bill struct {
 }
 
 type meter struct {
-	jobID    string
-	gpus     int64
-	placedAt time.Duration
+	jobID     string
+	milliGPUs int64
+	placedAt  time.Duration
 }
 
 type payer struct{ Queue, User string }
@@ -55,13 +56,15 @@ func (c *cluster) startMeters(before *state.State) {
 		if job.GetEpoch() <= change.Old.GetEpoch() {
 			continue
 		}
-		gpus := int64(job.Spec.Roles[0].Resources.GetGpus()) // every simulated job has one role
 		for task := range st.JobTasks(job.Id, job.Epoch) {
+			role := slices.IndexFunc(job.Spec.Roles, func(r *pb.RoleSpec) bool { return r.Name == task.Role })
+			want := job.Spec.Roles[role].Resources
+			milliGPUs := int64(want.GetGpus()) * cmp.Or(int64(want.GetGpuShareMilli()), 1000)
 			if job.Spec.Placement.GetWholeNode() {
-				gpus = int64(len(st.Allocation(task.Id).GetDevices()))
+				milliGPUs = 1000 * int64(len(st.Allocation(task.Id).GetDevices()))
 			}
-			if gpus > 0 {
-				c.bill.running[task.Id] = meter{jobID: job.Id, gpus: gpus, placedAt: c.Now()}
+			if milliGPUs > 0 {
+				c.bill.running[task.Id] = meter{jobID: job.Id, milliGPUs: milliGPUs, placedAt: c.Now()}
 			}
 		}
 	}
@@ -81,7 +84,7 @@ func (c *cluster) stopMeters(before *state.State) {
 		delete(c.bill.running, id)
 		if elapsed := c.Now() - m.placedAt; elapsed > 0 {
 			job := before.Job(m.jobID)
-			c.bill.totals[payer{job.Spec.Queue, job.User}] += 1000 * m.gpus * elapsed.Milliseconds()
+			c.bill.totals[payer{job.Spec.Queue, job.User}] += m.milliGPUs * elapsed.Milliseconds()
 		}
 	}
 }

@@ -35,7 +35,7 @@ type cloudHost struct {
 }
 
 func (k *cloud) start() {
-	k.hasPool = k.c.OneIn(2)
+	k.hasPool = !k.c.OneIn(3) && k.c.Enabled("pool")
 	if k.hasPool {
 		k.setPool()
 	}
@@ -52,6 +52,9 @@ func (k *cloud) setPool() {
 
 // changePool changes, removes or recreates the pool.
 func (k *cloud) changePool() {
+	if !k.hasPool {
+		return
+	}
 	if k.c.OneIn(4) {
 		k.c.commitText(`change_pool {name: %q, remove: true}`, poolName)
 		return
@@ -93,6 +96,9 @@ func (k *cloud) delete(name string) {
 }
 
 func (k *cloud) tick() {
+	if len(k.hosts) == 0 {
+		return
+	}
 	for _, name := range slices.Sorted(maps.Keys(k.hosts)) {
 		switch host := k.hosts[name]; {
 		case host.token != "" && k.c.Now() >= host.bootAt && k.c.Leader != nil:

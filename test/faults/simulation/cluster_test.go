@@ -3,7 +3,6 @@
 package simulation
 
 import (
-	"runtime/debug"
 	"slices"
 	"testing"
 	"time"
@@ -37,15 +36,14 @@ var unsimulatedCommands = map[string]string{
 }
 
 func TestControlPlaneKeepsItsPromises(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(400)) // the heap is small, so collections would be frequent
-	applied := map[string]bool{}
-	totals := Suite{Name: "system", FixedSeeds: 16, Run: func(w *World) { runCluster(w, applied) }}.RunSeeds(t)
+	covered := coverage{commands: map[string]bool{}, files: map[string]bool{}}
+	totals := Suite{Name: "system", FixedSeeds: 48, Run: func(w *World) { runCluster(w, covered) }}.RunSeeds(t)
 	if totals == nil {
 		return
 	}
 	kinds := []string{"restored", "continued", "resumed-run", "array-read", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
 		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
-		"stop-replica"}
+		"stop-replica", "shell-restored"}
 	for _, fault := range faultKinds {
 		kinds = append(kinds, fault.name)
 	}
@@ -54,19 +52,28 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 			t.Errorf("no seed produced an event of kind %s", kind)
 		}
 	}
+	checkEveryFieldIsSet(t, covered.files)
 	commands := commandOneof.Fields()
 	for i := range commands.Len() {
 		name := string(commands.Get(i).Name())
-		if !applied[name] && unsimulatedCommands[name] == "" {
+		if !covered.commands[name] && unsimulatedCommands[name] == "" {
 			t.Errorf("no seed applied the command %s; simulate it, or add it to unsimulatedCommands with a reason", name)
 		}
 	}
+}
+
+// coverage is what the seeds have exercised.
+type coverage struct {
+	commands map[string]bool // names of the accepted commands
+	files    map[string]bool // texts of the job and queue files
 }
 
 // cluster is the state of one seed.
 type cluster struct {
 	*World
 	*Servers
+	coverage coverage
+	schedule *Schedule
 	nodes    []*node
 	loops    *leaderLoops // nil without a leader
 	users    *users
@@ -83,17 +90,18 @@ type cluster struct {
 	archive    map[string]*pb.Job
 }
 
-func runCluster(w *World, applied map[string]bool) {
-	c := &cluster{World: w, usesTrees: !w.OneIn(4), labels: map[string]content{}, archive: map[string]*pb.Job{}}
+func runCluster(w *World, covered coverage) {
+	c := &cluster{World: w, coverage: covered, usesTrees: !w.OneIn(4), labels: map[string]content{}, archive: map[string]*pb.Job{}}
 	c.countsLogs = !w.OneIn(5)
 	c.cloud = &cloud{c: c, hosts: map[string]*cloudHost{}}
 	c.operator.drains = map[string]*plannedDrain{}
 	c.bill = newBill()
-	c.promises = newPromises(c, applied)
+	c.promises = newPromises(c)
 	attemptKey := func(job string, _ uint64) []byte { return slices.Repeat(content{producer: job}.digest(), 2) }
 	config := controller.Config{LeaderID: "s-1", JobRetention: Pick(w, 30*time.Second, time.Hour), AttemptKey: attemptKey, ProofKey: []byte("key")}
 	config.AwaitsPoolHosts = func(jobID string) bool { return c.loops != nil && c.loops.pools.AwaitsHosts(jobID) }
-	c.Servers = NewServers(w, ServerOptions{Controller: config, FaultsUntil: faultsUntil, AfterEntry: c.promises.checkEntry})
+	c.Servers = NewServers(w, ServerOptions{Controller: config, FaultsUntil: faultsUntil, AfterEntry: c.promises.checkEntry,
+		Batches: !w.OneIn(8), HasOldAgents: w.OneIn(6), VerifyEvery: 200})
 	c.Machine.SetArchiver(func(_ uint64, jobs []state.ArchivedJob) error {
 		for _, archived := range jobs {
 			c.archive[archived.Job.Id] = archived.Job
@@ -107,10 +115,11 @@ func runCluster(w *World, applied map[string]bool) {
 	}
 	c.users = newUsers(c)
 	c.cloud.start()
-	c.chooseFaults()
+	c.schedule = NewSchedule(w, slices.Concat(c.users.eventKinds(), c.operatorEventKinds(), c.faultEventKinds()))
 	for c.Now() < faultsUntil {
 		c.users.work()
-		c.injectFaults()
+		c.faults.active.HealDue(w)
+		c.takeBackups()
 		c.tick()
 	}
 	c.faults.active.HealAll(w)
@@ -118,21 +127,23 @@ func runCluster(w *World, applied map[string]bool) {
 		c.users.work()
 		c.tick()
 	}
-	c.users.stopSchedules()
+	c.users.stopEndlessJobs()
+	c.removeLabLimits()
 	c.runUntilRest()
 	c.promises.checkRest()
 	c.cloud.checkRest()
 	c.checkNewLeaderHasNothingToDo()
-	if c.Seed%2 == 1 {
+	if c.Seed%8 == 1 {
 		c.checkReplacementPassesWaitingGang()
 	}
-	if c.Seed%4 == 0 {
+	if c.Seed%8 == 0 {
 		c.checkRejectedEvaluationKeepsCheckpoint()
 	}
 }
 
 func (c *cluster) tick() {
 	c.AdvanceClock()
+	c.schedule.RunDue()
 	c.Tick()
 	c.loops.serveCalls()
 	c.cloud.tick()

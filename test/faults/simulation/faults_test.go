@@ -33,35 +33,35 @@ type backup struct {
 }
 
 type faultState struct {
-	kinds    []faultKind
-	interval time.Duration
-	active   ActiveFaults
-	backups  []backup
+	active  ActiveFaults
+	backups []backup
 	// disconnectedAt is the last time at which a permanent node had no session.
 	disconnectedAt time.Duration
 	restoredAt     time.Duration
 }
 
-// chooseFaults enables a random subset of the faults, so that no kind always hides another.
-func (c *cluster) chooseFaults() {
-	c.faults.interval = Pick(c.World, 15*time.Second, 40*time.Second, 2*time.Minute)
-	c.faults.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(kind faultKind) bool { return kind.name != "fail-task" && c.OneIn(3) })
+func (c *cluster) faultEventKinds() (kinds []EventKind) {
+	interval := Setting(c.World, "fault-interval", 10*time.Second, 25*time.Second, 80*time.Second)
+	for _, kind := range faultKinds {
+		kinds = append(kinds, EventKind{Name: kind.name, Every: interval * time.Duration(len(faultKinds)), Until: faultsUntil,
+			Grid: interval - TickInterval, Do: func() { c.inject(kind) }})
+	}
+	return kinds
 }
 
-func (c *cluster) injectFaults() {
-	f := &c.faults
-	f.active.HealDue(c.World)
-	if c.HappensAboutEvery(20*time.Second) && !c.State().Cluster().Paused {
-		f.backups = append(f.backups, backup{c.State(), c.bill.clone()})
+func (c *cluster) inject(kind faultKind) {
+	n := Pick(c.World, c.nodes...)
+	if n.destroyed {
+		return
 	}
-	for burst := c.HappensAboutEvery(f.interval); burst; burst = c.OneIn(3) {
-		kind := Pick(c.World, f.kinds...)
-		n := Pick(c.World, c.nodes...)
-		if !n.destroyed {
-			c.Logf("%s %s", kind.name, n.id)
-			c.promises.moves.excuse()
-			f.active.Add(c.World, kind.name+" "+n.id, kind.inject(c, n))
-		}
+	c.Logf("%s %s", kind.name, n.id)
+	c.promises.moves.excuse()
+	c.faults.active.Add(c.World, kind.name+" "+n.id, kind.inject(c, n))
+}
+
+func (c *cluster) takeBackups() {
+	if c.HappensAboutEvery(20*time.Second) && !c.State().Cluster().Paused {
+		c.faults.backups = append(c.faults.backups, backup{c.State(), c.bill.clone()})
 	}
 }
 

@@ -27,6 +27,9 @@ const (
 func failsProlog(j *pb.Job) bool { return j.GetSpec().GetLabels()[failingPrologLabel] != "" }
 
 func (u *users) submitJobWithFailingProlog() {
+	if u.hasBacklog() {
+		return
+	}
 	w := u.c.World
 	shape := Pick(w, "count: 1", "count: 3, resources: {gpus: 1}", "array: 6, resources: {gpus: 1}")
 	u.submit("ada", "broken", fmt.Sprintf("labels: {%s: p%d}, %s", failingPrologLabel, w.Rand.Int32(), shape))

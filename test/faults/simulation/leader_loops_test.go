@@ -57,12 +57,13 @@ func startLeaderLoops(c *cluster) *leaderLoops {
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	log := slog.New(slog.DiscardHandler)
 	agent := func(n *pb.Node) (pb.AgentServiceClient, error) { return agentClient{loops: l, nodeID: n.Id}, nil }
-	go follower.Run(l.ctx, follower.Cluster{State: c.State, Now: time.Now, Agent: agent, Propose: l.propose, Log: log})
+	go follower.Run(l.ctx, follower.Cluster{State: c.State, Now: time.Now, Agent: agent, Propose: l.propose, Log: log, ScanInterval: 2 * TickInterval})
 	go uploader.Run(l.ctx, uploader.Cluster{State: c.State, Agent: agent, Propose: l.propose, Log: log})
 	go notifier.Run(l.ctx, notifier.Cluster{State: c.State, Now: time.Now, Propose: l.propose, Log: log, Send: l.sendNotification, Authorizer: auth.NewAuthorizer(l),
 		JobHider: func(*auth.Principal) *auth.JobHider { return nil }, RankArray: func(string) *pb.ListRunsResponse { return nil }})
 	l.pools = pools.NewManager(pools.Cluster{State: c.State, Now: time.Now, Propose: l.propose, Log: log, Snapshot: l.poolSnapshot, NewJoinToken: l.newJoinToken,
-		Servers: func() []*pb.ServerStatus { return nil }, ServerAddrs: func() []string { return nil }, RunCommand: l.runPoolCommand})
+		Servers: func() []*pb.ServerStatus { return nil }, ServerAddrs: func() []string { return nil }, RunCommand: l.runPoolCommand,
+		ScanInterval: 2 * time.Second})
 	go l.pools.Run(l.ctx)
 	synctest.Wait()
 	return l

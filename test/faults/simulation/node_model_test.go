@@ -17,9 +17,11 @@ import (
 type node struct {
 	c        *cluster
 	id       string
-	poolHost string  // empty for a permanent node
-	agent    *Agent  // nil while the agent is down
-	tasks    []*task // sorted by ID
+	rack     string
+	poolHost string                    // empty for a permanent node
+	agent    *Agent                    // nil while the agent is down
+	tasks    []*task                   // sorted by ID
+	observed []*reconcile.ObservedTask // of tasks
 	store    *storeModel
 	logs     logModel
 	prolog   prologModel
@@ -34,7 +36,8 @@ type node struct {
 
 func (c *cluster) addNode(poolHost string) *node {
 	n := &node{c: c, id: fmt.Sprint("n-", len(c.nodes)), poolHost: poolHost}
-	n.store = &storeModel{n: n, refs: map[string]*storedRef{}, unreported: map[string]time.Duration{}}
+	n.rack = fmt.Sprint("r", len(c.nodes)%2)
+	n.store = &storeModel{n: n, refs: map[refKey]*storedRef{}, unreported: map[string]time.Duration{}}
 	n.logs.copies = map[string]*logCopy{}
 	c.nodes = append(c.nodes, n)
 	n.startAgent()
@@ -64,6 +67,7 @@ func (n *node) destroy() {
 	n.stopAgent()
 	n.destroyed = true
 	n.tasks = nil
+	n.observed = nil
 }
 
 func (n *node) isReachable() bool { return n.agent != nil && n.partitions == 0 }
@@ -87,6 +91,7 @@ func (n *node) tick() {
 
 func (n *node) Inventory() *pb.Node {
 	inventory := NewInventory(n.id, n.id)
+	inventory.Labels = map[string]string{rackLabel: n.rack}
 	inventory.TaskUser = "train"
 	inventory.BoundsNetwork = true
 	inventory.CheckpointTrees = n.c.usesTrees
@@ -103,12 +108,7 @@ func (n *node) Inventory() *pb.Node {
 	return inventory
 }
 
-func (n *node) Tasks() (tasks []*reconcile.ObservedTask) {
-	for _, t := range n.tasks {
-		tasks = append(tasks, &t.ObservedTask)
-	}
-	return tasks
-}
+func (n *node) Tasks() []*reconcile.ObservedTask { return n.observed }
 
 func (n *node) findTask(id string) (index int, found bool) {
 	return slices.BinarySearchFunc(n.tasks, id, func(t *task, id string) int { return cmp.Compare(t.id(), id) })
@@ -124,6 +124,7 @@ func (n *node) Execute(action reconcile.Action) {
 	if !found {
 		observed := reconcile.ObservedTask{Assignment: action.Assignment, Phase: reconcile.Starting}
 		n.tasks = slices.Insert(n.tasks, i, &task{ObservedTask: observed, n: n, since: n.c.Now()})
+		n.observed = slices.Insert(n.observed, i, &n.tasks[i].ObservedTask)
 	}
 	switch t := n.tasks[i]; action.Kind {
 	case reconcile.Start:
@@ -132,9 +133,12 @@ func (n *node) Execute(action reconcile.Action) {
 		t.startProgram()
 	case reconcile.SkipStart, reconcile.Stop:
 		n.c.promises.checkStop(t)
-		t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED})
+		t.stop()
+	case reconcile.Kill:
+		t.Killed = true
 	case reconcile.Clean:
 		n.tasks = slices.Delete(n.tasks, i, i+1)
+		n.observed = slices.Delete(n.observed, i, i+1)
 	default:
 		n.c.Failf("the simulation does not implement the action %s", action.Kind)
 	}

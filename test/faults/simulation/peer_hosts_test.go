@@ -14,14 +14,6 @@ import (
 
 // This file checks that a task with a network policy gets the hosts of its peers, and no other hosts.
 
-// teamNetwork returns the network policy of the queue "team".
-func teamNetwork(w *World) pb.NetworkReach {
-	if w.Seed%3 == 0 {
-		return pb.NetworkReach_NETWORK_REACH_ALL
-	}
-	return pb.NetworkReach_NETWORK_REACH_NONE
-}
-
 // checkPeerHosts fails if two consecutive checks find the same wrong list on a connected node. One
 // check can precede the delivery of a message.
 func (p *promises) checkPeerHosts() {

@@ -17,33 +17,39 @@ import (
 
 var commandOneof = (&pb.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op")
 
+// auditEvery is the number of commands between two checks of all invariants of the state.
+const auditEvery = 500
+
 // promises checks what llmos promises to its users.
 type promises struct {
-	c       *cluster
-	applied map[string]bool // names of the accepted commands
+	c *cluster
 
 	runInputs   map[string]content // by run label
+	shellFiles  map[string]content // what each shell has stored last, by job ID
 	lost        map[string]bool    // digests of the content whose last copy a fault has destroyed
 	undelivered map[string]bool    // IDs of the finished jobs about which ada has not heard
 
-	lastChange   string
-	changedAt    time.Duration // time of lastChange
-	disturbedAt  time.Duration // when a node's state last changed or a job expired
-	progressedAt time.Duration // when a job last saved or succeeded
+	lastChange      string
+	changedAt       time.Duration // time of lastChange
+	disturbedAt     time.Duration // when a node's state last changed or a job expired
+	queuesChangedAt time.Duration
+	progressedAt    time.Duration // when a job last saved or succeeded
 
 	// exposed has the digests and the task IDs of the content and the logs of which a fault may have
 	// destroyed a copy.
 	exposed map[string]bool
+	ranked  rankedJobs
 	moves   replicaMoves
 	hooks   hookLimits
 
-	stalePeerHosts map[string]bool // the differences that the last periodic check found
+	commandsAtLastAudit int
+	stalePeerHosts      map[string]bool // the differences that the last periodic check found
 
 	belowQuotaSince time.Duration // 0 unless ownerQueue can reclaim GPUs
 }
 
-func newPromises(c *cluster, applied map[string]bool) *promises {
-	return &promises{c: c, applied: applied, runInputs: map[string]content{}, lost: map[string]bool{}, undelivered: map[string]bool{},
+func newPromises(c *cluster) *promises {
+	return &promises{c: c, ranked: rankedJobs{}, shellFiles: map[string]content{}, runInputs: map[string]content{}, lost: map[string]bool{}, undelivered: map[string]bool{},
 		exposed: map[string]bool{}, moves: replicaMoves{c: c, watched: map[string]*pb.Job{}}, hooks: newHookLimits(c)}
 }
 
@@ -51,7 +57,9 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 	c := p.c
 	for i, command := range commands {
 		name := string(command.ProtoReflect().WhichOneof(commandOneof).Name())
-		p.applied[name] = p.applied[name] || results[i].Fault == nil
+		if results[i].Fault == nil {
+			c.coverage.commands[name] = true
+		}
 		switch name {
 		case "set_node_state":
 			p.disturbedAt = c.Now()
@@ -65,6 +73,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 			c.Failf("the command %s failed: %s", name, results[i].Fault.Message)
 		}
 		for _, eviction := range command.GetApplyPlan().GetEvictions() {
+			p.checkVictimIsPreemptible(before.Job(eviction.JobId), eviction.Kind)
 			p.checkOwnerIsNotPreempted(before.Job(eviction.JobId), eviction.Kind)
 			p.checkEviction(before.Job(eviction.JobId), before.Job(eviction.ForJob), eviction.Kind)
 		}
@@ -97,6 +106,11 @@ func runOf(j *pb.Job) string { return cmp.Or(state.RunOwnerID(j), j.GetEvaluates
 
 func (p *promises) checkJobChange(old, job *pb.Job) {
 	c := p.c
+	if job.GetEpoch() > old.GetEpoch() && job.State == pb.JobState_JOB_STATE_RUNNING {
+		p.checkPlacement(old, job)
+		p.checkQueueLimits(job)
+	}
+	p.checkPriority(old, job)
 	if job == nil || job.Replica != nil {
 		return
 	}
@@ -106,10 +120,10 @@ func (p *promises) checkJobChange(old, job *pb.Job) {
 	if job.SavedStep > old.GetSavedStep() || job.State == pb.JobState_JOB_STATE_SUCCEEDED {
 		p.progressedAt = c.Now()
 	}
-	if state.IsJobFinished(job.State) && job.Parent == "" && !isOwnerJob(job) {
+	if state.IsJobFinished(job.State) && job.Parent == "" && job.Spec.Queue == "team" {
 		p.undelivered[job.Id] = true
 	}
-	if job.SubmittedMs < c.Start.Add(faultsUntil).UnixMilli() || len(p.lost) > 0 || failsProlog(job) {
+	if job.SubmittedMs < c.Start.Add(faultsUntil).UnixMilli() || len(p.lost) > 0 || failsProlog(job) || mayFailWithoutFault(job) {
 		return
 	}
 	if job.State == pb.JobState_JOB_STATE_FAILED && job.EndReason.GetKind() != pb.EndKind_END_KIND_DEPENDENCY_UNMET {
@@ -128,6 +142,7 @@ func (p *promises) checkStart(t *task) {
 	c := p.c
 	job := t.job()
 	p.checkArrayInput(t)
+	p.checkShellFiles(t)
 	run := job.GetSpec().GetLabels()[runLabel]
 	if run == "" {
 		return
@@ -185,6 +200,8 @@ func (p *promises) recordDelivery(user, jobID string, eventTime time.Time) {
 func (p *promises) recordRestore() {
 	clear(p.undelivered)
 	clear(p.hooks.jobs)
+	clear(p.shellFiles)
+	clear(p.ranked)
 	for digest := range p.c.labels { // the restored state can list copies that were deleted since
 		p.exposed[digest] = true
 	}
@@ -218,6 +235,9 @@ func (c *cluster) lacksInput(job *pb.Job) bool {
 		if in.Artifact.Version > 0 && c.isGone(in.Artifact) {
 			return true
 		}
+		if in.Artifact.Version > 0 && state.IsArrayInput(in) && c.lacksShard(in.Artifact) {
+			return true
+		}
 	}
 	return false
 }
@@ -244,7 +264,8 @@ func (p *promises) checkContentInUse(copies int) {
 
 func (p *promises) checkPeriodically() {
 	c := p.c
-	if c.Now()%time.Minute == 0 {
+	if c.commands >= p.commandsAtLastAudit+auditEvery {
+		p.commandsAtLastAudit = c.commands
 		c.FailOnError(state.CheckInvariants(c.State()))
 	}
 	p.checkContentInUse(1)
@@ -268,6 +289,9 @@ func (p *promises) checkPeriodically() {
 	for job := range c.State().UnfinishedJobs() { // the owner of a held job or a job with a lost input gives up
 		if job.HookHold != "" && job.Parent == "" && !job.StopRequested && c.OneIn(4) {
 			c.commitText(`stop_job {job_id: %q, reason: "the prolog fails"}`, job.Id)
+		}
+		if isMixedJob(job) {
+			c.users.tendMixedJob(job)
 		}
 		if c.lacksInput(job) && !job.StopRequested && state.RunOwnerID(job) == "" {
 			c.commitText(`stop_job {job_id: %q, reason: "an input is lost"}`, job.Id)
@@ -354,6 +378,8 @@ func (p *promises) findUnfinishedWork() string {
 }
 
 func (p *promises) checkRest() {
+	p.c.FailOnError(state.CheckInvariants(p.c.State()))
+	p.c.VerifyReplication()
 	p.checkContentInUse(state.DefaultReplicaCount)
 	if len(p.undelivered) > 0 {
 		p.c.Failf("ada did not hear about the end of %q", slices.Sorted(maps.Keys(p.undelivered)))

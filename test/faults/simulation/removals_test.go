@@ -29,17 +29,20 @@ type plannedDrain struct {
 	stopAfter   time.Duration
 }
 
-// operate changes the pool, and starts and continues planned drains. It runs once per second.
+func (c *cluster) operatorEventKinds() []EventKind {
+	return []EventKind{
+		{Name: "change-pool", Every: 90 * time.Second, Until: usersUntil, Do: c.cloud.changePool},
+		{Name: "plan-drain", Every: 100 * time.Second, Until: usersUntil, Do: func() { c.planDrain(Pick(c.World, c.nodes...)) }},
+	}
+}
+
+// operate continues the planned drains, and sometimes drains a node with orphans. It runs once per second.
 func (c *cluster) operate() {
 	if c.Leader == nil {
 		return
 	}
-	if c.Now() < usersUntil && c.cloud.hasPool && c.OneIn(90) {
-		c.cloud.changePool()
-	}
 	n := Pick(c.World, c.nodes...)
-	hasOrphans := len(c.State().Node(n.id).GetStrays()) > 0
-	if c.Now() < usersUntil && len(c.operator.drains) < maxPlannedDrains && (c.OneIn(100) || hasOrphans && c.OneIn(4)) {
+	if c.Now() < usersUntil && c.OneIn(4) && len(c.State().Node(n.id).GetStrays()) > 0 {
 		c.planDrain(n)
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.operator.drains)) {
@@ -49,7 +52,7 @@ func (c *cluster) operate() {
 
 func (c *cluster) planDrain(n *node) {
 	record := c.State().Node(n.id)
-	if n.destroyed || n.poolHost != "" || record == nil || record.Drain != nil {
+	if n.destroyed || n.poolHost != "" || record == nil || record.Drain != nil || len(c.operator.drains) >= maxPlannedDrains {
 		return
 	}
 	c.operator.drains[n.id] = &plannedDrain{maintenance: Pick(c.World, "", "driver"), stopAfter: Pick(c.World, 0, 0, 20*time.Second)}

@@ -24,6 +24,13 @@ type ServerOptions struct {
 	Controller controller.Config
 	// FaultsUntil is the time until which proposals can time out.
 	FaultsUntil time.Duration
+	// Batches makes the leader act like a busy one. The controller then processes the events of a tick
+	// together, and several proposals share a log entry.
+	Batches bool
+	// HasOldAgents makes every third session use an older protocol.
+	HasOldAgents bool
+	// VerifyEvery is the number of commands between two checks of the replication plan.
+	VerifyEvery int
 	// AfterEntry is called after each log entry but the first.
 	AfterEntry func(before *state.State, commands []*pb.Command, results []*pb.Result)
 }
@@ -40,7 +47,8 @@ type Servers struct {
 	sessions    map[string]*session // by node ID
 	lastSession uint64
 	wakeAt      time.Duration
-	verifyAt    time.Duration
+	hasEvents   bool // the controller has events that it has not processed
+	unverified  int  // number of commands since the last check of the replication plan
 }
 
 // NewServers returns the servers of a new cluster.
@@ -85,6 +93,8 @@ func (s *Servers) RestoreBackup(backup *state.State) {
 func (s *Servers) apply(commands ...*pb.Command) []*pb.Result {
 	results := s.Machine.Apply(s.State().Index()+1, &pb.Entry{TimeMs: time.Now().UnixMilli(), Proposer: "s-1", Commands: commands})
 	s.w.FailOnError(s.Machine.Diverged())
+	s.w.commands += len(commands)
+	s.unverified += len(commands)
 	return results
 }
 
@@ -98,6 +108,9 @@ func (s *Servers) commitEntry(commands ...*pb.Command) []*pb.Result {
 
 // traceEvents adds the events of the latest log entry to the trace.
 func (s *Servers) traceEvents(before *state.State) {
+	if !s.w.isTraced {
+		return
+	}
 	st := s.State()
 	events := st.ClusterEvents()
 	changes, _ := st.ChangesSince(before)
@@ -130,62 +143,77 @@ func (s *Servers) Commit(command *pb.Command) *pb.Result {
 	return s.CommitAll(command)[0]
 }
 
-// Tick runs the controller if its timer has expired, and commits some proposals.
+// Tick commits some proposals, and runs the controller if it has events or its timer has expired.
 func (s *Servers) Tick() {
 	if s.Leader == nil {
 		return
 	}
-	if s.w.Now() >= s.wakeAt {
+	for len(s.proposals) > 0 && !s.w.OneIn(4) {
+		s.commitProposals()
+	}
+	if s.hasEvents || s.w.Now() >= s.wakeAt {
 		s.Leader.Tick(s.w.Now())
 		s.executeEffects()
 	}
-	for len(s.proposals) > 0 && !s.w.OneIn(4) {
-		s.commitProposal()
+	if s.unverified > s.options.VerifyEvery {
+		s.VerifyReplication()
 	}
-	s.verifyReplication()
 }
 
-// verifyInterval is the time between two comparisons of the replication plan with a plan from scratch.
-const verifyInterval = 5 * time.Second
-
-func (s *Servers) verifyReplication() {
-	if s.w.Now() < s.verifyAt {
-		return
-	}
+// VerifyReplication compares the leader's replication plan with a plan from scratch.
+func (s *Servers) VerifyReplication() {
 	compared, err := s.Leader.VerifyReplication()
 	s.w.FailOnError(err)
 	if compared {
-		s.verifyAt = s.w.Now() + verifyInterval
+		s.unverified = 0
 	}
 }
 
-// commitProposal decides the oldest proposal. During faults, the leader sometimes does not learn the
+// commitProposals decides the next log entry. During faults, the leader sometimes does not learn the
 // outcome.
-func (s *Servers) commitProposal() {
-	p := s.proposals[0]
-	s.proposals = s.proposals[1:]
-	done := controller.ProposalDone{ID: p.ID}
+func (s *Servers) commitProposals() {
+	batch := s.proposals[:1]
+	if s.options.Batches {
+		batch = s.proposals
+	}
+	s.proposals = s.proposals[len(batch):]
+	var commands []*pb.Command
+	for _, p := range batch {
+		commands = append(commands, p.Commands...)
+	}
+	var results []*pb.Result
 	timesOut := s.w.Now() < s.options.FaultsUntil && s.w.OneIn(40)
 	if !timesOut || s.w.OneIn(2) {
-		done.Results = s.commitEntry(p.Commands...)
+		results = s.commitEntry(commands...)
 	}
-	if timesOut {
-		done = controller.ProposalDone{ID: p.ID, Err: errors.New("timeout"), Unknown: true}
+	var events []controller.Event
+	for _, p := range batch {
+		if timesOut {
+			events = append(events, controller.ProposalDone{ID: p.ID, Err: errors.New("timeout"), Unknown: true})
+			continue
+		}
+		events = append(events, controller.ProposalDone{ID: p.ID, Results: results[:len(p.Commands)]})
+		results = results[len(p.Commands):]
 	}
-	events := []controller.Event{done, controller.StateChanged{State: s.State()}}
-	first := s.w.Rand.IntN(2)
-	s.step(events[first])
-	s.step(events[1-first])
+	events = slices.Insert(events, s.w.Rand.IntN(len(events)+1), controller.Event(controller.StateChanged{State: s.State()}))
+	for _, event := range events {
+		s.step(event)
+	}
 }
 
 func (s *Servers) step(event controller.Event) {
 	s.Leader.Step(event, s.w.Now())
-	if _, isHeartbeat := event.(controller.HeartbeatReceived); !isHeartbeat {
+	if _, isHeartbeat := event.(controller.HeartbeatReceived); isHeartbeat {
+		return
+	}
+	s.hasEvents = true
+	if !s.options.Batches {
 		s.executeEffects()
 	}
 }
 
 func (s *Servers) executeEffects() {
+	s.hasEvents = false
 	for _, effect := range s.Leader.Ready() {
 		switch e := effect.(type) {
 		case controller.ProposeCommands:

@@ -11,6 +11,9 @@ import (
 
 // submitSlurmJob submits a job or an array with --nice.
 func (u *users) submitSlurmJob() {
+	if u.hasBacklog() {
+		return
+	}
 	w := u.c.World
 	fields := "resources: {gpus: 1}" + Pick(w, "", ", array: 2", ", whole_node: true")
 	spec := u.parseJob("team", "sbatch", fields)

@@ -4,6 +4,7 @@ package simulation
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"maps"
@@ -37,18 +38,30 @@ const unreportedLifetime = time.Minute
 // storeModel models the content manager of a node.
 type storeModel struct {
 	n          *node
-	refs       map[string]*storedRef
+	refs       map[refKey]*storedRef
 	unreported map[string]time.Duration // expiry by digest
 	toFetch    []*pb.Holding
+	lists      int // number of the lists that the servers have sent
 }
 
 type storedRef struct {
 	checkpoint   *pb.Checkpoint
 	acknowledged bool
+	listedIn     int // number of the last list that had the content
 }
 
-func refKey(k *pb.Checkpoint) string {
-	return fmt.Sprint(k.JobId, "/", k.Artifact, "/", k.Epoch, k.Step, k.Revision)
+type refKey struct {
+	job, artifact string
+	epoch         uint64
+	step          int64
+	revision      uint32
+}
+
+func keyOf(k *pb.Checkpoint) refKey { return refKey{k.JobId, k.Artifact, k.Epoch, k.Step, k.Revision} }
+
+func (a refKey) compare(b refKey) int {
+	return cmp.Or(cmp.Compare(a.job, b.job), cmp.Compare(a.artifact, b.artifact), cmp.Compare(a.epoch, b.epoch),
+		cmp.Compare(a.step, b.step), cmp.Compare(a.revision, b.revision))
 }
 
 func (s *storeModel) has(digest []byte) bool {
@@ -81,12 +94,12 @@ func (s *storeModel) postponeExpiry() {
 }
 
 func (s *storeModel) addAndReport(k *pb.Checkpoint) {
-	s.refs[refKey(k)] = &storedRef{checkpoint: k}
+	s.refs[keyOf(k)] = &storedRef{checkpoint: k}
 	s.n.agent.Outbox.PutCheckpointReport(&pb.CheckpointReport{Checkpoint: proto.CloneOf(k)})
 }
 
 func (s *storeModel) reportAll() {
-	for _, key := range slices.Sorted(maps.Keys(s.refs)) {
+	for _, key := range slices.SortedFunc(maps.Keys(s.refs), refKey.compare) {
 		s.addAndReport(s.refs[key].checkpoint)
 	}
 }
@@ -108,7 +121,7 @@ func (s *storeModel) fetch(h *pb.Holding) bool {
 	if !s.has(k.ManifestSha256) && !(s.n.isReachable() && slices.ContainsFunc(sources, canSend)) {
 		return false
 	}
-	if ref := s.refs[refKey(k)]; ref == nil || !bytes.Equal(ref.checkpoint.ManifestSha256, k.ManifestSha256) {
+	if ref := s.refs[keyOf(k)]; ref == nil || !bytes.Equal(ref.checkpoint.ManifestSha256, k.ManifestSha256) {
 		s.addAndReport(k)
 	}
 	return true
@@ -120,7 +133,7 @@ func (s *storeModel) tick() {
 
 func (n *node) AcknowledgeContent(saved []*pb.CheckpointReport, _ []*pb.Checkpoint) {
 	for _, report := range saved {
-		if ref := n.store.refs[refKey(report.Checkpoint)]; ref != nil && !report.Lost {
+		if ref := n.store.refs[keyOf(report.Checkpoint)]; ref != nil && !report.Lost {
 			ref.acknowledged = true
 		}
 	}
@@ -130,28 +143,39 @@ func (n *node) AcknowledgeContent(saved []*pb.CheckpointReport, _ []*pb.Checkpoi
 func (n *node) SetHoldings(holdings *pb.Holdings, isFirst bool) {
 	s := n.store
 	s.toFetch = nil
-	listed := map[string]bool{}
+	s.lists++
 	for _, h := range holdings.Holdings {
-		key := refKey(h.Checkpoint)
-		listed[key] = true
+		key := keyOf(h.Checkpoint)
+		ref := s.refs[key]
+		if ref != nil {
+			ref.listedIn = s.lists
+		}
 		switch {
 		case !h.Held:
-			if s.refs[key] != nil && s.refs[key].acknowledged {
+			if ref != nil && ref.acknowledged {
 				delete(s.refs, key)
 			}
 			s.toFetch = append(s.toFetch, h)
+		case ref != nil && bytes.Equal(ref.checkpoint.ManifestSha256, h.Checkpoint.ManifestSha256):
+			ref.checkpoint = h.Checkpoint
+			ref.acknowledged = true
 		case s.has(h.Checkpoint.ManifestSha256):
-			s.refs[key] = &storedRef{checkpoint: h.Checkpoint, acknowledged: true}
+			s.refs[key] = &storedRef{checkpoint: h.Checkpoint, acknowledged: true, listedIn: s.lists}
 		default:
 			n.agent.Outbox.PutCheckpointReport(&pb.CheckpointReport{Checkpoint: h.Checkpoint, Lost: true})
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(s.refs)) {
-		switch ref := s.refs[key]; {
-		case listed[key] || !ref.acknowledged:
-		case isFirst:
-			s.addAndReport(ref.checkpoint)
-		default:
+	var unlisted []refKey
+	for key, ref := range s.refs {
+		if ref.acknowledged && ref.listedIn != s.lists {
+			unlisted = append(unlisted, key)
+		}
+	}
+	slices.SortFunc(unlisted, refKey.compare)
+	for _, key := range unlisted {
+		if isFirst {
+			s.addAndReport(s.refs[key].checkpoint)
+		} else {
 			delete(s.refs, key)
 		}
 	}

@@ -27,15 +27,17 @@ const (
 // Any other task exits after a moment.
 type task struct {
 	reconcile.ObservedTask
-	n     *node
-	since time.Duration // when the phase began
-	exit  *pb.TaskReport
+	n      *node
+	since  time.Duration // when the phase began
+	exitAt time.Duration // when a stopped program exits by itself
+	exit   *pb.TaskReport
 
 	prologDone    bool
 	waitsSilently bool // llmos why had no reason at the last check
 
-	model content // what a trainer has loaded or saved last, or what an engine serves
-	saves uint32
+	model        content // what a trainer has loaded or saved last, or what an engine serves
+	saves        uint32
+	hasPublished bool
 
 	answersAt time.Duration
 	answers   bool
@@ -65,12 +67,35 @@ func (t *task) end(exit *pb.TaskReport) {
 	t.setPhase(reconcile.Ended)
 }
 
+// stop sends the stop signal. A ranked job takes its time to exit, and so does any job in some seeds.
+func (t *task) stop() {
+	c := t.n.c
+	if t.Phase != reconcile.Running {
+		t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED})
+		return
+	}
+	t.Phase = reconcile.Stopping
+	t.StopAt = time.Now()
+	t.answers = false
+	if isRankedJob(t.job()) || c.Enabled("slow-stops") {
+		t.exitAt = c.Now() + Pick(c.World, 0, 3*time.Second, 20*time.Second)
+	}
+	t.continueStop()
+}
+
+func (t *task) continueStop() {
+	hasExited := t.Killed || t.n.c.Now() >= t.exitAt
+	if hasExited && t.storesShellFiles() {
+		t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED})
+	}
+}
+
 func (t *task) report() *pb.TaskReport {
 	r := &pb.TaskReport{State: pb.TaskState_TASK_STATE_ASSIGNED, Ready: t.Phase == reconcile.Ready}
 	switch t.Phase {
 	case reconcile.Ended:
 		r = proto.CloneOf(t.exit)
-	case reconcile.Running:
+	case reconcile.Running, reconcile.Stopping:
 		r = &pb.TaskReport{State: pb.TaskState_TASK_STATE_RUNNING, Answers: t.answers}
 	}
 	r.TaskId = t.id()
@@ -88,7 +113,9 @@ func (t *task) tick() {
 		if t.passesProlog() {
 			t.stage()
 		}
-	case t.Phase != reconcile.Running:
+	case t.Phase == reconcile.Stopping:
+		t.continueStop()
+	case t.Phase != reconcile.Running || a.JobName == shellJob:
 	case a.Service != nil:
 		t.serve()
 	case !c.HappensAboutEvery(5*time.Second) || keepsRunning(t.job()):
@@ -233,21 +260,37 @@ func (t *task) save() {
 // publishAndExit ends the task once the servers have acknowledged its outputs and its checkpoints.
 func (t *task) publishAndExit() {
 	a := t.Assignment
-	if len(a.Outputs) > 0 && t.saves == 0 {
-		t.saves++
+	if len(a.Outputs) > 0 && !t.hasPublished {
+		t.hasPublished = true
 		digest := t.n.store.addUnreported(content{producer: a.Task.JobId})
 		t.n.store.addAndReport(&pb.Checkpoint{JobId: a.Task.JobId, Epoch: a.Task.Epoch, Artifact: a.Outputs[0].Artifact, Name: "out", ManifestSha256: digest, SizeBytes: 1, Files: 1})
 	}
-	if a.JobName == writingJob && t.saves == 0 {
-		t.saves++
-		t.n.store.addAndReport(&pb.Checkpoint{JobId: a.Task.JobId, Epoch: a.Task.Epoch, Rank: a.Task.Rank, Name: "files", SizeBytes: 1, Files: 1,
-			Artifact:       taskconventions.WrittenFilesArtifact(a.Task.JobId, a.JobSubmittedMs, a.Task.Rank, ""),
-			ManifestSha256: t.n.store.addUnreported(content{producer: t.id()})})
+	if a.JobName == writingJob {
+		t.storeWrittenFiles()
 	}
-	for _, ref := range t.n.store.refs {
-		if ref.checkpoint.JobId == a.Task.JobId && !ref.acknowledged {
-			return
+	if t.isContentAcknowledged() {
+		t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED, SavesStored: a.Attempt.CheckpointTrees})
+	}
+}
+
+// storeWrittenFiles stores the task's working directory once.
+func (t *task) storeWrittenFiles() {
+	if t.saves > 0 {
+		return
+	}
+	a := t.Assignment
+	t.saves++
+	delete(t.n.c.promises.shellFiles, a.Task.JobId) // until the acknowledgment, both versions are valid
+	t.n.store.addAndReport(&pb.Checkpoint{JobId: a.Task.JobId, Epoch: a.Task.Epoch, Rank: a.Task.Rank, Name: "files", SizeBytes: 1, Files: 1,
+		Artifact:       taskconventions.WrittenFilesArtifact(a.Task.JobId, a.JobSubmittedMs, a.Task.Rank, ""),
+		ManifestSha256: t.n.store.addUnreported(content{producer: t.id()})})
+}
+
+func (t *task) isContentAcknowledged() bool {
+	for key, ref := range t.n.store.refs {
+		if key.job == t.Assignment.Task.JobId && !ref.acknowledged {
+			return false
 		}
 	}
-	t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED, SavesStored: a.Attempt.CheckpointTrees})
+	return true
 }

@@ -20,8 +20,9 @@ const updatedService = "chat"
 // memory and no GPU, so they fill the cluster without blocking the trainers.
 func (u *users) updateService() {
 	w := u.c.World
-	u.submit("ada", updatedService, fmt.Sprintf("name: %s, env: {V: v%d}, resources: {cpu: 10m, memory: %dGi}, count: %d, service: {replicas: %s}",
-		updatedService, w.Rand.Int(), Pick(w, 22, 44), Pick(w, 1, 1, 1, 3), Pick(w, "0..1", "1", "3", "4", "7")))
+	u.submit("ada", updatedService, fmt.Sprintf("name: %s, env: {V: v%d}, resources: {cpu: 10m, memory: %dGi}, count: %d, service: {replicas: %s%s}",
+		updatedService, w.Rand.Int(), Pick(w, 22, 44), Pick(w, 1, 1, 1, 3), Pick(w, "0..1", "1", "3", "4", "7"),
+		Pick(w, "", ", port: api, drain: 10s", ", rollout: {surge: 2, progress: 1h, keep: true}")))
 }
 
 // findUnfinishedUpdate returns what must still happen in the update of a service, or "".

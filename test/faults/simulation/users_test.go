@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -30,18 +31,21 @@ const (
 	// runLabel is the same for a trainer, its inner jobs and its continuations.
 	runLabel = "run"
 	// commonFields let a job outlast any number of faults.
-	commonFields = "command: x, retries: 1000, lost_after: 10s"
+	commonFields = "retries: 1000, lost_after: 10s"
+	// maxBacklog is the number of pending jobs at which the users stop submitting batch jobs.
+	maxBacklog = 5
 )
 
 // users generates the load. The members of the queue are ada, bob and guest. The administrator can
 // revoke bob, and the login of guest expires.
 type users struct {
-	c           *cluster
-	runs        int
-	pushes      int
-	serviceGPUs int      // of each standalone service
-	competes    bool     // long jobs compete for the quota of ownerQueue
-	stopped     []string // IDs of the jobs to continue
+	c            *cluster
+	runs         int
+	pushes       int
+	serviceGPUs  int      // of each standalone service
+	competes     bool     // long jobs compete for the quota of ownerQueue
+	stoppedShell string   // ID
+	stopped      []string // IDs of the jobs to continue
 }
 
 // commitText commits a command in the protobuf text format. It returns nil if there is no leader.
@@ -53,9 +57,15 @@ func (c *cluster) commitText(format string, args ...any) *pb.Result {
 
 func newUsers(c *cluster) *users {
 	must := func(format string, args ...any) { c.FailOnError(fault.Of(c.commitText(format, args...).Fault)) }
-	must(`set_queues {queues {name: "team", weight: 1, store: %q, network: %s}}`, Pick(c.World, "", "/store"), teamNetwork(c.World))
-	must(`set_scheduler_config {config {checkpoint_retention_ms: %d, health_drain_percent: %d}}`,
-		Pick(c.World, time.Minute, time.Hour).Milliseconds(), c.promises.hooks.drainPercent)
+	c.applyQueues(fmt.Sprintf("{name: team, network: %s%s}", Pick(c.World, "all", "none", "none"), Pick(c.World, "", ", store: /store")))
+	c.removeLabLimits()
+	backfill := "easy"
+	if c.OneIn(8) { // a pass then costs several times as much
+		backfill = "conservative"
+	}
+	must(`set_scheduler_config {config {checkpoint_retention_ms: %d, health_drain_percent: %d, order: %q, backfill: %q}}`,
+		Pick(c.World, time.Minute, time.Hour).Milliseconds(), c.promises.hooks.drainPercent,
+		Pick(c.World, "fair", "fair", "fifo", "las"), backfill)
 	must(`change_secrets {set {queue: "team", name: "token", version: 1, sealed: "x"}}`)
 	for _, name := range []string{"ada", "bob", "guest"} {
 		login := 24 * time.Hour
@@ -69,42 +79,61 @@ func newUsers(c *cluster) *users {
 	must(`set_queues {queues {name: %q, weight: 1, limits {resource: %q, nominal: %d, borrow: -1, lend: -1}}}`,
 		ownerQueue, Pick(c.World, "gpu", "gpu:H100"), 1000*ownerQuota)
 	must(`change_access {role {person: "ada", role: ACCESS_ROLE_MEMBER, queue: %q}}`, ownerQueue)
+	must(`change_access {role {person: "ada", role: ACCESS_ROLE_MEMBER, queue: %q}}`, labQueue)
+	must(`change_secrets {set {queue: %q, name: "token", version: 1, sealed: "x"}}`, labQueue)
 	must(`change_secrets {user: "bob", set {queue: "~bob", name: "token", version: 1, sealed: "x"}}`)
 	must(`create_access_key {key {id: "key", user: "bob", secret_sha256: "%032d"}}`, 0)
-	return &users{c: c, serviceGPUs: c.Rand.IntN(2), competes: c.OneIn(3)}
+	return &users{c: c, serviceGPUs: c.Rand.IntN(2), competes: c.Enabled("owner-competes")}
 }
 
 var userActions = []struct {
+	name  string
 	every time.Duration
 	do    func(*users)
 }{
-	{50 * time.Second, (*users).submitRun},
-	{time.Minute, (*users).submitOtherJob},
-	{2 * time.Minute, (*users).submitSlurmJob},
-	{20 * time.Second, (*users).changeSlurmJob},
-	{20 * time.Second, (*users).competeForQuota},
-	{2 * time.Minute, (*users).serve},
-	{90 * time.Second, (*users).updateService},
-	{40 * time.Second, (*users).pushModel},
-	{40 * time.Second, (*users).stopTrainer},
-	{10 * time.Second, (*users).continueTrainer},
-	{30 * time.Second, (*users).changeSomething},
-	{4 * time.Minute, (*users).submitJobWithFailingProlog},
-	{6 * time.Minute, (*users).revokeBob},
+	{"train", 50 * time.Second, (*users).submitRun},
+	{"post-train", 50 * time.Second, (*users).submitRunWithServices},
+	{"submit-other", 30 * time.Second, (*users).submitOtherJob},
+	{"submit-mixed", 15 * time.Second, (*users).submitMixedJob},
+	{"submit-ranked", 40 * time.Second, (*users).submitRankedJob},
+	{"change-priority", 30 * time.Second, (*users).changePriority},
+	{"limit-lab", 2 * time.Minute, (*users).limitLab},
+	{"shell", 30 * time.Second, (*users).useShell},
+	{"sbatch", time.Minute, (*users).submitSlurmJob},
+	{"scontrol", 20 * time.Second, (*users).changeSlurmJob},
+	{"compete", 20 * time.Second, (*users).competeForQuota},
+	{"serve-weights", 2 * time.Minute, (*users).serve},
+	{"update-service", 90 * time.Second, (*users).updateService},
+	{"push", 40 * time.Second, (*users).pushModel},
+	{"stop-trainer", 40 * time.Second, (*users).stopTrainer},
+	{"change-something", 30 * time.Second, (*users).changeSomething},
+	{"submit-refused", 4 * time.Minute, (*users).submitJobWithFailingProlog},
+	{"revoke", 6 * time.Minute, (*users).revokeBob},
 }
 
-func (u *users) work() {
-	if u.c.Leader == nil || u.c.State().Cluster().Paused {
-		return
-	}
-	if u.c.State().Artifact("base") == nil {
-		u.pushModel()
-		return
-	}
+func (u *users) eventKinds() (kinds []EventKind) {
+	pace := Setting[time.Duration](u.c.World, "pace", 1, 2, 4)
 	for _, action := range userActions {
-		if u.c.HappensAboutEvery(action.every) {
-			action.do(u)
+		do := func() {
+			if u.canWork() && u.c.State().Artifact("base") != nil {
+				action.do(u)
+			}
 		}
+		kinds = append(kinds, EventKind{Name: action.name, Every: action.every / pace, Until: usersUntil, Do: do})
+	}
+	return kinds
+}
+
+func (u *users) canWork() bool { return u.c.Leader != nil && !u.c.State().Cluster().Paused }
+
+// work does what the users do in every seed.
+func (u *users) work() {
+	switch {
+	case !u.canWork():
+	case u.c.State().Artifact("base") == nil:
+		u.pushModel()
+	case u.c.HappensAboutEvery(10 * time.Second):
+		u.continueTrainer()
 	}
 }
 
@@ -125,8 +154,13 @@ func (u *users) submitTo(queue, user, name, fields string) string {
 }
 
 func (u *users) parseJob(queue, name, fields string) *pb.JobSpec {
-	spec, err := jobspec.Parse(name+".yaml", []byte("{queue: "+queue+", "+commonFields+", "+fields+"}"))
+	if !strings.HasPrefix(fields, "command:") && !strings.Contains(fields, "roles:") {
+		fields = "command: x, " + fields
+	}
+	file := "{queue: " + queue + ", " + commonFields + ", " + fields + "}"
+	spec, err := jobspec.Parse(name+".yaml", []byte(file))
 	u.c.FailOnError(err)
+	u.c.recordFields(file)
 	jobspec.NormalizeArray(spec.Array)
 	jobspec.AddServicePorts(spec)
 	u.c.FailOnError(schedulerinput.ResolveWholeNodes(u.c.State(), spec))
@@ -136,7 +170,9 @@ func (u *users) parseJob(queue, name, fields string) *pb.JobSpec {
 func (u *users) submitSpec(user string, spec *pb.JobSpec, fields string) string {
 	result := u.c.Commit(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{User: user, Spec: spec, Update: spec.Service != nil}}})
 	u.c.Logf("submit %s by %s: %s %s", result.JobId, user, fields, result.Fault.GetMessage())
-	if result.Fault.GetKind() == pb.ErrorKind_ERROR_KIND_INVALID {
+	highest := u.c.State().Queue(spec.Queue).GetPriorityMax()
+	exceedsPriority := highest > 0 && spec.Priority > highest
+	if result.Fault.GetKind() == pb.ErrorKind_ERROR_KIND_INVALID && !exceedsPriority {
 		u.c.FailOnError(fault.Of(result.Fault))
 	}
 	return result.JobId
@@ -152,16 +188,19 @@ func (u *users) pickUpdate() string {
 	return Pick(u.c.World, "update: restart", "reload: /reload, update: together", "reload: /reload, update: rolling")
 }
 
-// submitRun submits a trainer, often with services, an evaluation and a job that writes its input.
-func (u *users) submitRun() {
+func (u *users) submitRun() { u.submitTrainer(0) }
+
+func (u *users) submitRunWithServices() { u.submitTrainer(Pick(u.c.World, 1, 2)) }
+
+// submitTrainer submits a trainer, often with an evaluation and a job that writes its input.
+func (u *users) submitTrainer(replicas int) {
 	w := u.c.World
-	if len(u.unfinishedJobs(isTrainer)) >= maxOpenTrainers {
+	if len(u.unfinishedJobs(isTrainer)) >= maxOpenTrainers || u.hasBacklog() {
 		return
 	}
 	u.runs++
 	user := u.pickUser()
 	label := fmt.Sprintf("r%d", u.runs)
-	replicas := w.Rand.IntN(3)
 	tasks := Pick(w, 1, 2, u.c.gpus-maxStandaloneServices*u.serviceGPUs-replicas)
 	evaluation := Pick(w, "", ", each: {command: x, retries: 1000, lost_after: 10s, inputs: [base], secrets: {T: token}, resources: {gpus: 1}}")
 	fields := fmt.Sprintf("labels: {%s: %s}, priority: %s, min_run: 1s, inputs: [base], count: %d, resources: {gpus: 1}, checkpoint: {path: out, ranks: first, keep: %d%s}",
@@ -182,7 +221,16 @@ func (u *users) submitRun() {
 	u.submit(user, "train", fields)
 }
 
+// hasBacklog reports whether many jobs are pending. More jobs would make every pass slower, but would
+// not change its decisions.
+func (u *users) hasBacklog() bool {
+	return len(u.unfinishedJobs(func(j *pb.Job) bool { return j.State == pb.JobState_JOB_STATE_PENDING && j.Parent == "" })) >= maxBacklog
+}
+
 func (u *users) submitOtherJob() {
+	if u.hasBacklog() {
+		return
+	}
 	kinds := [][2]string{
 		{"urgent", "priority: high, count: 3, resources: {gpus: 1}"},
 		{"array", "array: 3, inputs: [base], secrets: {T: token}"},
@@ -191,6 +239,7 @@ func (u *users) submitOtherJob() {
 		{"elastic", "count: 1..3, resources: {gpus: 1}"},
 		{"whole", "whole_node: true, resources: {gpus: 1}"},
 		{"nightly", `cron: "@every 90s", inputs: [base], secrets: {T: token}`},
+		{"report", `cron: {schedule: "* * * * *", time_zone: UTC, overlap: ` + Pick(u.c.World, "allow", "replace") + "}"},
 	}
 	kind := Pick(u.c.World, kinds...)
 	user := u.pickUser()
@@ -234,7 +283,7 @@ func (u *users) hasSaved(j *pb.Job) bool {
 }
 
 func (u *users) stopTrainer() {
-	if jobs := u.unfinishedJobs(func(j *pb.Job) bool { return u.hasSaved(j) && !j.StopRequested }); len(jobs) > 0 {
+	if jobs := u.unfinishedJobs(func(j *pb.Job) bool { return u.hasSaved(j) && !j.StopRequested && !isMixedJob(j) }); len(jobs) > 0 {
 		id := Pick(u.c.World, jobs...).Id
 		u.c.commitText(`stop_job {job_id: %q}`, id)
 		u.stopped = append(u.stopped, id)
@@ -320,8 +369,8 @@ func (u *users) revokeBob() {
 	}
 }
 
-func (u *users) stopSchedules() {
-	for _, job := range u.unfinishedJobs(func(j *pb.Job) bool { return j.Spec.Cron != nil }) {
+func (u *users) stopEndlessJobs() {
+	for _, job := range u.unfinishedJobs(func(j *pb.Job) bool { return j.Spec.Cron != nil || isShell(j) }) {
 		u.c.commitText(`stop_job {job_id: %q}`, job.Id)
 	}
 }
