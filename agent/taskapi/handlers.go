@@ -172,6 +172,9 @@ func (t *TaskSocket) handleSubmitJob(w http.ResponseWriter, r *http.Request) (*p
 	if kind := fault.Kind(err); kind == pb.ErrorKind_ERROR_KIND_UNKNOWN || kind == pb.ErrorKind_ERROR_KIND_TIMEOUT {
 		return nil, fault.From(err).Hint("the job may have been submitted; to retry without creating a duplicate, send the header Idempotency-Key: %s", req.RequestId)
 	}
+	if err == nil && req.Spec == nil { // the CLI uploads the changes itself
+		resp.Warnings = append(resp.Warnings, t.changedCodeWarnings(ctx)...)
+	}
 	return resp, err
 }
 

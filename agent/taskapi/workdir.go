@@ -1,7 +1,10 @@
 package taskapi
 
 import (
+	"context"
+	"fmt"
 	"path/filepath"
+	"slices"
 
 	"llmos/agent/codecopy"
 	"llmos/agent/exec"
@@ -28,6 +31,26 @@ func (t *TaskSocket) handleGetWorkdir() (*pb.TaskWorkdir, error) {
 		w.Platform = site.Node().GetTaskPlatform()
 	}
 	return w, nil
+}
+
+// changedCodeWarnings returns a warning if the task has changed its uploaded code. Only the CLI can
+// upload the changes, because the ignore rules and the dependencies require the user's programs.
+func (t *TaskSocket) changedCodeWarnings(ctx context.Context) []string {
+	const consequence = "a job that inherits this task's code gets the files as they were when the task started; " +
+		"to submit the current files, run: $LLMOS_PROGRAM run FILE"
+	isCode := func(in *pb.AssignedInput) bool { return in.GetUse() == pb.InputUse_INPUT_USE_CODE }
+	if !slices.ContainsFunc(t.task.GetInputs(), isCode) {
+		return nil
+	}
+	dir := t.api.Site.TaskDir(t.task.GetTask().GetId())
+	changed, err := codecopy.FindChange(ctx, dir, t.resultPaths(dir))
+	switch {
+	case err != nil:
+		return []string{fmt.Sprintf("cannot check for changed files (%v), and %s", err, consequence)}
+	case changed != "":
+		return []string{fmt.Sprintf("%q has changed, but %s", changed, consequence)}
+	}
+	return nil
 }
 
 // resultPaths returns the checkpoint directory and the outputs that are in the private directory.

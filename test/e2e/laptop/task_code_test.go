@@ -2,6 +2,7 @@ package laptop
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -46,6 +47,23 @@ func TestJobGetsTheFilesOfItsSubmittingTask(t *testing.T) {
 		l.inShell(step+"; echo x > state; "+step).checkOutput(0, "step-1\nstep-1\n")
 		l.inShell("echo third > rate; "+step).checkOutput(6, "was already used to submit a different job, step-1")
 	})
+}
+
+func TestTaskAPIWarnsAboutChangedCode(t *testing.T) {
+	if _, err := exec.LookPath("curl"); err != nil {
+		t.Skip("curl is not installed")
+	}
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("job.yaml", "{name: step, command: cat rate}", "rate", "first", "old", "x")
+	l.runCLI("run", "--name", "box", "--may", "submit", "--save", "out=results", "--", "sleep", "600").checkOutput(0)
+	wait.For(t, "the job to start", func() bool { return l.inShell("true").code == 0 })
+	const submit = `; curl -sS --unix-socket "$LLMOS_API" http://llmos/v1/jobs --data-binary @job.yaml`
+	const warning = `\" has changed, but a job that inherits this task's code gets the files as they were when the task started; ` +
+		"to submit the current files, run: $LLMOS_PROGRAM run FILE"
+	l.inShell("mkdir -p out .cache; touch out/model .cache/x .bash_history"+submit).checkOutput(0, "job_id", "!changed")
+	l.inShell("mkdir new; touch new/file"+submit).checkOutput(0, "new/file"+warning)
+	l.inShell("rm old"+submit).checkOutput(0, "old"+warning)
+	l.inShell("echo later > rate"+submit).checkOutput(0, "rate"+warning)
 }
 
 func TestJobGetsTheDependenciesOfItsSubmittingTask(t *testing.T) {
