@@ -74,6 +74,7 @@ func (s *clusterService) commitJob(ctx context.Context, req *pb.SubmitJobRequest
 		return nil, err
 	}
 	resp := newSubmitResponse(ctx, s.b.LocalState(), req.GetSpec(), res)
+	resp.Warnings = append(resp.Warnings, changedFilesWarnings(s.b.LocalState(), cmd.GetSubmitJob(), res)...)
 	if req.Spec.Service != nil {
 		resp.Warnings = append(resp.Warnings, nameConflictWarnings(s.b.LocalState().Job(res.JobId))...)
 		s.reportBlockedUpdate(ctx, resp)
@@ -103,7 +104,7 @@ func (s *clusterService) SubmitJobs(ctx context.Context, req *pb.SubmitJobsReque
 	if err != nil {
 		return nil, err
 	}
-	return newBatchSubmitResponse(ctx, s.b.LocalState(), req, results), nil
+	return newBatchSubmitResponse(ctx, s.b.LocalState(), commands, results), nil
 }
 
 // proposeCommand commits one command. A fault in the result is returned as an error.

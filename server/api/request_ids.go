@@ -4,11 +4,13 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"fmt"
 	"strings"
 
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/server/auth"
 	"llmos/server/jobreport"
 )
@@ -51,6 +53,26 @@ func userRequestID(user, key string) string {
 func isRepeatedRequest(st *state.State, user, key string) bool {
 	_, seen := state.FindUserRequest(st, user, key)
 	return seen != nil
+}
+
+// changedFilesWarnings returns a warning if a repeated request has the first job's shared directory,
+// but not the same files. The CLI's second digest covers those files. The request is no conflict,
+// because the first job itself can have changed them.
+func changedFilesWarnings(st *state.State, submit *pb.SubmitJob, res *pb.Result) []string {
+	if !res.RepeatedRequest || len(submit.RequestDigests) < 2 {
+		return nil
+	}
+	_, first := state.FindUserRequest(st, submit.User, submit.RequestId)
+	if first != nil && state.MatchesRequest(first, submit.RequestDigests[1]) {
+		return nil
+	}
+	for _, role := range subjobs.Roles(submit.Spec) {
+		if role.Workdir != "" {
+			return []string{fmt.Sprintf("the files in %s may have changed since this request ID submitted %s, and no new job was created; "+
+				"to run edited files, use a new request ID", role.Workdir, res.JobId)}
+		}
+	}
+	return nil
 }
 
 // findCallerRequest returns the record of one of the caller's request IDs, or nil.

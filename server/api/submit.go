@@ -278,12 +278,14 @@ func nameConflictWarnings(service *pb.Job) (warnings []string) {
 
 // newBatchSubmitResponse builds the SubmitJobs response, which has a job or a fault for each
 // submission.
-func newBatchSubmitResponse(ctx context.Context, st *state.State, req *pb.SubmitJobsRequest, results []*pb.Result) *pb.SubmitJobsResponse {
+func newBatchSubmitResponse(ctx context.Context, st *state.State, commands []*pb.Command, results []*pb.Result) *pb.SubmitJobsResponse {
 	resp := &pb.SubmitJobsResponse{}
 	for i, res := range results {
 		one := &pb.SubmittedJob{Refused: res.Fault}
 		if res.Fault == nil {
-			one.Job = newSubmitResponse(ctx, st, req.Jobs[i].Spec, res)
+			submit := commands[i].GetSubmitJob()
+			one.Job = newSubmitResponse(ctx, st, submit.Spec, res)
+			one.Job.Warnings = append(one.Job.Warnings, changedFilesWarnings(st, submit, res)...)
 		}
 		resp.Jobs = append(resp.Jobs, one)
 	}

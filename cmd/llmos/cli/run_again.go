@@ -43,7 +43,7 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	}
 	b := &submission{specs: []*pb.JobSpec{spec}}
 	if r.requestID != "" {
-		b.digests = submit.RequestDigests{spec: {digestRerun(cmd.Flags(), r, id, spec)}}
+		b.digests = submit.RequestDigests{spec: {digestRerun(cmd.Flags(), r, id, spec), submit.UnknownFilesDigest()}}
 	}
 	if err := r.validateWaitFlags(b); err != nil {
 		return err

@@ -147,6 +147,9 @@ func (s *submission) addErrorLocation(err error, i int) error {
 // suggests follow-up commands.
 func (a *app) printSubmitResult(r *runFlags, spec *pb.JobSpec, resp *pb.SubmitJobResponse, last bool) error {
 	if r.output.json {
+		if resp.RepeatedRequest { // callers such as the Python SDK read only the job ID
+			a.printWarnings(resp.Warnings)
+		}
 		return a.printJSON(resp)
 	}
 	a.printf("%s\n", resp.JobId)

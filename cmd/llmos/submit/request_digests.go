@@ -1,7 +1,9 @@
 package submit
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
 	"os"
@@ -47,7 +49,8 @@ func (p *Preparer) describeRequest(spec *pb.JobSpec) ([]byte, error) {
 //
 // The first digest matches a retry with the same snapshots or the same shared directories. The second
 // digest matches a retry from any checkout of the same files. It costs another read of those files, so
-// only a request with the user's own ID has it.
+// only a request with the user's own ID has it. The server warns if a retry matches, but its second
+// digest does not.
 func (p *Preparer) digestRequest(ctx context.Context, request []byte, spec *pb.JobSpec) [][]byte {
 	byPlace := slices.Clone(request)
 	byContent := slices.Clone(request)
@@ -87,6 +90,9 @@ func (p *Preparer) digestFiles(ctx context.Context, role *pb.RoleSpec) (digest [
 	source := contentSource{copied: p.snapshots[role]}
 	if source.copied == nil && role.Workdir != "" {
 		source.sharedDir = p.Sources.Projects[role].Dir
+		if role.Image == "" {
+			source.sharedDir = cmp.Or(source.sharedDir, role.Workdir)
+		}
 	}
 	digest, known := p.contentDigests[source]
 	switch {
@@ -94,7 +100,7 @@ func (p *Preparer) digestFiles(ctx context.Context, role *pb.RoleSpec) (digest [
 	case source.copied != nil:
 		digest, err = p.digestProject(ctx, source.copied)
 	case source.sharedDir != "":
-		digest, err = p.digestSharedDir(ctx, source.sharedDir)
+		digest = p.digestSharedDir(ctx, source.sharedDir)
 	}
 	if err == nil {
 		p.contentDigests[source] = digest
@@ -112,10 +118,10 @@ func (p *Preparer) digestProject(ctx context.Context, local *localProject) ([]by
 }
 
 // digestSharedDir returns a digest of the files that an upload of dir would have. A directory that is too
-// large or too slow is identified only by its path.
-func (p *Preparer) digestSharedDir(ctx context.Context, dir string) ([]byte, error) {
+// large or too slow gets a random digest, because its files may have changed.
+func (p *Preparer) digestSharedDir(ctx context.Context, dir string) []byte {
 	if home, _ := os.UserHomeDir(); project.IsHomeOrAbove(dir, home) {
-		return []byte(dir), nil
+		return UnknownFilesDigest()
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.Timeout)
 	defer cancel()
@@ -125,7 +131,13 @@ func (p *Preparer) digestSharedDir(ctx context.Context, dir string) ([]byte, err
 		digest, err = snapshot.ContentDigest(ctx, nil)
 	}
 	if err != nil {
-		return []byte(dir), nil
+		return UnknownFilesDigest()
 	}
-	return digest, nil
+	return digest
+}
+
+// UnknownFilesDigest returns a digest for files that were not read. It matches no other digest.
+func UnknownFilesDigest() []byte {
+	sum := sha256.Sum256([]byte(rand.Text()))
+	return sum[:]
 }

@@ -35,12 +35,20 @@ func TestRetryReturnsTheFirstJob(t *testing.T) {
 		step().checkOutput(6, conflict)
 	})
 	t.Run("a shared directory", func(*testing.T) {
-		step := func() commandResult {
+		const changed = "may have changed since this request ID submitted shared-1, and no new job was created; to run edited files, use a new request ID"
+		step := func(flags ...string) commandResult {
 			l.env = []string{"PWD=" + l.dir}
-			return l.runCLI("run", "--name", "shared", "--request-id", "two", "--", "sh", "train.sh")
+			args := append([]string{"run", "--name", "shared", "--request-id", "two"}, flags...)
+			return l.runCLI(append(args, "--", "sh", "train.sh")...)
 		}
 		checkout(0o644)
-		step().checkOutput(0, "shared-1", "!uploaded")
+		step().checkOutput(0, "shared-1", "!uploaded", "!"+changed)
+		step().checkOutput(0, "shared-1", "!"+changed)
+		l.writeProjectFiles("train.sh", "echo edited\n")
+		step().checkOutput(0, "shared-1", changed)
+		step("--wait").checkOutput(0, "warning: the files in "+l.dir, changed)
+		step("-o", "json").checkOutput(0, "warning: the files in "+l.dir, changed)
+		l.writeProjectFiles("train.sh", "echo trained\n")
 		l.writeProjectFiles("result", "written by the job")
 		step().checkOutput(0, "shared-1", "already submitted")
 		checkout(0o644)
@@ -48,6 +56,12 @@ func TestRetryReturnsTheFirstJob(t *testing.T) {
 		l.writeProjectFiles("train.sh", "echo changed\n")
 		step().checkOutput(6, conflict)
 	})
+	for name, flag := range map[string]string{"explicit": "--workdir=" + l.dir, "large": "--code-limit=1"} {
+		step := []string{"run", "--name", name, "--request-id", name, flag, "--", "true"}
+		l.runCLI(step...).checkOutput(0, "!may have changed")
+		l.writeProjectFiles("train.sh", name)
+		l.runCLI(step...).checkOutput(0, name+"-1", "may have changed")
+	}
 }
 
 func TestRetriedRerunReturnsTheFirstRerun(t *testing.T) {
@@ -55,7 +69,7 @@ func TestRetriedRerunReturnsTheFirstRerun(t *testing.T) {
 	l.runCLI("run", "--wait", "--name", "step", "--workdir", "/", "--", "sh", "-c", `sleep "${SECONDS_TO_RUN:-0}"`).checkOutput(0)
 	rerun := []string{"run", "--again", "step", "--request-id", "one", "-e", "SECONDS_TO_RUN=600"}
 	l.runCLI(rerun...).checkOutput(0, "step-2")
-	l.runCLI(rerun...).checkOutput(0, "step-2", "already submitted")
+	l.runCLI(rerun...).checkOutput(0, "step-2", "already submitted", "the files in / may have changed")
 	l.runCLI("stop", "step-2").checkOutput(0)
 	l.runCLI("wait", "step-2")
 	l.runCLI("run", "--wait", "--again", "step-1", "--retries", "1").checkOutput(0, "step-3")
