@@ -108,6 +108,8 @@ func (r taskRunner) waitWhileParked(ctx context.Context, h *exec.Handle, end exe
 func (r taskRunner) startWithParkedProcesses(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int) {
 	id := a.GetTask().GetId()
 	s := &taskStart{taskRunner: r, assignment: a, localWorld: localWorld, agentCtx: ctx}
+	s.outputLeases = r.results.NewOutputLeases(ctx, a)
+	defer s.outputLeases.Close()
 	defer s.close()
 	err := s.runStages(stagingCtx, inheritedStartStages)
 	if err != nil && ctx.Err() == nil {
@@ -128,6 +130,7 @@ func (r taskRunner) startWithParkedProcesses(ctx, stagingCtx context.Context, a 
 var inheritedStartStages = []startStage{
 	(*taskStart).openSocket,
 	(*taskStart).waitForPaths,
+	abandonable((*taskStart).leaseOutputs, (*taskStart).recordEarlierFiles),
 	abandonable((*taskStart).stageInherited, (*taskStart).waitForSelfTests, (*taskStart).watchCheckpointDir),
 	(*taskStart).writeAttemptHosts,
 	(*taskStart).writePeerHosts,

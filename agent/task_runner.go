@@ -63,6 +63,8 @@ type taskRunner struct {
 // derives from ctx and is canceled if the task is stopped before it has a shim.
 func (r taskRunner) startTask(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, limits []int64) {
 	s := &taskStart{taskRunner: r, assignment: a, localWorld: localWorld, otherLimits: limits, agentCtx: ctx}
+	s.outputLeases = r.results.NewOutputLeases(ctx, a)
+	defer s.outputLeases.Close()
 	if err := s.runStages(stagingCtx, startStages); err != nil {
 		s.close()
 		r.reportStartFailure(ctx, stagingCtx, s.taskID(), err)
@@ -92,6 +94,9 @@ func (r taskRunner) reportStartFailure(ctx, stagingCtx context.Context, id strin
 // monitoring it. thisBoot is true if the host has not rebooted since then.
 func (r taskRunner) adoptTask(ctx context.Context, a *pb.Assignment, thisBoot bool) {
 	id := a.GetTask().GetId()
+	outputLeases := r.results.NewOutputLeases(ctx, a)
+	outputLeases.Adopt()
+	defer outputLeases.Close()
 	if thisBoot && r.driver.IsUnclaimed(ctx, r.site.TaskDir(id)) {
 		// The task starts over with its prolog, so the epilog first cleans up after the earlier prolog.
 		if r.hooks.RunEpilog(ctx, id, exec.Exit{State: exec.Stopped}, func() {}); ctx.Err() != nil {

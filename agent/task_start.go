@@ -26,6 +26,7 @@ var startStages = []startStage{
 	(*taskStart).waitForSelfTests,
 	(*taskStart).runProlog,
 	abandonable(
+		(*taskStart).leaseOutputs,
 		(*taskStart).recordEarlierFiles,
 		(*taskStart).stageContent,
 		(*taskStart).injectSecrets,
@@ -49,6 +50,8 @@ type taskStart struct {
 	spec   exec.Spec
 	socket *taskapi.TaskSocket
 	handle *exec.Handle
+
+	outputLeases *save.OutputLeases
 
 	agentCtx    context.Context // canceled if the agent stops
 	isAbandoned bool            // blocked stages still use the state
@@ -117,6 +120,10 @@ func (s *taskStart) prepareSpec(context.Context) (err error) {
 
 func (s *taskStart) waitForSelfTests(ctx context.Context) error {
 	return s.devices.AwaitSelfTests(ctx, s.assignment, s.reportWaiting)
+}
+
+func (s *taskStart) leaseOutputs(ctx context.Context) error {
+	return s.outputLeases.Acquire(ctx, s.reportWaiting)
 }
 
 func (s *taskStart) recordEarlierFiles(ctx context.Context) error {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 
+	"llmos/agent/taskfs"
 	"llmos/transport/chunk"
 	"llmos/transport/savetree"
 )
@@ -124,6 +125,9 @@ func (w *treeWalker) walkChildren(n *treeNode, depth int) error {
 		return ErrTooManyFiles
 	}
 	for _, name := range names {
+		if name == taskfs.OutputStateDirName {
+			continue
+		}
 		child, err := w.walk(path.Join(n.path, name), depth+1)
 		if err != nil {
 			return err

@@ -1,38 +1,64 @@
 package save
 
 import (
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path"
 	"slices"
 
+	"llmos/agent/outputlease"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
 )
 
 // This file records which run wrote each file of a shared output. The record is in the working
 // directory, because a run can restart on another node, and other runs can start in between.
 
 const (
-	historyDirName  = ".llmos-outputs"
-	maxHistoryBytes = 32 << 20
+	maxHistoryBytes = 96 << 20
+	maxLostFiles    = 500_000 // the history forgets older losses
 )
 
 // outputHistory is the state of an output when a task last started.
 type outputHistory struct {
-	Writer string `json:"writer"` // ID of that task's job
+	Writer string `json:"writer"` // see writerID
 	// Files has the concatenated fingerprints of the files that each job wrote. The key "" has the
 	// files of unknown origin.
 	Files map[string][]byte `json:"files"`
+	Lost  []lostFiles       `json:"lost"` // oldest first
+}
+
+// lostFiles lists files of a job that another job has overwritten or deleted.
+type lostFiles struct {
+	Writer string `json:"writer"`
+	Files  []byte `json:"files"`
 }
 
 func historyPath(output string) string {
-	sum := sha256.Sum256([]byte(output))
-	return path.Join(historyDirName, fmt.Sprintf("%x.json", sum[:8]))
+	return path.Join(taskfs.OutputStateDirName, hashName(output)+".json")
+}
+
+// hashName keeps a name out of files that other teams can read.
+func hashName(name string) string {
+	sum := sha256.Sum256([]byte(name))
+	return fmt.Sprintf("%x", sum[:8])
+}
+
+// listHistories returns the historyPath of each output that has a history.
+func listHistories(workdir *taskfs.Dir) map[string]bool {
+	paths := map[string]bool{}
+	names, _ := chunk.ReadDirNames(workdir, taskfs.OutputStateDirName, maxSharedOutputFiles) // may not exist
+	for _, name := range names {
+		paths[path.Join(taskfs.OutputStateDirName, name)] = true
+	}
+	return paths
 }
 
 // readHistory returns an empty history if the file is missing or invalid.
@@ -49,10 +75,20 @@ func readHistory(workdir *taskfs.Dir, output string) (h outputHistory) {
 }
 
 // startTask returns the history for a starting task that finds the given files. The previous writer
-// gets the files that have changed since its start.
+// gets the files that have changed since its start. A nil assignment continues no run.
 func (h outputHistory) startTask(a *pb.Assignment, files []fingerprint) outputHistory {
 	job, isRerun := writerID(a)
-	resumed := a.GetResume().GetCheckpoint().GetJobId()
+	resumed := hashName(a.GetResume().GetCheckpoint().GetJobId())
+	isFirstAttempt := a.GetTask().GetEpoch() <= 1
+	rename := func(writer string) string {
+		switch {
+		case writer == job && isFirstAttempt && !isRerun: // a job of another cluster had the same ID
+			return ""
+		case writer == resumed && a.GetArrayCount() > 0: // the job continues that run
+			return job
+		}
+		return writer
+	}
 	writers := map[fingerprint]string{}
 	for writer, list := range h.Files {
 		for _, file := range splitFingerprints(list) {
@@ -60,20 +96,65 @@ func (h outputHistory) startTask(a *pb.Assignment, files []fingerprint) outputHi
 		}
 	}
 	next := outputHistory{Writer: job, Files: map[string][]byte{}}
+	current := map[pathHash]string{} // the writer of each existing file
 	for _, file := range files {
 		writer, isUnchanged := writers[file]
 		if !isUnchanged {
 			writer = h.Writer
 		}
-		switch {
-		case writer == job && a.GetTask().GetEpoch() <= 1 && !isRerun: // a job of another cluster had the same ID
-			writer = ""
-		case writer == resumed && resumed != "": // the job continues that run
-			writer = job
-		}
+		writer = rename(writer)
+		current[file.path()] = writer
 		next.Files[writer] = append(next.Files[writer], file[:]...)
 	}
+	for _, candidates := range h.listPossibleLosses() {
+		lost := lostFiles{Writer: rename(candidates.Writer)}
+		for _, file := range splitFingerprints(candidates.Files) {
+			writer, exists := current[file.path()]
+			mayBeCleared := !exists && lost.Writer == job && isFirstAttempt // by the user, before a rerun
+			if writer != lost.Writer && file.path() != (pathHash{}) && !mayBeCleared {
+				lost.Files = append(lost.Files, file[:]...)
+			}
+		}
+		if lost.Writer != "" && len(lost.Files) > 0 {
+			next.Lost = append(next.Lost, lost)
+		}
+	}
+	next.Lost = limitLosses(next.Lost)
 	return next
+}
+
+// listPossibleLosses returns the known losses, and the files that the previous writer could replace.
+func (h outputHistory) listPossibleLosses() []lostFiles {
+	list := slices.Clone(h.Lost)
+	for _, writer := range slices.Sorted(maps.Keys(h.Files)) {
+		if writer != h.Writer {
+			list = append(list, lostFiles{writer, h.Files[writer]})
+		}
+	}
+	return list
+}
+
+// limitLosses keeps the newest maxLostFiles files.
+func limitLosses(list []lostFiles) []lostFiles {
+	remaining := maxLostFiles * len(fingerprint{})
+	for i, lost := range slices.Backward(list) {
+		if len(lost.Files) >= remaining {
+			list[i].Files = lost.Files[:remaining]
+			return list[i:]
+		}
+		remaining -= len(lost.Files)
+	}
+	return list
+}
+
+// lostFilesOfWriter returns the concatenated fingerprints of the files that the writer has lost.
+func (h outputHistory) lostFilesOfWriter() (list []byte) {
+	for _, lost := range h.Lost {
+		if lost.Writer == h.Writer {
+			list = append(list, lost.Files...)
+		}
+	}
+	return list
 }
 
 // writerID returns the ID under which a task's files are recorded. The rerun of an array's index has the
@@ -81,10 +162,10 @@ func (h outputHistory) startTask(a *pb.Assignment, files []fingerprint) outputHi
 func writerID(a *pb.Assignment) (id string, isRerun bool) {
 	for _, out := range a.GetOutputs() {
 		if out.Completes != "" {
-			return fmt.Sprintf("%s_%d", out.Completes, a.GetArrayIndex()), true
+			return hashName(fmt.Sprintf("%s_%d", out.Completes, a.GetArrayIndex())), true
 		}
 	}
-	return a.GetTask().GetJobId(), false
+	return hashName(a.GetTask().GetJobId()), false
 }
 
 // filesOfOthers returns the concatenated fingerprints of the files that the writer did not write.
@@ -98,23 +179,20 @@ func (h outputHistory) filesOfOthers() (list []byte) {
 }
 
 // write replaces the history of an output atomically.
-func (h outputHistory) write(workdir *taskfs.Dir, output, taskID string) error {
+func (h outputHistory) write(workdir *taskfs.Dir, output string) error {
 	data, err := json.Marshal(h)
 	if err != nil {
 		return err
 	}
-	if err := workdir.MkdirAll(historyDirName, 0o755); err != nil {
+	if err := outputlease.MakeStateDir(workdir, "."); err != nil {
 		return err
 	}
-	// Git and code uploads then omit the directory.
-	if err := writeSynced(workdir, path.Join(historyDirName, ".gitignore"), []byte("*\n")); err != nil {
-		return err
+	temporary := path.Join(taskfs.OutputStateDirName, rand.Text()+".tmp")
+	err = writeSynced(workdir, temporary, data)
+	if err == nil {
+		err = workdir.Rename(temporary, historyPath(output))
 	}
-	temporary := path.Join(historyDirName, taskID+".tmp")
-	if err := writeSynced(workdir, temporary, data); err != nil {
-		return err
-	}
-	return workdir.Rename(temporary, historyPath(output))
+	return errors.Join(err, workdir.RemoveAll(temporary))
 }
 
 func writeSynced(dir *taskfs.Dir, name string, data []byte) error {
@@ -133,4 +211,12 @@ func splitFingerprints(list []byte) (files []fingerprint) {
 		files = append(files, file)
 	}
 	return files
+}
+
+func pathsOf(files []fingerprint) map[pathHash]bool {
+	paths := map[pathHash]bool{}
+	for _, file := range files {
+		paths[file.path()] = true
+	}
+	return paths
 }

@@ -80,7 +80,7 @@ func (res *Results) waitForOutputs(ctx context.Context, a *pb.Assignment, pendin
 			continue
 		}
 		reason := fmt.Sprintf("cannot store output %s as artifact %s: %s", out.GetPath(), out.GetArtifact(), rejectionReason(p.err))
-		if !p.exists || errors.Is(p.err, errOutputNotWritten) {
+		if _, isWrong := errors.AsType[wrongOutputError](p.err); isWrong || !p.exists {
 			end.State, end.Code, end.Reason = exec.Failed, 1, reason
 			end.OutputMissing = true
 			return end
@@ -123,8 +123,9 @@ func (res *Results) storeOutput(ctx context.Context, a *pb.Assignment, i int, wa
 		owner = uid
 	}
 	src := chunk.Source{Root: root, Path: rel, OwnerUID: owner, Quiescent: true}
-	if dir == a.GetRole().GetWorkdir() { // a tmpfs belongs to one task
-		if src.Omit, err = res.findEarlierFiles(ctx, a, i, root, rel); err != nil {
+	if res.hasSharedOutputs(a) && dir == res.manager.Site().Workdir(a) { // a tmpfs belongs to one task
+		src.Verify = func() error { return res.checkLease(a, i) }
+		if src.Omit, err = res.selectOmittedFiles(ctx, a, i, root, rel); err != nil {
 			return nil, err
 		}
 	}

@@ -66,6 +66,72 @@ cp -p run.sh out/config
 	l.checkArtifactFiles("all", "before-restart config part-0 part-1 part-2")
 }
 
+func TestOutputIsReservedByItsRealPath(t *testing.T) {
+	l := startLaptop(t, 2)
+	dir := writableDir(t)
+	link := publicTempDir(t) + "/link"
+	l.Must(os.Symlink(dir, link))
+	l.writeProjectFiles("first.yaml", `{name: first, count: 2, outputs: [{path: out, artifact: first, ranks: each}],
+command: 'mkdir -p out; touch out/a; echo started; until [ -e `+link+`.end ]; do sleep 0.1; done'}`)
+	l.runCLI("run", "--code=shared", "--workdir="+dir, "first.yaml").checkOutput(0)
+	l.WaitForLog("first", "started")
+	for _, agent := range l.Agents {
+		agent.Kill()
+		l.Must(agent.Start())
+	}
+	second := []string{"run", "--wait", "--retries=0", "--name=second", "--code=shared", "--workdir=" + link, "--save=out=second", "--", "touch", "out/b"}
+	l.runCLI(second...).checkOutput(125, "cannot use output out: another running job has an output at, above or below the same real path", "!first")
+	l.Must(os.WriteFile(link+".end", nil, 0o644))
+	l.runCLI("wait", "first").checkOutput(0)
+	if _, err := os.Stat(dir + "/out/b"); err == nil {
+		t.Error("the second job ran during the first job")
+	}
+	// This job leaves a state directory inside the output.
+	l.runCLI("run", "--wait", "--code=shared", "--workdir="+dir+"/out", "--save=a=inner", "--", "true").checkOutput(0)
+	l.runCLI(second...).checkOutput(0)
+	l.checkArtifactFiles("second", "a b")
+}
+
+func TestRunFailsIfAnotherRunReplacedItsFile(t *testing.T) {
+	l := startLaptop(t, 1)
+	for _, c := range []struct {
+		name, other, retry string
+		code               int
+		want               string
+	}{
+		{"overwritten", "echo 1 >out/model", "", 1, `another run has overwritten "out/model", which an earlier attempt of this run wrote`},
+		{"deleted", "rm out/model", "", 1, "another run has deleted 1 of the files"},
+		{"rewritten", "echo 1 >out/model", "echo 0 >out/model", 0, "!another run"},
+		{"cleared", "rm out/*", "rm out/*", 0, "!another run"},
+	} {
+		dir := writableDir(t)
+		// Run 0 fails until run 1 has finished.
+		writeFiles(t, dir, "run.sh", `mkdir -p out
+if [ $LLMOS_ARRAY_INDEX = 1 ]; then `+c.other+`; touch out/other finished; exit; fi
+if [ ! -e finished ]; then echo 0 >out/model; exit 1; fi
+`+c.retry+"\ntouch out/metrics\n")
+		l.runCLI("run", "--wait", "--code=shared", "--workdir="+dir, "--parallel=1", "--array=2", "--retries=3",
+			"--name="+c.name, "--save=out="+c.name, "--", "sh", "run.sh").checkOutput(c.code)
+		l.runCLI("why", c.name+"-1_0").checkOutput(0, c.want)
+	}
+}
+
+func TestRerunFailsIfAJobWithANestedOutputReplacedItsFile(t *testing.T) {
+	l := startLaptop(t, 1)
+	for name, output := range map[string]string{"above": "out", "same": "out/run", "below": "out/run/model"} {
+		dir := writableDir(t)
+		run := []string{"run", "--wait", "--retries=0", "--code=shared", "--workdir=" + dir}
+		const script = `mkdir -p out/run; cd out/run; [ -e model ] || echo 0 >model; touch metrics; [ "$FIXED" ]`
+		l.runCLI(append(run, "--array=1", "--name="+name, "--save=out/run="+name, "--", "sh", "-c", script)...).checkOutput(1)
+		l.runCLI(append(run, "--save="+output+"=other", "--", "sh", "-c", "echo 1 >out/run/model")...).checkOutput(0)
+		rerun := []string{"run", "--wait", "--again=" + name + "-1", "-e", "FIXED=1"}
+		l.runCLI(rerun...).checkOutput(1)
+		l.runCLI("why", name+"-2_0").checkOutput(0, `another run has overwritten "out/run/model"`)
+		l.Must(os.Remove(dir + "/out/run/model"))
+		l.runCLI(rerun...).checkOutput(0)
+	}
+}
+
 // versionOfJob returns the version of an artifact that a job has published.
 func (l *laptop) versionOfJob(artifact, job string) string {
 	l.T.Helper()
