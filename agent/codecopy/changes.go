@@ -13,7 +13,7 @@ import (
 )
 
 // FindChange returns one path in which a running task's directory differs from its uploaded code,
-// or "". It prefers a changed or deleted path to a new path. It skips caches and the excluded paths.
+// or "". It prefers a changed or deleted path to a new path. It skips caches and excluded paths.
 func FindChange(ctx context.Context, taskDir string, excluded []string) (string, error) {
 	x, err := readIndex(taskDir)
 	if err != nil {

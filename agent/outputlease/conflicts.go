@@ -24,7 +24,7 @@ const (
 	maxSearchDepth  = 500
 )
 
-// findConflicts returns the time of the last renewal of each lease that overlaps an output, by name.
+// findConflicts returns the last renewal time of each lease that overlaps an output, by name.
 func (v View) findConflicts(ctx context.Context, place location, r Request, now time.Time) (map[string]time.Time, error) {
 	s := search{access: v.Access, request: r, now: now, conflicts: map[string]time.Time{}}
 	for _, output := range place.paths {

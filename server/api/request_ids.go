@@ -55,7 +55,7 @@ func isRepeatedRequest(st *state.State, user, key string) bool {
 	return seen != nil
 }
 
-// changedFilesWarnings returns a warning if a repeated request has the first job's shared directory,
+// changedFilesWarnings returns a warning if a retry has the first job's shared directory,
 // but not the same files. The CLI's second digest covers those files. The request is no conflict,
 // because the first job itself can have changed them.
 func changedFilesWarnings(st *state.State, submit *pb.SubmitJob, res *pb.Result) []string {

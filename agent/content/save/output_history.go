@@ -123,7 +123,7 @@ func (h outputHistory) startTask(a *pb.Assignment, files []fingerprint) outputHi
 	return next
 }
 
-// listPossibleLosses returns the known losses, and the files that the previous writer could replace.
+// listPossibleLosses returns the known losses, and the files that the last writer could replace.
 func (h outputHistory) listPossibleLosses() []lostFiles {
 	list := slices.Clone(h.Lost)
 	for _, writer := range slices.Sorted(maps.Keys(h.Files)) {

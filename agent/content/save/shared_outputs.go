@@ -24,7 +24,7 @@ import (
 	"llmos/transport/chunk"
 )
 
-// This file compares an output in a shared working directory before and after a task. An array's run
+// This file compares an output in a shared directory before and after a task. An array's run
 // stores only the files that it created or changed, and no run stores an output from which another
 // run has removed files. The clocks of the node and the file server need not agree.
 
@@ -152,7 +152,7 @@ func closeHistories(ctx context.Context, a *pb.Assignment, root *taskfs.Dir, out
 	return nil
 }
 
-// resolveOutput returns the path of an output under root without symbolic links, as far as possible.
+// resolveOutput returns the path of an output under root without symbolic links, if possible.
 func resolveOutput(root *taskfs.Dir, output string) string {
 	top, _, _ := root.Resolve(".")
 	real, _, _ := root.Resolve(output) // the output need not exist
@@ -179,7 +179,7 @@ func (res *Results) selectOmittedFiles(ctx context.Context, a *pb.Assignment, i 
 	return omitted, err
 }
 
-// findEarlierFiles returns the paths that an array's run found in its i-th output and did not change.
+// findEarlierFiles returns the paths that an array's run found in output i and did not change.
 // For every job, it returns an error if the output lacks a file of an earlier attempt.
 func (res *Results) findEarlierFiles(ctx context.Context, a *pb.Assignment, i int, root *taskfs.Dir, output string) (map[string]bool, error) {
 	none := map[string]bool{}
