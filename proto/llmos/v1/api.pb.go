@@ -3800,6 +3800,8 @@ type ListCheckpointsResponse struct {
 	Store string `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
 	// State of the job's copies in the store.
 	StoreStatus *JobStoreStatus `protobuf:"bytes,981,opt,name=store_status,json=storeStatus,proto3" json:"store_status,omitempty"`
+	// True if the nodes have a later complete save of the newest step in the store.
+	StoredStepOutdated bool `protobuf:"varint,3000,opt,name=stored_step_outdated,json=storedStepOutdated,proto3" json:"stored_step_outdated,omitempty"`
 	// Limitations that affect how the job resumes, one sentence each.
 	Warnings []string `protobuf:"bytes,1100,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The steps that would survive a failure. Unset if the job has no usable checkpoint.
@@ -3878,6 +3880,13 @@ func (x *ListCheckpointsResponse) GetStoreStatus() *JobStoreStatus {
 		return x.StoreStatus
 	}
 	return nil
+}
+
+func (x *ListCheckpointsResponse) GetStoredStepOutdated() bool {
+	if x != nil {
+		return x.StoredStepOutdated
+	}
+	return false
 }
 
 func (x *ListCheckpointsResponse) GetWarnings() []string {
@@ -7646,14 +7655,15 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\fremoval_loss\x18\xb4\x10 \x01(\v2\x15.llmos.v1.RemovalLossR\vremovalLoss\"L\n" +
 	"\x16ListCheckpointsRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xe1\x02\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x94\x03\n" +
 	"\x17ListCheckpointsResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12:\n" +
 	"\vcheckpoints\x18\x02 \x03(\v2\x18.llmos.v1.CheckpointViewR\vcheckpoints\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12*\n" +
 	"\arefused\x18\x8c\x01 \x03(\v2\x0f.llmos.v1.EventR\arefused\x12\x15\n" +
 	"\x05store\x18\xd4\a \x01(\tR\x05store\x12<\n" +
-	"\fstore_status\x18\xd5\a \x01(\v2\x18.llmos.v1.JobStoreStatusR\vstoreStatus\x12\x1b\n" +
+	"\fstore_status\x18\xd5\a \x01(\v2\x18.llmos.v1.JobStoreStatusR\vstoreStatus\x121\n" +
+	"\x14stored_step_outdated\x18\xb8\x17 \x01(\bR\x12storedStepOutdated\x12\x1b\n" +
 	"\bwarnings\x18\xcc\b \x03(\tR\bwarnings\x12?\n" +
 	"\n" +
 	"protection\x18\xb4\x10 \x01(\v2\x1e.llmos.v1.CheckpointProtectionR\n" +

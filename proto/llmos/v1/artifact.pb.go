@@ -1576,7 +1576,11 @@ type ListArtifactsRequest struct {
 	// Maximum number of artifacts to return, up to 1,000. 0 means all artifacts.
 	Limit int32 `protobuf:"varint,565,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Pagination cursor: return the artifacts after this name.
-	After         string `protobuf:"bytes,566,opt,name=after,proto3" json:"after,omitempty"`
+	After string `protobuf:"bytes,566,opt,name=after,proto3" json:"after,omitempty"`
+	// With name: the maximum number of versions to return, up to 1,000. 0 means all versions.
+	VersionLimit int32 `protobuf:"varint,3000,opt,name=version_limit,json=versionLimit,proto3" json:"version_limit,omitempty"`
+	// With name: a pagination cursor. If positive, return only the versions with a lower number.
+	BeforeVersion uint64 `protobuf:"varint,3001,opt,name=before_version,json=beforeVersion,proto3" json:"before_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1646,13 +1650,29 @@ func (x *ListArtifactsRequest) GetAfter() string {
 	return ""
 }
 
+func (x *ListArtifactsRequest) GetVersionLimit() int32 {
+	if x != nil {
+		return x.VersionLimit
+	}
+	return 0
+}
+
+func (x *ListArtifactsRequest) GetBeforeVersion() uint64 {
+	if x != nil {
+		return x.BeforeVersion
+	}
+	return 0
+}
+
 type ListArtifactsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Artifacts     []*ArtifactView        `protobuf:"bytes,1,rep,name=artifacts,proto3" json:"artifacts,omitempty"` // Artifacts that the caller may read, sorted by name.
-	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`        // State index at which the data was read.
-	More          bool                   `protobuf:"varint,565,opt,name=more,proto3" json:"more,omitempty"`        // True if more results exist beyond the limit.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Artifacts []*ArtifactView        `protobuf:"bytes,1,rep,name=artifacts,proto3" json:"artifacts,omitempty"` // Artifacts that the caller may read, sorted by name.
+	Index     uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`        // State index at which the data was read.
+	More      bool                   `protobuf:"varint,565,opt,name=more,proto3" json:"more,omitempty"`        // True if more results exist beyond the limit.
+	// With name: the returned versions that have copies only on unreachable nodes, newest first.
+	UnreachableVersions []uint64 `protobuf:"varint,3000,rep,packed,name=unreachable_versions,json=unreachableVersions,proto3" json:"unreachable_versions,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *ListArtifactsResponse) Reset() {
@@ -1704,6 +1724,13 @@ func (x *ListArtifactsResponse) GetMore() bool {
 		return x.More
 	}
 	return false
+}
+
+func (x *ListArtifactsResponse) GetUnreachableVersions() []uint64 {
+	if x != nil {
+		return x.UnreachableVersions
+	}
+	return nil
 }
 
 // ResolveInputRequest asks what an input's name means for a job that the caller is about to submit.
@@ -3999,17 +4026,20 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x19\n" +
-	"\bas_queue\x18\x04 \x01(\tR\aasQueue\"\x9e\x01\n" +
+	"\bas_queue\x18\x04 \x01(\tR\aasQueue\"\xec\x01\n" +
 	"\x14ListArtifactsRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x12 \n" +
 	"\bas_queue\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\x12\x15\n" +
 	"\x05limit\x18\xb5\x04 \x01(\x05R\x05limit\x12\x1c\n" +
-	"\x05after\x18\xb6\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05after\"x\n" +
+	"\x05after\x18\xb6\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05after\x12$\n" +
+	"\rversion_limit\x18\xb8\x17 \x01(\x05R\fversionLimit\x12&\n" +
+	"\x0ebefore_version\x18\xb9\x17 \x01(\x04R\rbeforeVersion\"\xac\x01\n" +
 	"\x15ListArtifactsResponse\x124\n" +
 	"\tartifacts\x18\x01 \x03(\v2\x16.llmos.v1.ArtifactViewR\tartifacts\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
-	"\x04more\x18\xb5\x04 \x01(\bR\x04more\"\xaf\x01\n" +
+	"\x04more\x18\xb5\x04 \x01(\bR\x04more\x122\n" +
+	"\x14unreachable_versions\x18\xb8\x17 \x03(\x04R\x13unreachableVersions\"\xaf\x01\n" +
 	"\x13ResolveInputRequest\x12\x1b\n" +
 	"\x05queue\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x121\n" +
 	"\bartifact\x18\x02 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12$\n" +

@@ -45,6 +45,10 @@ type StoredVersion struct {
 	FallbackLevel uint32        `protobuf:"varint,10,opt,name=fallback_level,json=fallbackLevel,proto3" json:"fallback_level,omitempty"` // See Checkpoint.fallback_level.
 	WorldSize     int32         `protobuf:"varint,11,opt,name=world_size,json=worldSize,proto3" json:"world_size,omitempty"`
 	Parts         []*StoredPart `protobuf:"bytes,12,rep,name=parts,proto3" json:"parts,omitempty"` // Sorted by rank. An artifact version has one part.
+	// Set for a checkpoint that this cluster has uploaded. The store's JSON object omits the field.
+	Order *SaveOrder `protobuf:"bytes,3000,opt,name=order,proto3" json:"order,omitempty"`
+	// For an artifact version that is one part of an array's output, the ID of the job of that index.
+	ArrayJobId    string `protobuf:"bytes,3001,opt,name=array_job_id,json=arrayJobId,proto3" json:"array_job_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -163,6 +167,83 @@ func (x *StoredVersion) GetParts() []*StoredPart {
 	return nil
 }
 
+func (x *StoredVersion) GetOrder() *SaveOrder {
+	if x != nil {
+		return x.Order
+	}
+	return nil
+}
+
+func (x *StoredVersion) GetArrayJobId() string {
+	if x != nil {
+		return x.ArrayJobId
+	}
+	return ""
+}
+
+// SaveOrder orders the saves of a job that have the same time_ms. The cluster's time stops while the
+// clock of a new leader is behind.
+type SaveOrder struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Revision uint32                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"` // Checkpoint.revision of the main part.
+	Rank     int32                  `protobuf:"varint,2,opt,name=rank,proto3" json:"rank,omitempty"`         // Rank of the main part.
+	// The time_ms of the store's JSON object. Increases with each upload of the job.
+	ObjectTimeMs  int64 `protobuf:"varint,3,opt,name=object_time_ms,json=objectTimeMs,proto3" json:"object_time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SaveOrder) Reset() {
+	*x = SaveOrder{}
+	mi := &file_llmos_v1_store_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SaveOrder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SaveOrder) ProtoMessage() {}
+
+func (x *SaveOrder) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_store_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SaveOrder.ProtoReflect.Descriptor instead.
+func (*SaveOrder) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SaveOrder) GetRevision() uint32 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *SaveOrder) GetRank() int32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
+func (x *SaveOrder) GetObjectTimeMs() int64 {
+	if x != nil {
+		return x.ObjectTimeMs
+	}
+	return 0
+}
+
 // StoredPart is the file or directory of one rank.
 type StoredPart struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -179,7 +260,7 @@ type StoredPart struct {
 
 func (x *StoredPart) Reset() {
 	*x = StoredPart{}
-	mi := &file_llmos_v1_store_proto_msgTypes[1]
+	mi := &file_llmos_v1_store_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -191,7 +272,7 @@ func (x *StoredPart) String() string {
 func (*StoredPart) ProtoMessage() {}
 
 func (x *StoredPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[1]
+	mi := &file_llmos_v1_store_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -204,7 +285,7 @@ func (x *StoredPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPart.ProtoReflect.Descriptor instead.
 func (*StoredPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *StoredPart) GetRank() int32 {
@@ -263,7 +344,7 @@ type JobStoreStatus struct {
 
 func (x *JobStoreStatus) Reset() {
 	*x = JobStoreStatus{}
-	mi := &file_llmos_v1_store_proto_msgTypes[2]
+	mi := &file_llmos_v1_store_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -275,7 +356,7 @@ func (x *JobStoreStatus) String() string {
 func (*JobStoreStatus) ProtoMessage() {}
 
 func (x *JobStoreStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[2]
+	mi := &file_llmos_v1_store_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -288,7 +369,7 @@ func (x *JobStoreStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobStoreStatus.ProtoReflect.Descriptor instead.
 func (*JobStoreStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *JobStoreStatus) GetNewest() *StoredVersion {
@@ -326,7 +407,7 @@ type ArtifactStoreStatus struct {
 
 func (x *ArtifactStoreStatus) Reset() {
 	*x = ArtifactStoreStatus{}
-	mi := &file_llmos_v1_store_proto_msgTypes[3]
+	mi := &file_llmos_v1_store_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -338,7 +419,7 @@ func (x *ArtifactStoreStatus) String() string {
 func (*ArtifactStoreStatus) ProtoMessage() {}
 
 func (x *ArtifactStoreStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[3]
+	mi := &file_llmos_v1_store_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -351,7 +432,7 @@ func (x *ArtifactStoreStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactStoreStatus.ProtoReflect.Descriptor instead.
 func (*ArtifactStoreStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ArtifactStoreStatus) GetLocation() string {
@@ -393,7 +474,7 @@ type StoreResumeSpec struct {
 
 func (x *StoreResumeSpec) Reset() {
 	*x = StoreResumeSpec{}
-	mi := &file_llmos_v1_store_proto_msgTypes[4]
+	mi := &file_llmos_v1_store_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -405,7 +486,7 @@ func (x *StoreResumeSpec) String() string {
 func (*StoreResumeSpec) ProtoMessage() {}
 
 func (x *StoreResumeSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[4]
+	mi := &file_llmos_v1_store_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -418,7 +499,7 @@ func (x *StoreResumeSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreResumeSpec.ProtoReflect.Descriptor instead.
 func (*StoreResumeSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *StoreResumeSpec) GetJob() string {
@@ -446,7 +527,7 @@ type RecordUpload struct {
 
 func (x *RecordUpload) Reset() {
 	*x = RecordUpload{}
-	mi := &file_llmos_v1_store_proto_msgTypes[5]
+	mi := &file_llmos_v1_store_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -458,7 +539,7 @@ func (x *RecordUpload) String() string {
 func (*RecordUpload) ProtoMessage() {}
 
 func (x *RecordUpload) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[5]
+	mi := &file_llmos_v1_store_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -471,7 +552,7 @@ func (x *RecordUpload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordUpload.ProtoReflect.Descriptor instead.
 func (*RecordUpload) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RecordUpload) GetVersion() *StoredVersion {
@@ -498,7 +579,7 @@ type UploadPartRequest struct {
 
 func (x *UploadPartRequest) Reset() {
 	*x = UploadPartRequest{}
-	mi := &file_llmos_v1_store_proto_msgTypes[6]
+	mi := &file_llmos_v1_store_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -510,7 +591,7 @@ func (x *UploadPartRequest) String() string {
 func (*UploadPartRequest) ProtoMessage() {}
 
 func (x *UploadPartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[6]
+	mi := &file_llmos_v1_store_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -523,7 +604,7 @@ func (x *UploadPartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPartRequest.ProtoReflect.Descriptor instead.
 func (*UploadPartRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *UploadPartRequest) GetVersion() *StoredVersion {
@@ -542,7 +623,7 @@ type UploadPartResponse struct {
 
 func (x *UploadPartResponse) Reset() {
 	*x = UploadPartResponse{}
-	mi := &file_llmos_v1_store_proto_msgTypes[7]
+	mi := &file_llmos_v1_store_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -554,7 +635,7 @@ func (x *UploadPartResponse) String() string {
 func (*UploadPartResponse) ProtoMessage() {}
 
 func (x *UploadPartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[7]
+	mi := &file_llmos_v1_store_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -567,7 +648,7 @@ func (x *UploadPartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPartResponse.ProtoReflect.Descriptor instead.
 func (*UploadPartResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{8}
 }
 
 // CommitUploadRequest makes a node add a version, whose parts are uploaded, to a store.
@@ -582,7 +663,7 @@ type CommitUploadRequest struct {
 
 func (x *CommitUploadRequest) Reset() {
 	*x = CommitUploadRequest{}
-	mi := &file_llmos_v1_store_proto_msgTypes[8]
+	mi := &file_llmos_v1_store_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +675,7 @@ func (x *CommitUploadRequest) String() string {
 func (*CommitUploadRequest) ProtoMessage() {}
 
 func (x *CommitUploadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[8]
+	mi := &file_llmos_v1_store_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +688,7 @@ func (x *CommitUploadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitUploadRequest.ProtoReflect.Descriptor instead.
 func (*CommitUploadRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CommitUploadRequest) GetVersion() *StoredVersion {
@@ -633,7 +714,7 @@ type CommitUploadResponse struct {
 
 func (x *CommitUploadResponse) Reset() {
 	*x = CommitUploadResponse{}
-	mi := &file_llmos_v1_store_proto_msgTypes[9]
+	mi := &file_llmos_v1_store_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -645,7 +726,7 @@ func (x *CommitUploadResponse) String() string {
 func (*CommitUploadResponse) ProtoMessage() {}
 
 func (x *CommitUploadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[9]
+	mi := &file_llmos_v1_store_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -658,7 +739,7 @@ func (x *CommitUploadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitUploadResponse.ProtoReflect.Descriptor instead.
 func (*CommitUploadResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{10}
 }
 
 // FindStoredRequest makes a node look up a checkpoint in a store.
@@ -673,7 +754,7 @@ type FindStoredRequest struct {
 
 func (x *FindStoredRequest) Reset() {
 	*x = FindStoredRequest{}
-	mi := &file_llmos_v1_store_proto_msgTypes[10]
+	mi := &file_llmos_v1_store_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -685,7 +766,7 @@ func (x *FindStoredRequest) String() string {
 func (*FindStoredRequest) ProtoMessage() {}
 
 func (x *FindStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[10]
+	mi := &file_llmos_v1_store_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -698,7 +779,7 @@ func (x *FindStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindStoredRequest.ProtoReflect.Descriptor instead.
 func (*FindStoredRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FindStoredRequest) GetLocation() string {
@@ -732,7 +813,7 @@ type StoredVersions struct {
 
 func (x *StoredVersions) Reset() {
 	*x = StoredVersions{}
-	mi := &file_llmos_v1_store_proto_msgTypes[11]
+	mi := &file_llmos_v1_store_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -744,7 +825,7 @@ func (x *StoredVersions) String() string {
 func (*StoredVersions) ProtoMessage() {}
 
 func (x *StoredVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[11]
+	mi := &file_llmos_v1_store_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -757,7 +838,7 @@ func (x *StoredVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredVersions.ProtoReflect.Descriptor instead.
 func (*StoredVersions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StoredVersions) GetVersions() []*StoredVersion {
@@ -771,7 +852,7 @@ var File_llmos_v1_store_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_store_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/store.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\"\x94\x03\n" +
+	"\x14llmos/v1/store.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\"\xf4\x03\n" +
 	"\rStoredVersion\x12\"\n" +
 	"\blocation\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\blocation\x12\x1c\n" +
 	"\x05queue\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05queue\x12!\n" +
@@ -786,7 +867,16 @@ const file_llmos_v1_store_proto_rawDesc = "" +
 	" \x01(\rR\rfallbackLevel\x12\x1d\n" +
 	"\n" +
 	"world_size\x18\v \x01(\x05R\tworldSize\x122\n" +
-	"\x05parts\x18\f \x03(\v2\x14.llmos.v1.StoredPartB\x06\x88\x99\x19\x80\xb5\x18R\x05parts\"\xd6\x01\n" +
+	"\x05parts\x18\f \x03(\v2\x14.llmos.v1.StoredPartB\x06\x88\x99\x19\x80\xb5\x18R\x05parts\x120\n" +
+	"\x05order\x18\xb8\x17 \x01(\v2\x13.llmos.v1.SaveOrderB\x04\xc0\xf3\x18\n" +
+	"R\x05order\x12,\n" +
+	"\farray_job_id\x18\xb9\x17 \x01(\tB\t\xc0\xf3\x18\n" +
+	"\x80\x99\x19\x80 R\n" +
+	"arrayJobId\"a\n" +
+	"\tSaveOrder\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\rR\brevision\x12\x12\n" +
+	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12$\n" +
+	"\x0eobject_time_ms\x18\x03 \x01(\x03R\fobjectTimeMs\"\xd6\x01\n" +
 	"\n" +
 	"StoredPart\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x1a\n" +
@@ -839,37 +929,39 @@ func file_llmos_v1_store_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_store_proto_rawDescData
 }
 
-var file_llmos_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_llmos_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_llmos_v1_store_proto_goTypes = []any{
 	(*StoredVersion)(nil),        // 0: llmos.v1.StoredVersion
-	(*StoredPart)(nil),           // 1: llmos.v1.StoredPart
-	(*JobStoreStatus)(nil),       // 2: llmos.v1.JobStoreStatus
-	(*ArtifactStoreStatus)(nil),  // 3: llmos.v1.ArtifactStoreStatus
-	(*StoreResumeSpec)(nil),      // 4: llmos.v1.StoreResumeSpec
-	(*RecordUpload)(nil),         // 5: llmos.v1.RecordUpload
-	(*UploadPartRequest)(nil),    // 6: llmos.v1.UploadPartRequest
-	(*UploadPartResponse)(nil),   // 7: llmos.v1.UploadPartResponse
-	(*CommitUploadRequest)(nil),  // 8: llmos.v1.CommitUploadRequest
-	(*CommitUploadResponse)(nil), // 9: llmos.v1.CommitUploadResponse
-	(*FindStoredRequest)(nil),    // 10: llmos.v1.FindStoredRequest
-	(*StoredVersions)(nil),       // 11: llmos.v1.StoredVersions
-	(*CheckpointTree)(nil),       // 12: llmos.v1.CheckpointTree
+	(*SaveOrder)(nil),            // 1: llmos.v1.SaveOrder
+	(*StoredPart)(nil),           // 2: llmos.v1.StoredPart
+	(*JobStoreStatus)(nil),       // 3: llmos.v1.JobStoreStatus
+	(*ArtifactStoreStatus)(nil),  // 4: llmos.v1.ArtifactStoreStatus
+	(*StoreResumeSpec)(nil),      // 5: llmos.v1.StoreResumeSpec
+	(*RecordUpload)(nil),         // 6: llmos.v1.RecordUpload
+	(*UploadPartRequest)(nil),    // 7: llmos.v1.UploadPartRequest
+	(*UploadPartResponse)(nil),   // 8: llmos.v1.UploadPartResponse
+	(*CommitUploadRequest)(nil),  // 9: llmos.v1.CommitUploadRequest
+	(*CommitUploadResponse)(nil), // 10: llmos.v1.CommitUploadResponse
+	(*FindStoredRequest)(nil),    // 11: llmos.v1.FindStoredRequest
+	(*StoredVersions)(nil),       // 12: llmos.v1.StoredVersions
+	(*CheckpointTree)(nil),       // 13: llmos.v1.CheckpointTree
 }
 var file_llmos_v1_store_proto_depIdxs = []int32{
-	1,  // 0: llmos.v1.StoredVersion.parts:type_name -> llmos.v1.StoredPart
-	12, // 1: llmos.v1.StoredPart.tree:type_name -> llmos.v1.CheckpointTree
-	0,  // 2: llmos.v1.JobStoreStatus.newest:type_name -> llmos.v1.StoredVersion
-	0,  // 3: llmos.v1.JobStoreStatus.resume:type_name -> llmos.v1.StoredVersion
-	0,  // 4: llmos.v1.RecordUpload.version:type_name -> llmos.v1.StoredVersion
-	0,  // 5: llmos.v1.UploadPartRequest.version:type_name -> llmos.v1.StoredVersion
-	0,  // 6: llmos.v1.CommitUploadRequest.version:type_name -> llmos.v1.StoredVersion
-	4,  // 7: llmos.v1.FindStoredRequest.checkpoint:type_name -> llmos.v1.StoreResumeSpec
-	0,  // 8: llmos.v1.StoredVersions.versions:type_name -> llmos.v1.StoredVersion
-	9,  // [9:9] is the sub-list for method output_type
-	9,  // [9:9] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	2,  // 0: llmos.v1.StoredVersion.parts:type_name -> llmos.v1.StoredPart
+	1,  // 1: llmos.v1.StoredVersion.order:type_name -> llmos.v1.SaveOrder
+	13, // 2: llmos.v1.StoredPart.tree:type_name -> llmos.v1.CheckpointTree
+	0,  // 3: llmos.v1.JobStoreStatus.newest:type_name -> llmos.v1.StoredVersion
+	0,  // 4: llmos.v1.JobStoreStatus.resume:type_name -> llmos.v1.StoredVersion
+	0,  // 5: llmos.v1.RecordUpload.version:type_name -> llmos.v1.StoredVersion
+	0,  // 6: llmos.v1.UploadPartRequest.version:type_name -> llmos.v1.StoredVersion
+	0,  // 7: llmos.v1.CommitUploadRequest.version:type_name -> llmos.v1.StoredVersion
+	5,  // 8: llmos.v1.FindStoredRequest.checkpoint:type_name -> llmos.v1.StoreResumeSpec
+	0,  // 9: llmos.v1.StoredVersions.versions:type_name -> llmos.v1.StoredVersion
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_store_proto_init() }
@@ -886,7 +978,7 @@ func file_llmos_v1_store_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_store_proto_rawDesc), len(file_llmos_v1_store_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
