@@ -22,6 +22,10 @@ func (a *applier) recordUpload(c *pb.RecordUpload) *pb.Fault {
 	if f := checkStoredVersion(v); f != nil {
 		return f
 	}
+	if v.Order != nil && !a.txn.Supports(stateversion.SaveOrder) {
+		v = proto.CloneOf(v)
+		v.Order = nil
+	}
 	jobID := v.JobId
 	if v.Artifact != "" {
 		old := a.txn.ArtifactVersion(v.Artifact, uint64(v.Number))
@@ -75,6 +79,8 @@ func (a *applier) startFromStore(jobID string, v *pb.StoredVersion) *pb.Fault {
 	}
 	v = proto.CloneOf(v)
 	v.Epoch = 0
+	v.Order = nil
+	v.ArrayJobId = ""
 	return a.changeStoreStatus(jobID, func(s *pb.JobStoreStatus) { s.Newest = v })
 }
 

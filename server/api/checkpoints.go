@@ -32,6 +32,7 @@ func (s *clusterService) ListCheckpoints(ctx context.Context, req *pb.ListCheckp
 	steps := st.SavedSteps(job.Id)
 	resp.Checkpoints = jobreport.BuildCheckpointViews(st, steps)
 	resp.Warnings = jobreport.CheckpointWarnings(st, job, steps)
+	resp.StoredStepOutdated = state.HasLaterSaveOfStep(steps, job.Store.GetNewest())
 	resp.Protection = st.CheckpointProtection(job, steps)
 	for _, e := range st.JobEvents(job.Id) {
 		if e.Kind == state.EventCheckpointRefused {

@@ -8,6 +8,7 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -21,12 +22,16 @@ type upload struct {
 	denied    bool   // the owner may not use the store
 }
 
-// dueUploads returns the uploads that can start. waiting is true if another upload lacks a reachable node.
-func dueUploads(st *state.State) (due []upload, waiting bool) {
+// finalSaves has, by job ID, the stored checkpoints that were a job's newest save at a later state
+// time. Any further save of such a job changes Job.saved_ms.
+type finalSaves map[string]*pb.StoredVersion
+
+// planUploads finds the uploads that can start. wasFinal is from the previous plan, and may be nil.
+func planUploads(st *state.State, wasFinal finalSaves) *planner {
+	p := &planner{st: st, queueStores: map[string]string{}, wasFinal: wasFinal, final: finalSaves{}}
 	if !st.Supports(stateversion.Stores) {
-		return nil, false
+		return p
 	}
-	p := planner{st: st, queueStores: map[string]string{}}
 	for id := range st.CheckpointedJobs() {
 		p.addJob(st.Job(id))
 	}
@@ -35,15 +40,18 @@ func dueUploads(st *state.State) (due []upload, waiting bool) {
 			p.addArtifactVersion(v)
 		}
 	}
-	return p.due, p.waiting
+	return p
 }
 
 type planner struct {
 	st          *state.State
 	queueStores map[string]string // cache of queueStore
 	table       *access.Table     // nil until needed
-	due         []upload
-	waiting     bool
+	wasFinal    finalSaves
+
+	due     []upload
+	waiting bool // another upload lacks a reachable node
+	final   finalSaves
 }
 
 func (p *planner) queueStore(queue string) string {
@@ -74,10 +82,21 @@ func (p *planner) addJob(j *pb.Job) {
 	if stored.GetLocation() != location {
 		stored = nil
 	}
-	if location == "" || stored != nil && stored.TimeMs == j.SavedMs && stored.Number == j.SavedStep {
+	if location == "" {
+		return
+	}
+	if stored != nil && stored == p.wasFinal[j.Id] && stored.TimeMs == j.SavedMs && stored.Number == j.SavedStep {
+		p.final[j.Id] = stored
 		return
 	}
 	steps := p.st.SavedSteps(j.Id)
+	newest := state.NewestUsableStep(steps)
+	if newest != nil && !state.IsNewerThanStored(newest, stored) && !state.IsStoredNewer(stored, newest) {
+		if p.st.TimeMS() > stored.TimeMs {
+			p.final[j.Id] = stored
+		}
+		return
+	}
 	for i := range steps {
 		step := &steps[i]
 		if !step.Usable || !state.IsNewerThanStored(step, stored) {
@@ -86,7 +105,7 @@ func (p *planner) addJob(j *pb.Job) {
 		u := upload{key: j.Id, keep: int32(state.CheckpointsToKeep(j)), lastError: j.Store.GetError(), denied: p.isDenied(location, queue, j.User, j.Limit),
 			version: &pb.StoredVersion{Location: location, Queue: queue, JobName: state.JobName(j.Spec), JobId: j.Id, OriginMs: j.SubmittedMs, Number: step.Step,
 				TimeMs: step.RegisteredMS(), Epoch: step.Epoch, FallbackLevel: step.Main().FallbackLevel, WorldSize: cmp.Or(step.Main().TrainingTasks, step.Main().WorldSize),
-				Parts: step.StoredParts()}}
+				Parts: step.StoredParts(), Order: p.newSaveOrder(step, stored)}}
 		for _, c := range step.RequiredCheckpoints() {
 			u.holders = append(u.holders, p.readyNodes(c.NodeIds, c.MemoryNodeIds))
 		}
@@ -96,14 +115,33 @@ func (p *planner) addJob(j *pb.Job) {
 	}
 }
 
+// newSaveOrder returns StoredVersion.order for a step that follows previous, which may be nil. A store
+// names and sorts its versions by time, so each upload of a job gets a later time.
+func (p *planner) newSaveOrder(step *state.SavedStep, previous *pb.StoredVersion) *pb.SaveOrder {
+	if !p.st.Supports(stateversion.SaveOrder) {
+		return nil
+	}
+	order := &pb.SaveOrder{Revision: step.Revision, Rank: step.Main().Rank, ObjectTimeMs: step.RegisteredMS()}
+	if previous.GetEpoch() > 0 || previous.GetOrder() != nil { // otherwise another job may have uploaded it
+		order.ObjectTimeMs = max(order.ObjectTimeMs, objectTimeMS(previous)+1)
+	}
+	return order
+}
+
+func objectTimeMS(v *pb.StoredVersion) int64 { return cmp.Or(v.Order.GetObjectTimeMs(), v.TimeMs) }
+
 func (p *planner) addArtifactVersion(v *pb.ArtifactVersion) {
 	location := cmp.Or(v.Store.Location, p.queueStore(v.Store.Queue))
 	if location == "" || len(v.NodeIds) == 0 {
 		return
 	}
-	p.add(upload{key: fmt.Sprintf("%s@%d", v.Artifact, v.Version), holders: [][]*pb.Node{p.readyNodes(v.NodeIds, nil)}, lastError: v.Store.Error, denied: p.isDenied(location, v.Store.Queue, v.User, nil),
+	u := upload{key: fmt.Sprintf("%s@%d", v.Artifact, v.Version), holders: [][]*pb.Node{p.readyNodes(v.NodeIds, nil)}, lastError: v.Store.Error, denied: p.isDenied(location, v.Store.Queue, v.User, nil),
 		version: &pb.StoredVersion{Location: location, Queue: v.Store.Queue, Artifact: v.Artifact, OriginMs: v.CreatedMs, Number: int64(v.Version), TimeMs: v.CreatedMs,
-			Parts: []*pb.StoredPart{{Name: v.ContentName, ManifestSha256: v.ManifestSha256, SizeBytes: v.SizeBytes, Files: v.Files}}}})
+			Parts: []*pb.StoredPart{{Name: v.ContentName, ManifestSha256: v.ManifestSha256, SizeBytes: v.SizeBytes, Files: v.Files}}}}
+	if arrayoutput.HasSeveralParts(v) {
+		u.version.ArrayJobId = v.JobId
+	}
+	p.add(u)
 }
 
 // add adds u and returns true if every part has a holder.

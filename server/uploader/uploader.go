@@ -76,6 +76,7 @@ func Run(ctx context.Context, c Cluster) {
 	defer tick.Stop()
 	byKey, running, results := map[string]*progress{}, map[string]int{}, make(chan result)
 	var settled *state.State // the last state that needed no upload
+	var final finalSaves
 	for {
 		select {
 		case <-ctx.Done():
@@ -98,12 +99,13 @@ func Run(ctx context.Context, c Cluster) {
 		if settled != nil && st.SameCheckpoints(settled) && st.SameArtifacts(settled) && st.SameQueues(settled) {
 			continue
 		}
-		due, waiting := dueUploads(st)
-		if settled = nil; len(due) == 0 && !waiting {
+		plan := planUploads(st, final)
+		final = plan.final
+		if settled = nil; len(plan.due) == 0 && !plan.waiting {
 			settled = st
 		}
-		forgetFinished(byKey, due)
-		for _, u := range due {
+		forgetFinished(byKey, plan.due)
+		for _, u := range plan.due {
 			if byKey[u.key] == nil {
 				byKey[u.key] = &progress{}
 			}
@@ -175,7 +177,10 @@ func (c Cluster) upload(ctx context.Context, u upload, try int) error {
 		}
 		return nil
 	}
-	header := proto.CloneOf(u.version)
+	object := proto.CloneOf(u.version)
+	object.TimeMs = objectTimeMS(u.version)
+	object.Order = nil
+	header := proto.CloneOf(object)
 	header.Parts = nil
 	parts, partsCtx := errgroup.WithContext(ctx)
 	for i, p := range u.version.Parts {
@@ -189,7 +194,7 @@ func (c Cluster) upload(ctx context.Context, u upload, try int) error {
 		return err
 	}
 	return callHolder(0, func(agent pb.AgentServiceClient) error {
-		_, err := agent.CommitUpload(ctx, &pb.CommitUploadRequest{Version: u.version, Keep: u.keep})
+		_, err := agent.CommitUpload(ctx, &pb.CommitUploadRequest{Version: object, Keep: u.keep})
 		return err
 	})
 }

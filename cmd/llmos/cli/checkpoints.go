@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -74,7 +73,7 @@ func (a *app) showCheckpointProtection(p *pb.CheckpointProtection) {
 
 func (a *app) showStoreStatus(list *pb.ListCheckpointsResponse) {
 	switch newest := list.StoreStatus.GetNewest(); {
-	case newest != nil && hasLaterSaveOfStep(list.Checkpoints, newest):
+	case newest != nil && list.StoredStepOutdated:
 		a.printf("store %s has only an earlier save of step %d; the later changes are not uploaded yet\n", sanitizeLine(newest.Location), newest.Number)
 	case newest != nil:
 		a.printf("store %s has step %d of job %s, saved %s ago\n", sanitizeLine(newest.Location), newest.Number, sanitizeLine(newest.JobId), formatDuration(a.sinceUnixMilli(newest.TimeMs)))
@@ -84,23 +83,6 @@ func (a *app) showStoreStatus(list *pb.ListCheckpointsResponse) {
 	if failure := list.StoreStatus.GetError(); failure != "" && list.Store != "" {
 		a.eprintf("%s; llmos keeps the copies on the nodes and retries\n", sanitizeLine(failure))
 	}
-}
-
-// hasLaterSaveOfStep reports whether the nodes have a later complete save of a stored step. A job saves
-// a step again when it adds a file such as "latest", or repeats the step in another attempt. views must
-// be sorted newest first.
-func hasLaterSaveOfStep(views []*pb.CheckpointView, stored *pb.StoredVersion) bool {
-	for _, v := range views {
-		isComplete := v.State == pb.CheckpointState_CHECKPOINT_STATE_GOOD || v.State == pb.CheckpointState_CHECKPOINT_STATE_UNREACHABLE
-		if !isComplete || v.Step != stored.Number {
-			continue
-		}
-		if v.Epoch != stored.Epoch {
-			return v.Epoch > stored.Epoch
-		}
-		return slices.ContainsFunc(v.Ranks, func(part *pb.Checkpoint) bool { return part.RegisteredMs > stored.TimeMs })
-	}
-	return false
 }
 
 func (a *app) showCheckpoints(job *pb.Job, list *pb.ListCheckpointsResponse) {

@@ -48,36 +48,15 @@ func TestRejectedCheckpointIsReported(t *testing.T) {
 
 func TestStoreStatusDistinguishesSavesOfOneStep(t *testing.T) {
 	const (
-		good    = pb.CheckpointState_CHECKPOINT_STATE_GOOD
 		current = "store /store has step 7 of job train-1, saved 5s ago\n"
 		earlier = "store /store has only an earlier save of step 7; the later changes are not uploaded yet\n"
 	)
 	stored := &pb.StoredVersion{Location: "/store", JobId: "train-1", Epoch: 2, Number: 7, TimeMs: fixedNow.UnixMilli() - 5000}
-	for _, test := range []struct {
-		name    string
-		epoch   uint64
-		step    int64
-		state   pb.CheckpointState
-		laterMS int64 // time from the stored save to the last rank's part
-		want    string
-	}{
-		{"same save", 2, 7, good, 0, current},
-		{"later save", 2, 7, good, 1, earlier},
-		{"later save on a lost node", 2, 7, pb.CheckpointState_CHECKPOINT_STATE_UNREACHABLE, 1, earlier},
-		{"partial save", 2, 7, pb.CheckpointState_CHECKPOINT_STATE_PARTIAL, 1, current},
-		{"broken save", 2, 7, pb.CheckpointState_CHECKPOINT_STATE_BROKEN, 1, current},
-		{"later attempt", 3, 7, good, 0, earlier},
-		{"late part of an earlier attempt", 1, 7, good, 1, current},
-		{"another step", 2, 8, good, 1, current},
-	} {
-		t.Run(test.name, func(t *testing.T) {
-			parts := []*pb.Checkpoint{{RegisteredMs: stored.TimeMs - 1}, {Rank: 1, RegisteredMs: stored.TimeMs + test.laterMS}}
-			views := []*pb.CheckpointView{{Epoch: test.epoch, Step: test.step, State: test.state, Ranks: parts}}
-			a, out, _ := newTestApp()
-			a.showStoreStatus(&pb.ListCheckpointsResponse{Store: "/store", StoreStatus: &pb.JobStoreStatus{Newest: stored}, Checkpoints: views})
-			if out.String() != test.want {
-				t.Errorf("llmos checkpoints printed %q, want %q", out, test.want)
-			}
-		})
+	for isOutdated, want := range map[bool]string{false: current, true: earlier} {
+		a, out, _ := newTestApp()
+		a.showStoreStatus(&pb.ListCheckpointsResponse{Store: "/store", StoreStatus: &pb.JobStoreStatus{Newest: stored}, StoredStepOutdated: isOutdated})
+		if out.String() != want {
+			t.Errorf("llmos checkpoints printed %q, want %q", out, want)
+		}
 	}
 }

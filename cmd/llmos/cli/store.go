@@ -11,7 +11,6 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
-	"llmos/proto/util/lazyregexp"
 	"llmos/transport/clienttransfer"
 	"llmos/transport/extstore"
 )
@@ -22,9 +21,6 @@ import (
 const maxListedStoredVersions = 100
 
 const storeFlagUsage = "read from the store at `LOCATION`, an s3:// URL or a directory, with this machine's credentials instead of through the cluster"
-
-// childJobIDPattern matches the ID of an array's job or of a cron run.
-var childJobIDPattern = lazyregexp.New(`-\d+_\d+$`)
 
 // storeFlags selects a store and a queue in the store.
 type storeFlags struct{ location, queue string }
@@ -56,9 +52,9 @@ func (a *app) pullFromStore(ctx context.Context, location string, q extstore.Que
 	if err != nil {
 		return err
 	}
-	if q.Artifact != "" && q.Number == 0 && childJobIDPattern().MatchString(found[0].JobId) {
+	if q.Number == 0 && found[0].ArrayJobId != "" {
 		a.eprintf("warning: the download has only the output of job %s; if other indices of an array published %s, download each version with %s@VERSION\n",
-			sanitizeLine(found[0].JobId), q.Artifact, q.Artifact)
+			sanitizeLine(found[0].ArrayJobId), q.Artifact, q.Artifact)
 	}
 	return a.pullParts(ctx, found[0].Parts, flags, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc { return store.PartReader(found[0], p) })
 }
