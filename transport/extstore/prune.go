@@ -21,7 +21,7 @@ const abandonedAfter = time.Hour
 // content of uploads that were abandoned before the given time.
 //
 // An unreadable version may use any content, so prune deletes no content while it retains such a
-// version. That state ends when the run has keep newer versions.
+// version. That state ends when the run has keep newer steps.
 func (s *Store) prune(ctx context.Context, newest *pb.StoredVersion, keep int, content []objstore.ObjectInfo, abandonedBefore time.Time) error {
 	uploading, err := s.expireClaims(ctx, newest, abandonedBefore)
 	if err != nil {
@@ -69,8 +69,10 @@ type runParts struct {
 	keptUnknown   bool            // a retained version is unreadable
 }
 
-// deleteOldVersions deletes the JSON objects that are older than the keep newest readable versions. An
-// object's name shows its run and its age, so an old object is deleted even if it is unreadable.
+// deleteOldVersions retains the last save of the keep newest readable steps, and deletes the other JSON
+// objects. It also retains the keep newest readable saves, because a download may be reading a save that
+// was just replaced. An object's name shows its run, step and age, so an old object is deleted even if
+// it is unreadable.
 func (s *Store) deleteOldVersions(ctx context.Context, newest *pb.StoredVersion, keep int) (runParts, error) {
 	parts := runParts{kept: map[string]bool{}, dropped: map[string]bool{}}
 	names, err := s.runVersionNames(ctx, newest)
@@ -78,20 +80,24 @@ func (s *Store) deleteOldVersions(ctx context.Context, newest *pb.StoredVersion,
 		return parts, err
 	}
 	readable := 0
+	keptSteps := map[string]bool{}
 	var old []string
 	for _, name := range names {
 		v, err := s.readVersion(ctx, name)
+		step := name[strings.LastIndexByte(name, '+'):]
+		isNeeded := readable < keep || len(keptSteps) < keep && !keptSteps[step]
 		digests := parts.kept
 		switch {
 		case ctx.Err() != nil:
 			return parts, ctx.Err()
-		case readable >= keep && name != versionObject(newest):
+		case !isNeeded && name != versionObject(newest):
 			digests = parts.dropped
 			old = append(old, name)
 		case err != nil:
 			parts.keptUnknown = true
 		default:
 			readable++
+			keptSteps[step] = true
 		}
 		for _, p := range v.GetParts() {
 			digests[digestName(p)] = true

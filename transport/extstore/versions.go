@@ -27,7 +27,7 @@ const (
 var versionPattern = lazyregexp.New(`^\d{8}T\d{6}\.\d{3}Z\+[^+/]+\+-?\d+\.json$`)
 
 // Commit adds v to the store. All parts of v must have been uploaded. If keep is positive, Commit then
-// deletes all but the keep newest versions of the same run.
+// deletes all but the keep newest steps of the same run.
 func (s *Store) Commit(ctx context.Context, v *pb.StoredVersion, keep int) error {
 	content, err := s.list(ctx, runDir(v))
 	if err != nil {
