@@ -27,7 +27,7 @@ func (f *FSM) Apply(index uint64, entry *pb.Entry) []*pb.Result {
 		return f.halt(index, entry, err)
 	}
 	txn := state.Begin(now, index, min(entry.GetTimeMs(), maxTimeMS))
-	a := &applier{fsm: f, txn: txn, access: &f.access}
+	a := &applier{fsm: f, txn: txn, access: &f.access, availability: &f.availability}
 	results := make([]*pb.Result, len(entry.GetCommands()))
 	for i, c := range entry.GetCommands() {
 		results[i] = a.applyCommand(c)
@@ -48,11 +48,12 @@ func (f *FSM) Apply(index uint64, entry *pb.Entry) []*pb.Result {
 
 // applier applies the commands of one log entry in a single transaction.
 type applier struct {
-	fsm      *FSM
-	txn      *state.Txn
-	access   *accessCache
-	diverged error
-	charges  pendingCharges // usage accumulated by the current command
+	fsm          *FSM
+	txn          *state.Txn
+	access       *accessCache
+	availability *availabilityCache
+	diverged     error
+	charges      pendingCharges // usage accumulated by the current command
 }
 
 // applyCommand applies one command atomically. If the command is rejected, applyCommand rolls back

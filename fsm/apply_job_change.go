@@ -448,6 +448,6 @@ func fieldError(kind pb.ErrorKind, field, hint, format string, args ...any) *pb.
 // command's result. Nothing is published or persisted.
 func DryRun(now *state.State, timeMS int64, c *pb.Command) (*state.State, *pb.Result) {
 	txn := state.Begin(now, now.Index()+1, timeMS)
-	r := (&applier{txn: txn, access: &accessCache{}}).applyCommand(c)
+	r := (&applier{txn: txn, access: &accessCache{}, availability: &availabilityCache{}}).applyCommand(c)
 	return txn.Commit(), r
 }

@@ -90,6 +90,7 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 		return f
 	}
 	attempt.KeeperRanks = a.chooseKeeperRanks(job, attempt, stored, g.Tasks)
+	job = a.withRerunInputs(job)
 	if f := a.checkInputsReachable(job); f != nil {
 		return f
 	}

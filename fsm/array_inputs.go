@@ -1,8 +1,11 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
@@ -52,17 +55,80 @@ func (a *applier) checkArrayOutput(newest *pb.ArtifactVersion) *pb.Fault {
 
 // checkArrayOutputReachable is checkInputsReachable for one input with a layout.
 func (a *applier) checkArrayOutputReachable(job *pb.Job, newest *pb.ArtifactVersion) *pb.Fault {
-	unreachable := a.collectArrayOutput(newest).Where(func(v *pb.ArtifactVersion) bool { return !a.isOnReadyNode(v) })
+	found := a.availability.find(a.txn, newest)
+	unreachable := found.unreachable
 	if unreachable == "" {
 		return nil
 	}
+	remedy := "after a rerun of those indices, submit the job again"
+	if canChangeInputs(job) {
+		unreachable = cmp.Or(found.awaited, unreachable)
+		remedy = fmt.Sprintf("to replace the output, run: llmos run --again %s_INDEX", arrayoutput.ID(newest))
+	}
 	return state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node with a copy is reachable",
-		"no reachable node has the output of %s of job array %s, which is part of input %s of job %s; after a rerun of those indices, submit the job again", unreachable, arrayoutput.ID(newest), newest.Artifact, job.Id)
+		"no reachable node has the output of %s of job array %s, which is part of input %s of job %s; %s", unreachable, arrayoutput.ID(newest), newest.Artifact, job.Id, remedy)
 }
 
-// recordArrayOutputUse is recordUse for all versions of an array's output.
-func (a *applier) recordArrayOutputUse(newest *pb.ArtifactVersion) {
-	if newest.GetKeepMs() <= 0 {
+// canChangeInputs reports whether a job's inputs may move to other versions. All attempts of a job must
+// read the same files, and so must all replicas of a service.
+func canChangeInputs(job *pb.Job) bool { return job.Epoch == 0 && !state.IsReplica(job) }
+
+// withRerunInputs returns the job, or a copy in which reruns replace the unreachable parts of array
+// inputs.
+func (a *applier) withRerunInputs(job *pb.Job) *pb.Job {
+	next := job
+	for i, role := range job.Spec.Roles {
+		for k, in := range role.Inputs {
+			rerun, replaced := a.findRerunForInput(job, in)
+			if rerun == nil {
+				continue
+			}
+			if next == job {
+				next = state.CopyJob(job)
+				next.Spec = proto.CloneOf(job.Spec)
+			}
+			ref := next.Spec.Roles[i].Inputs[k].Artifact
+			ref.Version = rerun.Version
+			ref.ManifestSha256 = rerun.ManifestSha256
+			if next.InputWarning == "" {
+				next.InputWarning = a.txn.Textf("input %s includes the reruns up to job %s, because no reachable node had the earlier output of %s", ref.Name, rerun.JobId, replaced)
+			}
+		}
+	}
+	return next
+}
+
+// findRerunForInput returns the version to which an input moves, or nil. replaced names the
+// unreachable indices.
+func (a *applier) findRerunForInput(job *pb.Job, in *pb.InputSpec) (rerun *pb.ArtifactVersion, replaced string) {
+	if !state.IsArrayInput(in) || !canChangeInputs(job) || !a.txn.Supports(stateversion.ArrayOutputs) {
+		return nil, ""
+	}
+	newest := a.txn.ArtifactVersion(in.Artifact.Name, in.Artifact.Version)
+	if newest == nil {
+		return nil, ""
+	}
+	found := a.availability.find(a.txn, newest)
+	if found.firstRerun == 0 {
+		return nil, ""
+	}
+	if _, f := a.resolveArtifactRef(in.Artifact, jobActor(job)); f != nil {
+		return nil, "" // the job has lost access to the artifact since its submission
+	}
+	for _, number := range []uint64{found.firstRerun, found.lastRerun} {
+		rerun = a.txn.ArtifactVersion(newest.Artifact, number)
+		// A job that was submitted after the rerun has selected the earlier files, whose node may return.
+		if found.hasLostPart || rerun.GetCreatedMs() >= job.SubmittedMs {
+			return rerun, found.unreachable
+		}
+	}
+	return nil, ""
+}
+
+// recordArrayOutputUse is recordUse for all versions of an array's output. The versions cannot expire
+// while a job reads them, so only the last reader records the use.
+func (a *applier) recordArrayOutputUse(job *pb.Job, newest *pb.ArtifactVersion) {
+	if newest.GetKeepMs() <= 0 || a.txn.HasOtherArrayReader(newest, job.Id) {
 		return
 	}
 	for _, part := range a.collectArrayOutput(newest).Parts {

@@ -32,14 +32,15 @@ var ErrOutdated = errors.New("upgrade llmos on this host")
 
 // FSM is the replicated state machine. It holds the latest committed state.
 type FSM struct {
-	mu          sync.Mutex
-	state       *state.State
-	changed     chan struct{}
-	diverged    error
-	hashHistory [hashHistoryLen]indexedHash
-	archive     ArchiveFunc
-	specs       specCache   // used only by the goroutine that calls Apply
-	access      accessCache // used only by the goroutine that calls Apply
+	mu           sync.Mutex
+	state        *state.State
+	changed      chan struct{}
+	diverged     error
+	hashHistory  [hashHistoryLen]indexedHash
+	archive      ArchiveFunc
+	specs        specCache         // used only by the goroutine that calls Apply
+	availability availabilityCache // used only by the goroutine that calls Apply
+	access       accessCache       // used only by the goroutine that calls Apply
 }
 
 // ArchiveFunc stores the finished jobs that a log entry deleted from the state, in deletion order.

@@ -127,7 +127,7 @@ func (a *applier) checkInputsReachable(job *pb.Job) *pb.Fault {
 }
 
 func (a *applier) isOnReadyNode(v *pb.ArtifactVersion) bool {
-	return slices.ContainsFunc(v.GetNodeIds(), func(id string) bool { return a.txn.Node(id).GetState() == pb.NodeState_NODE_STATE_READY })
+	return slices.ContainsFunc(v.GetNodeIds(), func(id string) bool { return isReadyNode(a.txn, id) })
 }
 
 // authorizeOutput returns the actor and the source description for an artifact version that a task

@@ -124,6 +124,7 @@ func parseInputsAndOutputs(w scriptLine, spec *pb.JobSpec) {
 		if w.set["each"] != "" {
 			out.Ranks = pb.OutputRanks_OUTPUT_RANKS_EACH
 		}
+		out.Completes = w.set["completes"]
 		out.ByCopy = w.set["bycopy"] != ""
 		spec.Roles[0].Outputs = append(spec.Roles[0].Outputs, out)
 	}

@@ -65,7 +65,7 @@ func (a *applier) recordInputUse(job *pb.Job) {
 			v := a.txn.ArtifactVersion(in.Artifact.GetName(), in.Artifact.GetVersion())
 			a.recordUse(v)
 			if state.IsArrayInput(in) {
-				a.recordArrayOutputUse(v)
+				a.recordArrayOutputUse(job, v)
 			}
 		}
 	}

@@ -14,6 +14,7 @@ import (
 // ticket, each with the reason.
 var ticketlessJobWriters = map[string]string{
 	"bindUpstreamInputs":      "sets only input versions",
+	"withRerunInputs":         "sets only input versions",
 	"takeInputsFromServices":  "sets only input versions",
 	"passInputsToServices":    "sets only input versions",
 	"passPriorityToInnerJobs": "copies the owner's admitted priority",

@@ -58,6 +58,9 @@ func (e *Editor[V]) ensureTxn() {
 	}
 }
 
+// View returns the tree with the writes so far. The result is valid only until the next write or undo.
+func (e *Editor[V]) View() *Tree[V] { return &Tree[V]{root: e.Root(), size: e.Len()} }
+
 // Put sets the value for key, and returns the previous value and whether the key existed. The
 // caller must not modify key afterwards.
 func (e *Editor[V]) Put(key []byte, value V) (V, bool) {

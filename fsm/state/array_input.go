@@ -47,3 +47,14 @@ func firstJobUsingVersion(inputJobs *btree.Node[string], v *pb.ArtifactVersion, 
 	}
 	return ""
 }
+
+// HasOtherArrayReader reports whether an unfinished job other than jobID reads the array output whose
+// newest version is given.
+func (t *Txn) HasOtherArrayReader(newest *pb.ArtifactVersion, jobID string) bool {
+	for _, id := range t.inputJobs.Root().WithPrefix(artifactVersionKey(arrayInputName(newest.Artifact), newest.Version)) {
+		if id != jobID {
+			return true
+		}
+	}
+	return false
+}

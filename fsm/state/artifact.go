@@ -2,11 +2,13 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"hash/fnv"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 
@@ -67,6 +69,18 @@ func (s *State) ArtifactVersions(name string) iter.Seq[*pb.ArtifactVersion] {
 	return s.versions.recordsWithPrefix(nulTerminatedKey(name))
 }
 
+// ArtifactVersionsBefore iterates over the versions of an artifact with a number below before, newest
+// first. If before is 0, it yields all versions.
+func (s *State) ArtifactVersionsBefore(name string, before uint64) iter.Seq[*pb.ArtifactVersion] {
+	return func(yield func(*pb.ArtifactVersion) bool) {
+		for _, r := range s.versions.Root().DescendBefore(artifactVersionKey(name, cmp.Or(before, math.MaxUint64))) {
+			if r.rec.Artifact != name || !yield(r.rec) {
+				return
+			}
+		}
+	}
+}
+
 // NodeArtifacts iterates over the artifact versions that a node holds.
 func (s *State) NodeArtifacts(nodeID string) iter.Seq[*pb.ArtifactVersion] {
 	return valuesWithPrefix(s.nodeArtifacts.Root(), nulTerminatedKey(nodeID))
@@ -114,7 +128,7 @@ func (s *State) FindArtifactVersion(ref *pb.ArtifactRef) *pb.ArtifactVersion {
 // FindArtifactVersion is like State.FindArtifactVersion, but sees the transaction's writes.
 func (t *Txn) FindArtifactVersion(ref *pb.ArtifactRef) *pb.ArtifactVersion {
 	return findVersion(ref, t.Artifact(ref.GetName()), func(n uint64) *pb.ArtifactVersion { return t.ArtifactVersion(ref.GetName(), n) },
-		slices.Values(t.ArtifactVersions(ref.GetName())))
+		t.versions.recordsWithPrefix(nulTerminatedKey(ref.GetName())))
 }
 
 func findVersion(ref *pb.ArtifactRef, a *pb.Artifact, get func(uint64) *pb.ArtifactVersion, all iter.Seq[*pb.ArtifactVersion]) *pb.ArtifactVersion {

@@ -48,6 +48,12 @@ func NewPart(array *pb.Job, out *pb.OutputSpec) *pb.ArrayPart {
 // the version. v may be nil.
 func ID(v *pb.ArtifactVersion) string { return cmp.Or(v.GetArrayPart().GetArray(), v.GetArray()) }
 
+// Index returns the array index that has published a version.
+func Index(v *pb.ArtifactVersion) (index int32, ok bool) {
+	number, err := strconv.ParseInt(strings.TrimPrefix(v.JobId, v.Array+"_"), 10, 32)
+	return int32(number), err == nil
+}
+
 // IsNamedBy reports whether ref, which selects v, stands for the whole output of v's array. An exact
 // version does not, and neither does a tag that a user has given to one version.
 func IsNamedBy(ref *pb.ArtifactRef, v *pb.ArtifactVersion) bool {
@@ -70,8 +76,8 @@ func Collect(newest *pb.ArtifactVersion, versions iter.Seq[*pb.ArtifactVersion])
 		if ID(v) != ID(newest) || v.Version > newest.Version {
 			continue
 		}
-		if index, err := strconv.ParseInt(strings.TrimPrefix(v.JobId, v.Array+"_"), 10, 32); err == nil {
-			o.Parts = append(o.Parts, Part{int32(index), v})
+		if index, ok := Index(v); ok {
+			o.Parts = append(o.Parts, Part{index, v})
 		}
 	}
 	slices.SortFunc(o.Parts, func(a, b Part) int {

@@ -25,8 +25,7 @@ func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifact
 		if err != nil {
 			return nil, err
 		}
-		resp.Artifacts = append(resp.Artifacts, newArtifactView(st, a))
-		return resp, nil
+		return listVersions(st, a, req)
 	}
 	queue, err := auth.ResolveActingQueue(ctx, req.GetAsQueue(), access.ViewArtifacts)
 	if err != nil {
@@ -48,15 +47,30 @@ func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifact
 	return resp, nil
 }
 
+// listVersions returns one page of an artifact's versions.
+func listVersions(st *state.State, a *pb.Artifact, req *pb.ListArtifactsRequest) (*pb.ListArtifactsResponse, error) {
+	limit, err := pageSize(req.VersionLimit)
+	if err != nil {
+		return nil, fault.From(err).At("version_limit", 0)
+	}
+	view := &pb.ArtifactView{Artifact: a}
+	resp := &pb.ListArtifactsResponse{Index: st.Index(), Artifacts: []*pb.ArtifactView{view}}
+	isReady := func(id string) bool { return st.Node(id).GetState() == pb.NodeState_NODE_STATE_READY }
+	for v := range st.ArtifactVersionsBefore(a.Name, req.BeforeVersion) {
+		if len(view.Versions) == limit {
+			resp.More = true
+			break
+		}
+		view.Versions = append(view.Versions, v)
+		if len(v.NodeIds) > 0 && !slices.ContainsFunc(v.NodeIds, isReady) {
+			resp.UnreachableVersions = append(resp.UnreachableVersions, v.Version)
+		}
+	}
+	return resp, nil
+}
+
 func newArtifactView(st *state.State, a *pb.Artifact) *pb.ArtifactView {
-	v := &pb.ArtifactView{Artifact: a}
-	for one := range st.ArtifactVersions(a.Name) {
-		v.Versions = append(v.Versions, one)
-	}
-	for i, k := 0, len(v.Versions)-1; i < k; i, k = i+1, k-1 {
-		v.Versions[i], v.Versions[k] = v.Versions[k], v.Versions[i]
-	}
-	return v
+	return &pb.ArtifactView{Artifact: a, Versions: slices.Collect(st.ArtifactVersionsBefore(a.Name, 0))}
 }
 
 // findUsableArtifact returns the named artifact, or an error if the caller may not use it.

@@ -122,7 +122,7 @@ func (r *Resolver) checkInputsExist(ctx context.Context, spec *pb.JobSpec) error
 	}
 	for _, role := range spec.Roles {
 		for _, in := range role.Inputs {
-			_, err := r.API.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: in.Artifact.Name, AsQueue: spec.Queue})
+			_, err := r.API.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: in.Artifact.Name, AsQueue: spec.Queue, VersionLimit: 1})
 			if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 				return err
 			}

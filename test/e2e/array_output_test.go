@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/rig"
 )
 
@@ -167,4 +168,47 @@ func TestRerunOfListedIndicesCompletesTheWholeArray(t *testing.T) {
 			t.Errorf("llmos %s with the tag of one version: %v, want a warning", args[0], r)
 		}
 	}
+}
+
+func TestPendingJobReadsTheRerunOfUnreachableIndices(t *testing.T) {
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "")
+	const prepare = "name: prepare\narray: 2\ncommand: mkdir out && echo v$NEW > out/$LLMOS_ARRAY_INDEX\noutputs: [{path: out, artifact: tokens}]"
+	mustRun(t, c, "run", "--wait", writeJobFile(t, prepare))
+	c.Agents[0].KillHost()
+	_, err := c.AddAgent(t.Context(), 2)
+	c.Must(err)
+	c.WaitForOutput("silent", "nodes")
+
+	const unreachable = "no reachable node has the output of indices 0-1 of job array prepare-1"
+	if r := runCLI(t, c, "data", "pull", "tokens", t.TempDir()); r.code != 5 || !strings.Contains(r.stderr, unreachable) {
+		t.Fatalf("a download of the unreachable output: %v, want exit code 5 and %q", r, unreachable)
+	}
+	mustRun(t, c, "run", writeJobFile(t, "name: train\ninputs: [tokens]\ncommand: cd $LLMOS_INPUTS/tokens && grep -H . * | tr ':' '='"))
+	c.WaitForOutput(unreachable, "why", "train")
+	mustRun(t, c, "run", "--wait", "--again", "prepare-1_0", "--env", "NEW=2")
+	mustRun(t, c, "run", "--again", "prepare-1_1", "--env", "NEW=3")
+	mustRun(t, c, "wait", "train")
+	if got, want := inputsRead(t, c, "train"), "0=v2 1=v3"; got != want {
+		t.Errorf("the job read %s, want %s", got, want)
+	}
+	c.WaitForOutput("input tokens includes the reruns up to job", "why", "train")
+
+	api, err := c.Client()
+	c.Must(err)
+	t.Cleanup(func() { _ = api.Close() })
+	page, err := api.ListArtifacts(t.Context(), &pb.ListArtifactsRequest{Name: "tokens", VersionLimit: 2, BeforeVersion: 4})
+	c.Must(err)
+	versions := page.Artifacts[0].Versions
+	if len(versions) != 2 || versions[0].Version != 3 || !page.More || !slices.Equal(page.UnreachableVersions, []uint64{2}) {
+		t.Errorf("the page is %v, want version 3, the unreachable version 2, and more versions", page)
+	}
+}
+
+func TestDownloadOfOneIndexFromStoreWarns(t *testing.T) {
+	skipIfShort(t)
+	store := t.TempDir()
+	c := startCluster(t, 1, 1, "")
+	mustRun(t, c, "run", "--wait", writeJobFile(t, "name: prepare\narray: 2\ncommand: echo v > out\noutputs: [{path: out, artifact: tokens}]\nstore: "+store))
+	c.WaitForOutput("warning: the download has only the output of job prepare-1_", "data", "pull", "--force", "--store", store, "tokens", t.TempDir())
 }

@@ -61,7 +61,7 @@ func (a *app) dataListCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 				name := strings.TrimPrefix(strings.Join(args, ""), jobspec.ArtifactScheme)
-				list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: as.queue})
+				list, err := s.listArtifacts(ctx, name, as.queue)
 				if err != nil {
 					return err
 				}

@@ -35,6 +35,28 @@ type outputPull struct {
 	merger arraymerge.Merger
 }
 
+// checkOutputReachable returns an error if one of the unreachable versions is a part of the output.
+func checkOutputReachable(output arrayoutput.Output, unreachable []uint64) error {
+	unreachable = slices.Sorted(slices.Values(unreachable))
+	isUnreachable := func(v *pb.ArtifactVersion) bool {
+		_, found := slices.BinarySearch(unreachable, v.Version)
+		return found
+	}
+	indices := output.Where(isUnreachable)
+	if indices == "" {
+		return nil
+	}
+	array := arrayoutput.ID(output.Newest)
+	hint := fmt.Sprintf("wait until a node with a copy is reachable, or run: llmos run --again %s_INDEX", array)
+	for _, part := range output.Parts {
+		if v := part.Version; isUnreachable(v) && v.Store.GetStoredMs() > 0 {
+			hint += fmt.Sprintf("; to download index %d from the store, run: llmos data pull --store %s --as-queue %s %s@%d", part.Index, v.Store.Location, v.Store.Queue, v.Artifact, v.Version)
+			break
+		}
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node has the output of %s of job array %s", indices, array).Hint("%s", hint)
+}
+
 // pullArrayOutput downloads an output into the directory dest, and prints the new path. It downloads an
 // incomplete output too, and then fails.
 func (a *app) pullArrayOutput(ctx context.Context, output arrayoutput.Output, source func(*pb.ArtifactVersion) contentSource, flags *dataPullFlags, dest string) error {
@@ -100,6 +122,9 @@ func (p *outputPull) fetchManifests(ctx context.Context) error {
 }
 
 func (p *outputPull) download(ctx context.Context, dest string) error {
+	if len(p.output.Parts) == 0 {
+		return nil // the caller reports the missing indices
+	}
 	if err := p.fetchManifests(ctx); err != nil {
 		return err
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"llmos/proto/fault"
-	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 )
@@ -82,7 +81,7 @@ func checkArtifactQueue(ctx context.Context, s *session, timeout time.Duration, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: asQueue})
+	list, err := s.listArtifacts(ctx, name, asQueue)
 	if exitCodeByKind[fault.Kind(err)] == exitUnavailable {
 		return s.diagnoseError(err)
 	}

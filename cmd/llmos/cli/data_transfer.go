@@ -253,7 +253,7 @@ func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullF
 // downloadArtifact downloads an artifact version into the directory dest, and prints the new path.
 func (a *app) downloadArtifact(ctx context.Context, s *session, timeout time.Duration, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
 	callCtx, cancel := context.WithTimeout(ctx, timeout) // the transfer itself has no time limit
-	list, err := s.ListArtifacts(callCtx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: p.queue})
+	list, err := s.listArtifacts(callCtx, ref.Name, p.queue)
 	cancel()
 	if err != nil {
 		return s.diagnoseError(err)
@@ -265,6 +265,9 @@ func (a *app) downloadArtifact(ctx context.Context, s *session, timeout time.Dur
 	source := func(v *pb.ArtifactVersion) contentSource { return artifactSource(s, v, p.queue, list.Index) }
 	if p.byIndex || arrayoutput.IsNamedBy(ref, v) {
 		output := arrayoutput.Collect(v, slices.Values(list.Artifacts[0].Versions))
+		if err := checkOutputReachable(output, list.UnreachableVersions); err != nil {
+			return err
+		}
 		return s.diagnoseError(a.pullArrayOutput(ctx, output, source, p, dest))
 	}
 	if ref.Tag != "" && arrayoutput.HasSeveralParts(v) {

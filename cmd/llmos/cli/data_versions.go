@@ -1,0 +1,36 @@
+package cli
+
+import (
+	"context"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+const versionPageSize = 1000
+
+// listArtifacts returns the named artifact with all its versions, or all artifacts if name is empty.
+// It requests the versions of a named artifact in pages, because the outputs of large arrays can
+// exceed the size limit of a message.
+func (s *session) listArtifacts(ctx context.Context, name, queue string) (*pb.ListArtifactsResponse, error) {
+	req := &pb.ListArtifactsRequest{Name: name, AsQueue: queue, VersionLimit: versionPageSize}
+	list, err := s.ListArtifacts(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	for list.More {
+		view := list.Artifacts[0]
+		req.BeforeVersion = view.Versions[len(view.Versions)-1].Version
+		page, err := s.ListArtifacts(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		versions := page.Artifacts[0].Versions
+		if len(versions) > 0 && versions[0].Version >= req.BeforeVersion {
+			return page, nil // a server of an earlier release returns all versions
+		}
+		view.Versions = append(view.Versions, versions...)
+		list.UnreachableVersions = append(list.UnreachableVersions, page.UnreachableVersions...)
+		list.More = page.More
+	}
+	return list, nil
+}

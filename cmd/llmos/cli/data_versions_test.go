@@ -1,0 +1,44 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	"google.golang.org/grpc"
+
+	"llmos/proto/client"
+	pb "llmos/proto/llmos/v1"
+)
+
+// versionPages serves pages of versions by their cursor.
+type versionPages struct {
+	pb.ClusterServiceClient
+	pages map[uint64][]uint64
+}
+
+func (p versionPages) ListArtifacts(_ context.Context, req *pb.ListArtifactsRequest, _ ...grpc.CallOption) (*pb.ListArtifactsResponse, error) {
+	numbers := p.pages[req.BeforeVersion]
+	view := &pb.ArtifactView{}
+	for _, number := range numbers {
+		view.Versions = append(view.Versions, &pb.ArtifactVersion{Version: number})
+	}
+	return &pb.ListArtifactsResponse{Artifacts: []*pb.ArtifactView{view}, UnreachableVersions: numbers, More: !slices.Contains(numbers, 1)}, nil
+}
+
+func TestPagesOfVersionsAreJoined(t *testing.T) {
+	want := []uint64{5, 4, 3, 2, 1}
+	for name, pages := range map[string]map[uint64][]uint64{
+		"three pages":                    {0: {5, 4}, 4: {3, 2}, 2: {1}},
+		"failover to an earlier release": {0: {5, 4}, 4: want},
+	} {
+		s := &session{Client: &client.Client{ClusterServiceClient: versionPages{pages: pages}}}
+		list, err := s.listArtifacts(t.Context(), "tokens", "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(list.Artifacts[0].Versions) != len(want) || !slices.Equal(list.UnreachableVersions, want) || list.More {
+			t.Errorf("%s: listArtifacts() = %v, want the versions %v", name, list, want)
+		}
+	}
+}
