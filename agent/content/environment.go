@@ -3,19 +3,13 @@ package content
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/envbuild"
-	"llmos/agent/envspec"
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
@@ -58,37 +52,8 @@ func (mgr *Manager) installEnvironment(ctx context.Context, a *pb.Assignment, in
 	if err != nil {
 		return err
 	}
-	if err := checkUnverifiedVariables(t.Base, a.GetRole().GetEnv()[envspec.UnverifiedEnv]); err != nil {
-		return err
-	}
 	spec.Env = envbuild.Activate(spec.Env, t.Base, root)
 	return envbuild.Connect(t)
-}
-
-// checkUnverifiedVariables returns an error if the build of the environment in dir has used a variable
-// that has another value in the job.
-func checkUnverifiedVariables(dir, unverified string) error {
-	const maxInputsBytes = 256 << 10
-	if unverified == "" {
-		return nil
-	}
-	f, err := os.OpenInRoot(dir, envbuild.InputsFile)
-	if errors.Is(err, fs.ErrNotExist) { // an agent of an earlier release has built the environment
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	defer func() { _ = f.Close() }()
-	var inputs envspec.Inputs
-	if err := json.NewDecoder(io.LimitReader(f, maxInputsBytes)).Decode(&inputs); err != nil {
-		return fmt.Errorf("read the inputs of the build: %w", err)
-	}
-	if used := inputs.UsedVariables(unverified); len(used) > 0 {
-		return fmt.Errorf("a dependency was compiled with another value of %s, because the job shared a running build; "+
-			"to get a build with the job's own values, repeat the original llmos run command", strings.Join(used, ", "))
-	}
-	return nil
 }
 
 // prepareOverlay creates the layers of a task's overlay in dir, and unpacks the environment if the node

@@ -84,7 +84,9 @@ func Build(ctx context.Context, r Request) error {
 	}
 	accesses.LacksUV = b.uv == ""
 	if r.MeasuresNamedVariables {
-		accesses.Variables = b.wheels.usedVariables()
+		if err := b.wheels.addUsedVariables(&accesses); err != nil {
+			return fmt.Errorf("cannot record which environment variables the build has used: %w", err)
+		}
 	}
 	inputs, err := sources.finish(accesses, b.prefix, b.log)
 	if err != nil {

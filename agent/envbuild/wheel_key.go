@@ -33,29 +33,33 @@ var unpackedSource = lazyregexp.New(`^(.*/(?:pip-req-build-[^/]+|pip-(?:install|
 // variableLookup matches the name of an environment variable that Python, CMake or Rust code reads.
 var variableLookup = lazyregexp.New(`(?:(?:environ(?:\.get)?|getenv|env::var)\s*[(\[]\s*["']|ENV\{)(\w+)|["'](\w+)["'] (?:not )?in os\.environ`)
 
-// wheelKey returns the key of a wheel, or "" if the wheel cannot be reused.
-func (s *wheelServer) wheelKey(ctx context.Context, r wheelRequest) string {
-	match := unpackedSource().FindStringSubmatch(r.Source)
-	if match == nil {
-		return ""
-	}
-	top := match[1]
-	source, named, err := s.scanSource(top, r.Source)
-	if err != nil {
-		return ""
-	}
+// wheelSource describes the unpacked source of a package before its build.
+type wheelSource struct {
+	top    string
+	digest string
+	files  []string
+	named  map[string]bool // the environment variables that the build scripts name
+}
+
+// wheelKey returns the key of a wheel.
+func (s *wheelServer) wheelKey(ctx context.Context, r wheelRequest, source *wheelSource) string {
+	top := source.top
 	system, _ := readStart("/etc/os-release")
 	seesEnvironment := slices.Contains(r.Path, findSitePackages(s.prefix))
-	return envspec.Digest(s.owner, source, describeCommit(ctx, top), strings.TrimPrefix(r.Source, top), r.Settings, s.buildVariables(r, named),
+	return envspec.Digest(s.owner, source.digest, describeCommit(ctx, top), strings.TrimPrefix(r.Source, top), r.Settings, s.keyVariables(r, source.named),
 		s.buildRequirements(r.Path, top), strconv.FormatBool(seesEnvironment), runtime.GOARCH, r.Python, system, compilerVersions(ctx, r.Variables))
 }
 
-// scanSource returns a digest of the files below top, and the names of the environment variables that the
-// build scripts of the package in dir can use.
-func (s *wheelServer) scanSource(top, dir string) (digest string, named map[string]bool, err error) {
+// scanSource describes the source of the package in dir. It returns nil if no wheel can be reused.
+func (s *wheelServer) scanSource(dir string) *wheelSource {
+	match := unpackedSource().FindStringSubmatch(dir)
+	if match == nil {
+		return nil
+	}
+	top := match[1]
 	tree := envspec.NewTree()
-	named = map[string]bool{}
-	err = filepath.WalkDir(top, func(file string, d fs.DirEntry, err error) error {
+	named := map[string]bool{}
+	err := filepath.WalkDir(top, func(file string, d fs.DirEntry, err error) error {
 		name := strings.TrimPrefix(file, top)
 		switch {
 		case err != nil:
@@ -73,13 +77,26 @@ func (s *wheelServer) scanSource(top, dir string) (digest string, named map[stri
 		return err
 	})
 	if err != nil {
-		return "", nil, err
+		return nil
 	}
-	s.mu.Lock()
-	maps.Copy(s.variables, named)
-	s.mu.Unlock()
-	digest, err = tree.ContentDigest(tree.Names(func(string) bool { return true })...)
-	return digest, named, err
+	s.useVariables(slices.Collect(maps.Keys(named)), false)
+	digest, err := tree.ContentDigest(tree.Names(func(string) bool { return true })...)
+	if err != nil {
+		return nil
+	}
+	return &wheelSource{top: top, digest: digest, files: slices.Sorted(maps.Values(tree.Files)), named: named}
+}
+
+// usedScripts returns the scripts that the build of the package in dir can have run. Python imports
+// the build backend before the accesses are observed.
+func (w *wheelSource) usedScripts(dir string, accesses envspec.Accesses) (scripts []string) {
+	for _, file := range w.files {
+		isOpened := accesses.Unknown || accesses.Opened[strings.TrimPrefix(file, w.top+"/")]
+		if isOpened && isScript(file) || !isScript(file) && isBuildScript(file, dir) {
+			scripts = append(scripts, file)
+		}
+	}
+	return scripts
 }
 
 // isBuildScript reports whether a file controls the build of the package in dir.
@@ -104,34 +121,6 @@ func (s *wheelServer) addNamedVariables(named map[string]bool, script string) {
 	for _, match := range variableLookup().FindAllSubmatch(text, -1) {
 		named[string(match[1])+string(match[2])] = true
 	}
-}
-
-// usedVariables returns the sorted names of the variables that the dependencies' build scripts can use.
-func (s *wheelServer) usedVariables() []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Sorted(maps.Keys(s.variables))
-}
-
-// buildVariables returns the environment variables that can change a wheel. The agent and the installers
-// set variables that differ in every build, so other names count only if the user has set them.
-func (s *wheelServer) buildVariables(r wheelRequest, named map[string]bool) map[string]string {
-	inSetup := envspec.VariablesIn([]byte(s.setup), r.Variables)
-	variables := map[string]string{}
-	for name, value := range r.Variables {
-		_, isInSetup := inSetup[name]
-		_, isInJob := s.jobVariables[name]
-		isAssigned := isInSetup && strings.Contains(s.setup, name+"=")
-		isFromScript := value != lookupEnv(s.env, name) && !envspec.IsBuildVariable(name) && name != "VIRTUAL_ENV" && name != "PWD"
-		if envspec.IsCompilerVariable(name) || isAssigned || (isInJob || isFromScript) && named[name] {
-			variables[name] = value
-		}
-	}
-	// The installers put temporary directories into the search paths.
-	for _, name := range []string{"PATH", "PYTHONPATH"} {
-		variables[name] = s.jobVariables[name]
-	}
-	return variables
 }
 
 // buildRequirements describes the packages in the directories of sys.path that belong neither to the
@@ -174,7 +163,7 @@ func describeCommit(ctx context.Context, dir string) []byte {
 // compilerVersions returns the versions that the compilers report. Nodes of one platform can have
 // different compilers.
 func compilerVersions(ctx context.Context, variables map[string]string) (versions []string) {
-	toolkit := cmp.Or(variables["CUDA_HOME"], variables["CUDA_PATH"], "/usr/local/cuda")
+	toolkit := cudaHome(variables)
 	for _, compiler := range []string{cmp.Or(variables["CC"], "cc"), cmp.Or(variables["CXX"], "c++"), "nvcc", toolkit + "/bin/nvcc", "hipcc"} {
 		cmd := exec.CommandContext(ctx, "/bin/sh", "-c", `$0 --version`, compiler)
 		cmd.Env = []string{"PATH=" + variables["PATH"]}
@@ -184,16 +173,27 @@ func compilerVersions(ctx context.Context, variables map[string]string) (version
 	return versions
 }
 
+// observations are the observed actions of the build of a wheel.
+type observations struct {
+	lookups       lookups
+	modules       []string         // see wheelResult.Modules
+	environment   envspec.Accesses // below wheelServer.prefix
+	sourceScripts []string         // see wheelSource.usedScripts
+}
+
 // newRecord describes the parts of the environment that the build of a wheel has used.
-func (s *wheelServer) newRecord(request wheelRequest, result wheelResult, accesses envspec.Accesses) (wheelRecord, error) {
-	r := wheelRecord{Wheel: filepath.Base(result.Wheel), Files: map[string]string{}, Lookups: map[string]bool{}}
-	if accesses.Unknown {
+func (s *wheelServer) newRecord(request wheelRequest, o observations) (wheelRecord, error) {
+	r := wheelRecord{Files: map[string]string{}, Lookups: map[string]bool{}}
+	if len(o.lookups[unknownLookup]) > 0 {
+		return r, errors.New("llmos cannot observe the build's Python processes; use Python 3.8 or later")
+	}
+	if o.environment.Unknown {
 		return r, errors.New("llmos cannot observe which files the build reads; an administrator can raise the node's inotify limits")
 	}
-	if slices.ContainsFunc(result.Modules, func(file string) bool { return envspec.IsBelow(file, s.project) }) {
+	if slices.ContainsFunc(o.modules, func(file string) bool { return envspec.IsBelow(file, s.project) }) {
 		return r, errors.New("its build imports a module of the project")
 	}
-	for name := range accesses.Opened {
+	for name := range o.environment.Opened {
 		if dir, file := path.Split(name); path.Base(dir) == "__pycache__" {
 			module, _, _ := strings.Cut(file, ".")
 			name = path.Join(dir, "..", module+".py")
@@ -206,9 +206,13 @@ func (s *wheelServer) newRecord(request wheelRequest, result wheelResult, access
 		}
 	}
 	finder := newPackageFinder(s.root, request.Path)
-	for _, name := range result.Lookups {
+	for _, name := range o.lookups[moduleLookup] {
 		r.Lookups[name] = finder.has(name)
 	}
+	for _, name := range o.lookups[distributionPrefix] {
+		r.Lookups[distributionPrefix+name] = finder.has(distributionPrefix + name)
+	}
+	r.Listings = s.recordListings(o, request.Path)
 	return r, nil
 }
 
@@ -229,6 +233,11 @@ func (s *wheelServer) matchesEnvironment(r wheelRecord, searchPath []string) boo
 			return false
 		}
 	}
+	for listing, digest := range r.Listings {
+		if s.digestListing(listing, searchPath) != digest {
+			return false
+		}
+	}
 	finder := newPackageFinder(s.root, searchPath)
 	for name, wasFound := range r.Lookups {
 		if finder.has(name) != wasFound {
@@ -241,7 +250,7 @@ func (s *wheelServer) matchesEnvironment(r wheelRecord, searchPath []string) boo
 // digestEnvironmentFile returns the digest of a file in the environment, or "" if no such file exists.
 func (s *wheelServer) digestEnvironmentFile(name string) string {
 	file := filepath.Join(s.prefix, name)
-	if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() {
+	if !isRegularFile(file) {
 		return ""
 	}
 	if isScript, _ := isTextContaining(file, s.root); isScript { // the root's path can differ in every build

@@ -13,8 +13,35 @@ import (
 // This file repeats the searches for packages that the build of a wheel has made. Such a search opens no
 // file, so inotify does not report it.
 
-// distributionPrefix marks the name of a distribution. Every other lookup is the full name of a module.
-const distributionPrefix = "distribution:"
+// The kinds of lookups that python/llmos_lookups.py records. The argument follows the colon.
+const (
+	moduleLookup       = "module:"       // the full name of a module
+	distributionPrefix = "distribution:" // the name of a distribution
+	packagesLookup     = "packages:"     // a listing of all distributions
+	entryPointsLookup  = "entry-points:" // a group of entry points, or "" for all groups
+	directoryLookup    = "directory:"    // a listed directory
+	fileLookup         = "file:"         // a file that was opened for reading
+	variableRead       = "variable:"     // the name of an environment variable
+	environLookup      = "environ:"      // an iteration over all environment variables
+	programLookup      = "program:"      // a started program
+	commandLookup      = "command:"      // the command line of a started program
+	unknownLookup      = "unknown:"      // some lookups were not recorded
+)
+
+// lookupsFile has the lookups of all Python processes of a build. It is in wheelServer.dir.
+const lookupsFile = "lookups"
+
+// lookups has the sorted arguments for each kind of lookup.
+type lookups map[string][]string
+
+func parseLookups(lines []string) lookups {
+	l := lookups{}
+	for _, line := range slices.Compact(slices.Sorted(slices.Values(lines))) {
+		kind, argument, _ := strings.Cut(line, ":")
+		l[kind+":"] = append(l[kind+":"], argument)
+	}
+	return l
+}
 
 // nameSeparators matches the characters that are equivalent in the name of a distribution.
 var nameSeparators = lazyregexp.New(`[-_.]+`)

@@ -3,16 +3,14 @@ package envbuild
 import (
 	"path/filepath"
 	"testing"
-
-	"llmos/agent/envspec"
 )
 
 func TestWheelIsOutdatedIfALookupHasAnotherResult(t *testing.T) {
 	for lookup, file := range map[string]string{
-		"plain":                 "plain.py",
-		"folder":                "folder/__init__.py",
-		"native":                "native.cpython-311-x86_64-linux-gnu.so",
-		"nvidia.cudnn":          "nvidia/cudnn/__init__.py",
+		"module:plain":          "plain.py",
+		"module:folder":         "folder/__init__.py",
+		"module:native":         "native.cpython-311-x86_64-linux-gnu.so",
+		"module:nvidia.cudnn":   "nvidia/cudnn/__init__.py",
 		"distribution:Py.Arrow": "py_arrow-1.2.dist-info/METADATA",
 	} {
 		t.Run(lookup, func(t *testing.T) {
@@ -21,7 +19,7 @@ func TestWheelIsOutdatedIfALookupHasAnotherResult(t *testing.T) {
 			present := writeFiles(t, "site/"+file, "")
 			matches := func(built, current string) bool {
 				request := wheelRequest{Path: []string{filepath.Join(built, "site")}}
-				record, err := (&wheelServer{root: built}).newRecord(request, wheelResult{Lookups: []string{lookup}}, envspec.Accesses{})
+				record, err := (&wheelServer{root: built}).newRecord(request, observations{lookups: parseLookups([]string{lookup})})
 				if err != nil {
 					t.Fatal(err)
 				}

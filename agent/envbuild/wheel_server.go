@@ -38,7 +38,7 @@ type wheelRequest struct {
 // wheelResult describes a finished build of a wheel.
 type wheelResult struct {
 	Wheel   string   `json:"wheel"`   // file name
-	Lookups []string `json:"lookups"` // the packages that the build has looked for; see packageFinder.has
+	Lookups []string `json:"lookups"` // see parseLookups
 	Modules []string `json:"modules"` // the files of the imported modules
 }
 
@@ -47,16 +47,20 @@ type wheelServer struct {
 	dir          string // has the hook and the socket
 	root, prefix string // of the environment
 	project      string // the build's copy of the project
+	workdir      string
 	setup        string
 	owner        string            // see envspec.Options.Owner
 	env          []string          // the variables with which the build has started
-	jobVariables map[string]string // see envspec.Options.Variables
+	jobVariables map[string]string // see envspec.Options.VariableVersions
+	secrets      buildSecrets
+	node         nodeDigester
 	noCache      bool
 	store        *wheelStore
 	log          *buildLog
 
-	mu        sync.Mutex
-	variables map[string]bool // the names that the build scripts of the dependencies use
+	mu                  sync.Mutex
+	variables           map[string]bool // the names of the variables that the build has used
+	hasPartialVariables bool            // see useVariables
 }
 
 // start writes the hook, and serves connections until the caller calls stop.
@@ -124,30 +128,66 @@ func (s *wheelServer) serve(ctx context.Context, conn net.Conn) {
 	if decoder.Decode(&request) != nil {
 		return
 	}
-	key := s.wheelKey(ctx, request)
-	if key != "" && !s.noCache && !request.NoCache {
-		matches := func(r wheelRecord) bool { return s.matchesEnvironment(r, request.Path) }
-		if wheel := s.store.restore(key, matches, request.Directory); wheel != "" {
-			s.log.printf("reusing %s from an earlier build", wheel)
-			reply(wheel)
-			return
-		}
+	var result wheelResult
+	source := s.scanSource(request.Source)
+	if source == nil {
+		reply("")
+		_ = decoder.Decode(&result) // the wheel is not stored
+		reply("")
+		return
 	}
+	key := s.wheelKey(ctx, request, source)
+	if wheel := s.restore(ctx, key, request); wheel != "" {
+		s.log.printf("reusing %s from an earlier build", wheel)
+		reply(wheel)
+		return
+	}
+	stopWatchingSource := sync.OnceValue(watchAccesses(source.top).stop)
+	defer stopWatchingSource()
 	reply("")
 
-	var result wheelResult
 	if decoder.Decode(&result) != nil {
 		return
 	}
 	defer reply("")
-	if key == "" {
-		return
+	o := observations{
+		lookups:       parseLookups(result.Lookups),
+		modules:       result.Modules,
+		environment:   stopWatching(),
+		sourceScripts: source.usedScripts(request.Source, stopWatchingSource()),
 	}
-	record, err := s.newRecord(request, result, stopWatching())
-	if err == nil {
-		err = s.store.add(key, record, filepath.Join(request.Directory, record.Wheel))
-	}
-	if err != nil {
+	if err := s.add(ctx, key, filepath.Base(result.Wheel), request, o); err != nil {
 		s.log.printf("later builds cannot reuse %s: %v", result.Wheel, err)
 	}
+}
+
+// restore copies a matching wheel to the request's directory. It returns the wheel's name, or "".
+func (s *wheelServer) restore(ctx context.Context, key string, request wheelRequest) string {
+	if s.noCache || request.NoCache {
+		return ""
+	}
+	matches := func(r wheelRecord) bool {
+		if r.Values != s.digestVariables(r, request) || !s.matchesEnvironment(r, request.Path) || !s.matchesNode(ctx, r) {
+			return false
+		}
+		s.useVariables(s.recordedVariables(r, request), r.HasUnobservedReads)
+		return true
+	}
+	return s.store.restore(key, matches, request.Directory)
+}
+
+// add stores a wheel that an installer has built.
+func (s *wheelServer) add(ctx context.Context, key, wheel string, request wheelRequest, o observations) error {
+	record, err := s.newRecord(request, o)
+	record.Wheel = wheel
+	// The environment depends on the variables even if the wheel cannot be stored.
+	s.recordVariables(&record, request, o)
+	s.useVariables(s.recordedVariables(record, request), record.HasUnobservedReads)
+	if err != nil {
+		return err
+	}
+	if err := s.recordNode(ctx, &record, request, o); err != nil {
+		return err
+	}
+	return s.store.add(key, record, filepath.Join(request.Directory, wheel))
 }

@@ -36,6 +36,15 @@ type wheelRecord struct {
 	Digest  string            `json:"digest"`            // of the wheel
 	Files   map[string]string `json:"files,omitempty"`   // digests of the opened files, by path in the environment
 	Lookups map[string]bool   `json:"lookups,omitempty"` // whether the environment had each package that the build looked for
+
+	Listings map[string]string `json:"listings,omitempty"` // see digestListing
+	Node     map[string]string `json:"node,omitempty"`     // see nodeDigester.digest
+
+	Variables []string `json:"variables,omitempty"` // the environment variables that the build has read
+	// HasUnobservedReads is true if the build can have read more variables, which Scripts then name.
+	HasUnobservedReads bool     `json:"has_unobserved_reads,omitempty"`
+	Scripts            []string `json:"scripts,omitempty"` // absolute, or relative to the package
+	Values             string   `json:"values"`            // see digestVariables
 }
 
 // wheelUse is the last use of an entry. The time is rounded to a day, so that most builds publish the
@@ -83,7 +92,7 @@ func (s *wheelStore) restore(key string, matches func(wheelRecord) bool, dir str
 
 // add stores the wheel in file. It replaces a wheel that was built from the same inputs.
 func (s *wheelStore) add(key string, r wheelRecord, file string) error {
-	entry := filepath.Join(key, envspec.Digest(r.Files, fmt.Sprint(r.Lookups)))
+	entry := filepath.Join(key, envspec.Digest(r.Files, fmt.Sprint(r.Lookups), r.Listings, r.Node, r.Values))
 	if err := os.MkdirAll(filepath.Join(s.node, key), 0o755); err != nil {
 		return err
 	}

@@ -1,9 +1,13 @@
 package envbuild
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"os"
 	"path/filepath"
+
+	"llmos/agent/envspec"
 )
 
 // This file makes the installers of a build reuse only the wheels that match the build. See "Built wheels"
@@ -13,6 +17,9 @@ import (
 // finish after the last installer has run.
 func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (finish func() error, err error) {
 	scratch := b.scratch
+	variables := b.VariableVersions()
+	// The CLI of an earlier release reports no versions.
+	secretsVersion := cmp.Or(variables[envspec.SecretsVariable], rand.Text())
 	b.wheels = &wheelServer{
 		dir:          filepath.Join(scratch, "hook"),
 		root:         b.root,
@@ -21,7 +28,9 @@ func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (fin
 		setup:        b.Setup,
 		owner:        b.Owner,
 		env:          b.Env,
-		jobVariables: b.Variables,
+		jobVariables: variables,
+		secrets:      readSecrets(lookupEnv(b.Env, envspec.SecretsVariable), secretsVersion),
+		workdir:      b.Workdir,
 		noCache:      b.settings.noCache,
 		store:        &wheelStore{node: b.nodeWheelsDir(scratch), received: b.Wheels, used: map[string]string{}},
 		log:          b.log,

@@ -21,8 +21,10 @@ type Accesses struct {
 	// OnPath has the directories of the editable packages that Python finds through its search path. Such an
 	// installation already includes a top-level package that is added later.
 	OnPath []string
-	// Variables has the sorted names of the environment variables that the build scripts of dependencies use.
+	// Variables has the sorted names of the environment variables that the build has used.
 	Variables []string
+	// HasPartialVariables is true if Variables covers only the variables that the job sets.
+	HasPartialVariables bool
 }
 
 // compiledExtensions are the extensions of the sources of extension modules.
@@ -40,6 +42,9 @@ func (a Accesses) InputNames(t Tree) []string {
 	}
 	const reserved = 3 // for the inputs without a path
 	named := namedVariableInputs(a.Variables)
+	if a.HasPartialVariables {
+		named = append(named, variableNamesInput)
+	}
 	list := slices.Concat(coarsen(names, limits.BuildInputs-reserved-len(named)), named, []string{variablesInput})
 	if a.GitTags || a.Unknown {
 		list = append(list, GitTagsInput)

@@ -28,6 +28,8 @@ const (
 	// The values of the environment variables in a comma-separated list, or of allVariables.
 	namedVariablesInput = "named-variables:"
 	allVariables        = "*"
+	// The names of the job's environment variables, without the values.
+	variableNamesInput = "variable-names"
 	// The nearest git tag of each package. Other commits do not count, as they do not for uv.
 	GitTagsInput = "git-tags"
 	// Options.RunsUV, which matters only for an environment without uv.
@@ -66,6 +68,8 @@ func Measure(t Tree, o Options, names []string) (Inputs, error) {
 			inputs[name] = Digest(t.MentionedVariables(files, o.Variables))
 		case namedVariablesInput:
 			inputs[name], _ = MeasureNamedVariables(o, name)
+		case variableNamesInput + ":":
+			inputs[name] = Digest(slices.Sorted(maps.Keys(o.Variables)))
 		case runsUVInput + ":":
 			inputs[name] = Digest(strconv.FormatBool(o.RunsUV))
 		case GitTagsInput + ":":
@@ -91,7 +95,7 @@ func DescribeInput(name string) string {
 	switch kind + ":" {
 	case FileInput, globInput:
 		return at
-	case variablesInput + ":", namedVariablesInput:
+	case variablesInput + ":", namedVariablesInput, variableNamesInput + ":":
 		return "the job's environment variables"
 	case runsUVInput + ":":
 		return "the job's command"

@@ -1,6 +1,7 @@
 package envspec
 
 import (
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ var (
 	installerVariables = []string{"UV_*", "PIP_*", "PATH"}
 	compilerVariables  = []string{
 		"CC", "CXX", "FC", "CFLAGS", "CXXFLAGS", "CPPFLAGS", "FFLAGS", "LDFLAGS", "RUSTFLAGS", "CPATH", "LIBRARY_PATH", "PKG_CONFIG_PATH",
+		"C_INCLUDE_PATH", "CPLUS_INCLUDE_PATH", "COMPILER_PATH", "GCC_EXEC_PREFIX", "LD_RUN_PATH", "NVCC_CCBIN",
 		"CMAKE_*", "SKBUILD_*", "SETUPTOOLS_*", "HATCH_*", "PDM_*", "POETRY_*", "PBR_*", "MATURIN_*",
 		"CUDA_HOME", "CUDA_PATH", "CUDAARCHS", "CUDACXX", "CUDAFLAGS", "CUDAHOSTCXX", "NVCC_APPEND_FLAGS", "NVCC_PREPEND_FLAGS", "ROCM_HOME", "ROCM_PATH",
 		"TORCH_CUDA_ARCH_LIST", "PYTORCH_ROCM_ARCH", "FORCE_CUDA", "FLASH_ATTENTION_*", "DS_BUILD_*", "VLLM_TARGET_DEVICE", "VLLM_USE_PRECOMPILED",
@@ -66,27 +68,28 @@ func MeasureNamedVariables(o Options, input string) (digest string, isNamed bool
 		return "", false
 	}
 	if list == allVariables {
-		return Digest(o.Variables), true
+		return Digest(o.VariableVersions()), true
 	}
-	return Digest(VariablesIn([]byte(list), o.Variables)), true
+	return Digest(VariablesIn([]byte(list), o.VariableVersions())), true
 }
 
-// UnverifiedEnv is a variable of a job that has joined a running build. It lists the variables whose values
-// differ between the job and that build, separated by commas.
-const UnverifiedEnv = "UNVERIFIED_VARIABLES_FOR_LLMOS"
+// SecretsVariable names the directory with a task's secrets. In Options, it stands for all secrets.
+const SecretsVariable = "LLMOS_SECRETS"
 
-// UsedVariables returns the names in a value of UnverifiedEnv that a build has used, sorted.
-func (inputs Inputs) UsedVariables(unverified string) (used []string) {
-	var named []string
-	for input := range inputs {
-		if list, isNamed := strings.CutPrefix(input, namedVariablesInput); isNamed {
-			named = append(named, strings.Split(list, ",")...)
-		}
+// VariableVersions returns Variables, except that a secret of unknown version equals no other secret.
+func (o Options) VariableVersions() map[string]string {
+	versions := map[string]string{}
+	maps.Copy(versions, o.Variables)
+	maps.Copy(versions, o.UnknownSecrets)
+	return versions
+}
+
+// SetVariables sets the sorted names of the used variables. With isPartial, the build can also use
+// variables that are not in job. A list that is too long for the inputs becomes partial.
+func (a *Accesses) SetVariables(used []string, isPartial bool, job map[string]string) {
+	a.Variables = used
+	a.HasPartialVariables = isPartial || slices.Contains(namedVariableInputs(used), namedVariablesInput+allVariables)
+	if a.HasPartialVariables {
+		a.Variables = slices.DeleteFunc(slices.Clone(used), func(name string) bool { return job[name] == "" })
 	}
-	for name := range strings.SplitSeq(unverified, ",") {
-		if slices.Contains(named, name) || slices.Contains(named, allVariables) {
-			used = append(used, name)
-		}
-	}
-	return used
 }

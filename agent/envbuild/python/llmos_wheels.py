@@ -1,7 +1,7 @@
 """Lets an environment build reuse a wheel instead of compiling the package again.
 
-Every Python process of a build imports this module. The module does nothing unless an installer
-has started the process or an ancestor to build a wheel.
+Every Python process of a build imports this module. The module records only the environment
+variables that the process reads, unless an installer has started it or an ancestor to build a wheel.
 wheel_server.go has the other side of the protocol.
 """
 
@@ -10,39 +10,14 @@ from __future__ import annotations
 import os
 import sys
 
+from llmos_lookups import Recorder
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable
 
-# The file to which all Python processes of a wheel's build append their lookups.
+# The files to which a process appends its lookups, one for each enclosing build of a wheel.
 LOOKUPS_VARIABLE = "LLMOS_WHEEL_LOOKUPS"
-
-
-class LookupRecorder:
-    """The first finder of the import system. It records each search for a package, and finds nothing."""
-
-    def __init__(self, file: str) -> None:
-        self.file = file
-        self.names: set[str] = set()
-
-    def record(self, name: str) -> None:
-        if name in self.names:
-            return
-        self.names.add(name)
-        try:
-            with open(self.file, "ab") as file:
-                file.write(os.fsencode(name) + b"\n")
-        except OSError:
-            pass  # the process has outlived the build
-
-    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
-        self.record(name)
-
-    def find_distributions(self, context: object = None) -> list[object]:
-        name = getattr(context, "name", None)
-        if name:
-            self.record("distribution:" + name)
-        return []
 
 
 class WheelBuild:
@@ -62,8 +37,7 @@ class WheelBuild:
         self.variables = dict(os.environ)
         self.lookups = os.path.join(os.path.dirname(__file__), "lookups-%d" % os.getpid())
         with open(self.lookups, "wb"):
-            os.environ[LOOKUPS_VARIABLE] = self.lookups
-        sys.meta_path.insert(0, LookupRecorder(self.lookups))
+            os.environ[LOOKUPS_VARIABLE] = os.environ.get(LOOKUPS_VARIABLE, "") + self.lookups + "\n"
 
     def call(self, **request: object) -> str:
         import json
@@ -183,10 +157,7 @@ def wrap_setup_script(build: WheelBuild, arguments: list[str]) -> None:
     atexit.register(store)
 
 
-def main() -> None:
-    if LOOKUPS_VARIABLE in os.environ:
-        sys.meta_path.insert(0, LookupRecorder(os.environ[LOOKUPS_VARIABLE]))
-    command = read_command(os.getpid())
+def intercept_wheel_build(command: list[str]) -> None:
     arguments = command[command.index("-c") + 1 :] if "-c" in command else []
     script = arguments.pop(0) if arguments else ""
     # pip's hook prepare_metadata_for_build_wheel builds the wheel if the backend lacks that hook.
@@ -203,6 +174,18 @@ def main() -> None:
         wrap_setup_script(build, arguments)
     else:
         wrap_backend(build)
+
+
+def main() -> None:
+    command = read_command(os.getpid())
+    intercept_wheel_build(command)
+    wheel_files = os.environ.get(LOOKUPS_VARIABLE, "").splitlines()
+    recorder = Recorder([os.path.join(os.path.dirname(__file__), "lookups"), *wheel_files])
+    if wheel_files:
+        recorder.observe_packages_and_files()
+    # The key of an environment already has pip's settings.
+    if not any(os.path.basename(word) in ("pip", "pip3", "__pip-runner__.py") for word in command[:4]):
+        recorder.observe_variables()
 
 
 main()

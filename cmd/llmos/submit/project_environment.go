@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -34,6 +35,8 @@ const (
 	// maxOutdatedEnvironments is the number of outdated environments after which the next name depends on
 	// the whole project.
 	maxOutdatedEnvironments = 4
+	// maxParallelBuilds limits the running builds that differ only in their variables.
+	maxParallelBuilds = 3
 	// nameDigits is the number of a key's digits in the name of an artifact.
 	nameDigits = 12
 )
@@ -41,6 +44,9 @@ const (
 // CheckBuildOptionsArg is the only argument of a build-env command that does nothing. The command fails in
 // the release with state version 7, which ignores envspec.Options.
 const CheckBuildOptionsArg = "--supports-options"
+
+// errOtherVariables means that a running build has the request's files, but other variables.
+var errOtherVariables = errors.New("the running build has other environment variables")
 
 // environmentRequest describes the environment that one role needs.
 type environmentRequest struct {
@@ -75,6 +81,7 @@ func (p *Preparer) attachEnvironment(ctx context.Context, r *environmentRequest)
 		return nil
 	}
 	r.setVariables(ctx)
+	p.addSecretVersions(ctx, r)
 	in := &pb.InputSpec{Path: taskconventions.EnvironmentDir, Use: pb.InputUse_INPUT_USE_ENVIRONMENT}
 	var build string
 	var err error
@@ -130,7 +137,6 @@ func (r *environmentRequest) setVariables(ctx context.Context) {
 	r.options.MeasuresNamedVariables = true
 	r.options.Owner = envspec.Digest(r.nodes.GetCaller(), r.queue(), r.nodes.GetPlatform(), r.role.User)
 	maps.Copy(r.env, r.project.VersionVariables(ctx))
-	delete(r.role.Env, envspec.UnverifiedEnv) // from the job that this job repeats
 	maps.Copy(r.env, r.role.Env)
 	// These variables can refer to ports, inputs and devices that the build does not have.
 	maps.DeleteFunc(r.env, func(name, value string) bool { return name != "PATH" && strings.Contains(value, "${") })
@@ -148,7 +154,9 @@ func (r *environmentRequest) firstKey() (string, error) {
 		}
 	}
 	for _, use := range r.role.Secrets {
-		if envspec.IsBuildVariable(use.Name) {
+		if envspec.IsCompilerVariable(use.Name) {
+			variables[use.Name] = r.options.VariableVersions()[use.Name]
+		} else if envspec.IsBuildVariable(use.Name) { // a new password for an index changes no package
 			variables[use.Name] = use.Secret
 		}
 	}
@@ -203,7 +211,7 @@ func (p *Preparer) findEnvironment(ctx context.Context, r *environmentRequest, n
 func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) (ref *pb.ArtifactRef, build string, err error) {
 	key, err := r.firstKey()
 	var changed []string
-	for attempt, outdated := 1, 0; err == nil; {
+	for attempt, outdated, parallel := 1, 0, 1; err == nil; {
 		ref = &pb.ArtifactRef{Name: r.queue() + "/env-" + key[:nameDigits]}
 		var found *pb.ResolveInputResponse
 		if found, err = p.findEnvironment(ctx, r, ref.Name); err != nil {
@@ -217,7 +225,14 @@ func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) 
 			continue
 		}
 		isLast := attempt == maxBuildSubmissions
-		if build, err = p.joinOrStartBuild(ctx, r, ref.Name, found.GetJobId(), isLast); build != "" && len(changed) > 0 {
+		waits := p.WaitsForJobs || p.waitsForBuild(r) || parallel == maxParallelBuilds
+		build, err = p.joinOrStartBuild(ctx, r, ref.Name, found.GetJobId(), isLast, waits)
+		if errors.Is(err, errOtherVariables) {
+			key, err = envspec.Digest(key, "parallel"), nil
+			parallel++
+			continue
+		}
+		if build != "" && len(changed) > 0 {
 			p.Notify("a cached environment does not match: %s", describeChangedInputs(changed))
 		}
 		if build != "" || isLast {
@@ -242,8 +257,8 @@ func describeChangedInputs(names []string) string {
 // joinOrStartBuild returns the ID of a job that builds the artifact from this project. running is the
 // caller's unfinished build of the artifact, or "". If the request cannot join that build,
 // joinOrStartBuild waits for the build and returns "". With isLast, it always
-// starts a build instead.
-func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, artifact, running string, isLast bool) (string, error) {
+// starts a build instead. Without waits, it returns errOtherVariables if only variables differ.
+func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, artifact, running string, isLast, waits bool) (string, error) {
 	build, err := p.newBuildSpec(ctx, r, artifact)
 	if err != nil {
 		return "", err
@@ -255,8 +270,13 @@ func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, 
 		if err != nil {
 			return "", err
 		}
-		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && r.join(roles[0], build.Roles[0], p.WaitsForJobs || p.waitsForBuild(r)) {
-			return running, nil
+		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && hasSameFiles(roles[0], build.Roles[0]) {
+			if r.hasSameVariables(roles[0]) {
+				return running, nil
+			}
+			if !waits {
+				return "", errOtherVariables
+			}
 		}
 		p.Notify("waiting for job %s, which is building the environment for an earlier version of the project or for other variables", running)
 		_, err = p.Terminal.FollowBuild(ctx, running)
@@ -269,33 +289,21 @@ func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, 
 	return resp.GetJobId(), err
 }
 
-// join reports whether the request can use a running build instead of its own build with the same key. Only
-// the finished build shows whether a dependency has read a variable that differs. A CLI that waits anyway
-// finds that out. Otherwise, join lists those variables in the role, and the task's agent checks them.
-func (r *environmentRequest) join(running, own *pb.RoleSpec, waits bool) bool {
-	hasSameFiles := slices.EqualFunc(withoutWheels(running.Inputs), withoutWheels(own.Inputs), func(a, b *pb.InputSpec) bool {
+// hasSameFiles reports whether two builds have the same project files.
+func hasSameFiles(running, own *pb.RoleSpec) bool {
+	return slices.EqualFunc(withoutWheels(running.Inputs), withoutWheels(own.Inputs), func(a, b *pb.InputSpec) bool {
 		return bytes.Equal(a.GetArtifact().GetManifestSha256(), b.GetArtifact().GetManifestSha256())
 	})
-	differing := map[string]string{}
-	for _, env := range []map[string]string{running.Env, own.Env} {
-		for name := range env {
-			if running.Env[name] != own.Env[name] && name != envspec.OptionsEnv {
-				differing[name] = ""
-			}
-		}
-	}
-	if !hasSameFiles || len(differing) == 0 {
-		return hasSameFiles
-	}
-	t := r.project.Tree()
-	if waits || len(t.MentionedVariables(t.Names(t.Has), differing)) > 0 {
+}
+
+// hasSameVariables reports whether a running build has the request's variables and secrets. Only the
+// finished build shows whether a difference matters.
+func (r *environmentRequest) hasSameVariables(running *pb.RoleSpec) bool {
+	var options envspec.Options
+	if json.Unmarshal([]byte(running.Env[envspec.OptionsEnv]), &options) != nil {
 		return false
 	}
-	if r.role.Env == nil {
-		r.role.Env = map[string]string{}
-	}
-	r.role.Env[envspec.UnverifiedEnv] = strings.Join(slices.Sorted(maps.Keys(differing)), ",")
-	return true
+	return maps.Equal(options.VariableVersions(), r.options.VariableVersions())
 }
 
 // newBuildSpec uploads the project, and returns the job that builds its environment. The job has the role's

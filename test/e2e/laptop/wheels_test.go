@@ -43,14 +43,19 @@ def build_wheel(directory, *_, **__):
 // publishKernels adds the source archive of the package kernels to the index. source labels the archive.
 func (p *pythonLaptop) publishKernels(source, buildRequirements string) {
 	p.T.Helper()
+	p.publishSource("backend.py", strings.Replace(compilerBackend, "SOURCE", source, 1),
+		"pyproject.toml", "[build-system]\nrequires = ["+buildRequirements+"]\nbuild-backend = 'backend'\nbackend-path = ['.']\n")
+}
+
+// publishSource adds a source archive of kernels to the index, from pairs of a name and a content.
+func (p *pythonLaptop) publishSource(pairs ...string) {
+	p.T.Helper()
 	var archive bytes.Buffer
 	compressor := gzip.NewWriter(&archive)
 	w := tar.NewWriter(compressor)
 	var err error
-	for name, text := range map[string]string{
-		"backend.py":     strings.Replace(compilerBackend, "SOURCE", source, 1),
-		"pyproject.toml": "[build-system]\nrequires = [" + buildRequirements + "]\nbuild-backend = 'backend'\nbackend-path = ['.']\n",
-	} {
+	for pair := range slices.Chunk(pairs, 2) {
+		name, text := pair[0], pair[1]
 		err = errors.Join(err, w.WriteHeader(&tar.Header{Name: "kernels-1/" + name, Mode: 0o644, Size: int64(len(text))}))
 		_, _ = w.Write([]byte(text)) // Close reports the error
 	}
@@ -168,12 +173,12 @@ func TestWheelMatchesThePackagesThatItsBuildLookedFor(t *testing.T) {
 
 func TestJobSharesARunningBuildOnlyIfTheUsedVariablesMatch(t *testing.T) {
 	for _, c := range []struct {
-		variable string
-		isUsed   bool
-		want     []string
+		variable        string
+		isUsed          bool
+		submission, log string
 	}{
-		{"KERNEL_MODE=fast", true, []string{"mode=fast"}},
-		{"SEED=2", false, []string{"mode=None", "!installing the dependencies from requirements.txt in job"}},
+		{"KERNEL_MODE=fast", true, "installing the dependencies from requirements.txt in job", "mode=fast"},
+		{"SEED=2", false, "!installing the dependencies from requirements.txt in job", "mode=None"},
 	} {
 		t.Run(c.variable, func(t *testing.T) {
 			if !c.isUsed {
@@ -193,9 +198,11 @@ func TestJobSharesARunningBuildOnlyIfTheUsedVariablesMatch(t *testing.T) {
 			detached := slices.DeleteFunc(slices.Clone(l.flags), func(flag string) bool { return flag == "--follow" })
 			l.runCLI(slices.Concat(detached, []string{"--name", "first"}, command)...).checkOutput(0, "installing")
 			l.runCLI(slices.Concat(detached, command)...).checkOutput(0, "installing", "!waiting")
-			l.runCLI(slices.Concat(detached, []string{"--name", "joined", "-e", c.variable}, command)...).checkOutput(0, "installing", "!waiting")
+			l.runCLI(slices.Concat(detached, []string{"--name", "parallel", "-e", c.variable}, command)...).checkOutput(0, "installing", "!waiting")
+			l.runCLI(slices.Concat(detached, []string{"-e", "LR=1"}, command)...).checkOutput(0, "installing", "!waiting")
 
-			cmd := l.Command(l.Ctx, slices.Concat(l.flags, []string{"-e", c.variable}, command)...)
+			// Three builds are running, so this submission waits.
+			cmd := l.Command(l.Ctx, slices.Concat(detached, []string{"--name", "other", "-e", "LR=2", "-e", c.variable}, command)...)
 			cmd.Dir, cmd.Env = l.dir, append(cmd.Env, l.env...)
 			out, err := cmd.StdoutPipe()
 			cmd.Stderr = cmd.Stdout
@@ -212,13 +219,10 @@ func TestJobSharesARunningBuildOnlyIfTheUsedVariablesMatch(t *testing.T) {
 			}
 			_ = cmd.Wait() // checkOutput checks the exit code
 			r.code = cmd.ProcessState.ExitCode()
-			r.checkOutput(0, c.want...)
+			r.checkOutput(0, "waiting for job", c.submission)
 			l.runCLI("logs", "--follow", "first").checkOutput(0, "mode=None")
-			if c.isUsed {
-				l.runCLI("wait", "joined").checkOutput(125, "compiled with another value of KERNEL_MODE")
-			} else {
-				l.runCLI("wait", "joined").checkOutput(0)
-			}
+			l.runCLI("logs", "--follow", "other").checkOutput(0, c.log)
+			l.runCLI("logs", "--follow", "parallel").checkOutput(0, c.log)
 		})
 	}
 }
