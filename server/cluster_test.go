@@ -127,6 +127,19 @@ func TestEveryServerKnowsTheAddressesOfAllServers(t *testing.T) {
 	}
 }
 
+// A follower must know the hosts before it wins an election, because the old leader may then be down.
+func TestEveryServerKnowsTheHostsOfAllServers(t *testing.T) {
+	c := cluster.Start(t, 3)
+	c.Leader()
+	lacksHost := func(v *pb.ServerStatus) bool { return v.BootId == "" || v.Host == "" }
+	for _, s := range c.Servers {
+		wait.For(t, "the hosts of three servers", func() bool {
+			servers := s.Servers()
+			return len(servers) == 3 && !slices.ContainsFunc(servers, lacksHost)
+		})
+	}
+}
+
 // TestWipedServerReplacesOldMemberAtSameAddress simulates the loss of a server's disk. The server
 // rejoins at the same address with a new ID, and replaces its old Raft membership. A removal by
 // address must not remove the new server.

@@ -67,7 +67,7 @@ type Server struct {
 	stopGateway     func()           // drains and stops the gateway
 	samples         metrics.NodeSampleCache
 	backups         *backup.Scheduler
-	peerAddresses   sync.Map // the last ServerStatus.addresses of each other server, by ID
+	peerHosts       sync.Map // the last *pb.ServerStatus of each other server, by ID
 	invariants      invariantChecker
 	audit           *audit.Log
 
@@ -231,7 +231,7 @@ func (s *Server) startServices(context.Context) error {
 		s.pollVotersAfterRestart,
 		s.watchAddress,
 		s.watchGeneration,
-		s.trackPeerAddresses,
+		s.trackPeerHosts,
 		s.signalReadyOnLeader,
 	}
 	for _, run := range loops {

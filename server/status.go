@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"slices"
@@ -59,8 +60,8 @@ func (s *Server) ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatu
 	return out
 }
 
-// Servers returns the members of the Raft configuration. Only the leader includes the health and the
-// hosts of other servers.
+// Servers returns the members of the Raft configuration. Only the leader includes the health of
+// other servers.
 func (s *Server) Servers() (servers []*pb.ServerStatus) {
 	members, _, err := s.raft.Members()
 	if err != nil {
@@ -69,6 +70,8 @@ func (s *Server) Servers() (servers []*pb.ServerStatus) {
 	leaderID, _, _ := s.Leader()
 	for _, m := range members {
 		v := &pb.ServerStatus{Id: m.ID, Addr: m.Addr, Voter: m.Voter, Leader: m.ID == leaderID, Name: s.dir.roster.Name(m.ID)}
+		reported := cmp.Or(s.members.peerSelfReport(m.ID), s.peerHost(m.ID))
+		v.Host, v.BootId = reported.GetHost(), reported.GetBootId()
 		if m.ID == s.ServerID() {
 			v.Addr = s.addr // the Raft configuration may have an old address
 			v.Reachable, v.AppliedIndex, v.Version, v.StateVersionKnown = true, s.fsm.State().Index(), s.cfg.Version, fsm.StateVersion
@@ -78,8 +81,6 @@ func (s *Server) Servers() (servers []*pb.ServerStatus) {
 		} else if h, ok := s.members.peerHealth(m.ID); ok {
 			v.Reachable, v.AppliedIndex, v.Version, v.StateVersionKnown = h.OK, h.AppliedIndex, h.BinaryVersion, h.MaxStateVersion
 			v.AuditLost = h.AuditLost
-			reported := s.members.peerSelfReport(m.ID)
-			v.Host, v.BootId = reported.GetHost(), reported.GetBootId()
 			if h.OK {
 				v.Security = reported.GetSecurity()
 			}

@@ -16,7 +16,7 @@ import (
 const maxServerLag = 1000
 
 // rememberServers records the servers on the host of v, or adds the recorded servers if v lists none. A new
-// leader may be unable to locate a server until that server responds, and maintenance causes elections.
+// leader of an earlier release cannot locate a server until it responds, and maintenance causes elections.
 func (r *run) rememberServers(v *pb.NodeView) {
 	loss := v.GetRemovalLoss()
 	if loss == nil {
