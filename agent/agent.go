@@ -254,6 +254,7 @@ func (c *components) close() {
 	if c.gossip != nil {
 		_ = c.gossip.Close()
 	}
+	_ = c.sessions.registered.Close() // the exit of the process also releases the lock
 	c.driver.Close()
 	c.supervisor.taskAPI.Close()
 }

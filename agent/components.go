@@ -145,6 +145,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		onConnected: reachability.CheckIfDue, conns: &serverconn.ConnPool{Dial: data.dialSession, ClientCerts: data.creds.CertificatesDER},
 		clusterID: data.id.ClusterID, location: data.location, fence: data.fence, addrBook: addrBook, supervisor: sup, content: contentManager, logs: logs,
 		outbox: outbox, node: devices.Record, minServerTimeout: defaultServerTimeout, log: cfg.Log,
+		registered: newRegistrationLock(data.Path(registeredFile)),
 		keyUpdates: make(chan *pb.MemberKeys, 1), revokeNodes: port.SetRevokedNodes,
 	}
 	reachability.Servers = addrBook.candidates

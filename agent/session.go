@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/gofrs/flock"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
@@ -72,6 +73,7 @@ type sessionManager struct {
 	revokeNodes     func(nodes []*pb.ShutNode)  // blocks connections to and from revoked nodes
 	onDeparture     func(*pb.DepartureProgress) // receives the progress of the host's departure
 	onLogHandover   func(*pb.LogHandover)
+	registered      *flock.Flock // see registeredFile; may be nil
 	log             *slog.Logger
 }
 
@@ -458,6 +460,9 @@ func (l *leaderSession) handleDesiredState(d *pb.Desired) error {
 		return fmt.Errorf("the server sent the desired state at index %d, but this node has seen index %d: %w", d.GetIndex(), seen, errStaleServer)
 	}
 	l.hasFullDesiredState = true
+	if d.GetFull() {
+		l.markRegistered()
+	}
 	l.logs.SetRetentionRules(d.GetLogRules())
 	l.supervisor.post(desiredStateEvent{d})
 	if h := d.GetHoldings(); h != nil {

@@ -97,7 +97,7 @@ var commandsWithoutFlagModes = []string{
 	// The flags of these commands are daemon settings.
 	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server", "slurm cluster", "slurm node",
 	// These commands do not use the cluster API for their work.
-	"agent leave", "batch", "build-env", "context ls", "context queue", "context rename", "context rm", "context set-servers", "context use", "login", "server recover", "server restore", "setup",
+	"agent leave", "agent ready", "batch", "build-env", "context ls", "context queue", "context rename", "context rm", "context set-servers", "context use", "login", "server recover", "server restore", "setup",
 }
 
 var flagTestFiles = map[string]string{

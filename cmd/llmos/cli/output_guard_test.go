@@ -154,6 +154,7 @@ server restore cluster.backup --as-new --data-dir restored --listen 127.0.0.1:0
 server recover --look --data-dir restored
 agent config
 agent leave --help
+agent ready --help
 agent --check --data-dir agent --listen 127.0.0.1:0 --devices none
 service
 slurm

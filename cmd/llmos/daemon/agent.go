@@ -124,7 +124,7 @@ func (c *Commands) Agent() *cobra.Command {
 	f.BoolVar(&o.check, "check", false, "check whether this host is ready to run jobs, print any problems, and exit")
 	daemonconfig.MarkActionFlags(f, "output", "check")
 	shown := &agentFlags{}
-	cmd.AddCommand(c.processConfigCommand("agent", &shown.processFlags, shown.addFlags), c.agentLeaveCommand())
+	cmd.AddCommand(c.processConfigCommand("agent", &shown.processFlags, shown.addFlags), c.agentLeaveCommand(), c.agentReadyCommand())
 	return cmd
 }
 

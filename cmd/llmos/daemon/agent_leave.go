@@ -21,6 +21,8 @@ import (
 // maxLeaveDeadline limits --deadline. It equals the longest grace period.
 const maxLeaveDeadline = 24 * time.Hour
 
+const agentDataDirUsage = "the agent's data directory `DIR` (default: /var/lib/llmos/agent for root, otherwise ~/.local/share/llmos/agent)"
+
 func (c *Commands) agentLeaveCommand() *cobra.Command {
 	var p processFlags
 	var deadline, reason string
@@ -78,7 +80,7 @@ The node accepts tasks again after the host has rebooted, 10 minutes after the d
 	f.StringVar(&deadline, "deadline", "", "the `DURATION` until the host goes away, such as 30s")
 	f.StringVar(&reason, "reason", "the host is about to shut down", "record `TEXT` as the reason for the drain, shown by \"llmos nodes\"")
 	f.BoolVar(&cancel, "cancel", false, "withdraw the notice, so that the node accepts new tasks again")
-	f.StringVar(&p.dataDir, "data-dir", "", "the agent's data directory `DIR` (default: /var/lib/llmos/agent for root, otherwise ~/.local/share/llmos/agent)")
+	f.StringVar(&p.dataDir, "data-dir", "", agentDataDirUsage)
 	daemonconfig.BindEnv(f, "data-dir", "LLMOS_DATA_DIR")
 	return cmd
 }

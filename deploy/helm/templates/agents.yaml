@@ -60,15 +60,13 @@ spec:
           ports:
             - {name: cluster, containerPort: 7301}
             - {name: gossip, containerPort: 7301, protocol: UDP}
-          # The agent opens its port after it has joined. The agent has no liveness probe, because a
+          # If a rollout or an eviction stopped the next agent before this node has registered, that agent
+          # might have no node to which it can copy its data. The agent has no liveness probe, because a
           # restart of the container would end all tasks.
           readinessProbe:
-            tcpSocket: {port: cluster}
+            exec: {command: [llmos, agent, ready, --data-dir=/var/lib/llmos/agent]}
             periodSeconds: 5
-            timeoutSeconds: 5
-            # The node registers shortly after the port opens. If a rollout or an eviction stopped the
-            # next agent before that, the next agent might have no node to which it can copy its data.
-            successThreshold: 4
+            timeoutSeconds: 15
           resources:
             requests: {{ toJson $agent.requests }}
             limits:
