@@ -70,8 +70,8 @@ func (s *taskStart) waitForPaths(ctx context.Context) error {
 		err := errors.New("too many file operations of earlier tasks are blocked; to list the file systems that do not respond, run: llmos nodes")
 		return starterror.Wrap(starterror.Node, false, err)
 	}
-	s.paths.Wait(ctx, s.site.StartPaths(s.assignment))
-	return ctx.Err()
+	s.paths.Wait(ctx, s.site.OwnStartPaths(s.assignment))
+	return s.waitOrOmitJobDir(ctx)
 }
 
 // abandonable returns a stage that runs stages in order. If the task is stopped and the stages do not

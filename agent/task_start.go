@@ -22,10 +22,10 @@ type startStage func(*taskStart, context.Context) error
 // user's paths must be abandonable.
 var startStages = []startStage{
 	(*taskStart).waitForPaths,
-	abandonable((*taskStart).prepareSpec),
+	unlessSharedDirHangs(abandonable((*taskStart).prepareSpec)),
 	(*taskStart).waitForSelfTests,
 	(*taskStart).runProlog,
-	abandonable(
+	unlessSharedDirHangs(abandonable(
 		(*taskStart).leaseOutputs,
 		(*taskStart).recordEarlierFiles,
 		(*taskStart).stageContent,
@@ -36,8 +36,9 @@ var startStages = []startStage{
 		(*taskStart).setMemoryLimits,
 		(*taskStart).watchCheckpointDir,
 		(*taskStart).writePeerHosts,
+		(*taskStart).waitForSharedDir,
 		(*taskStart).startShim,
-	),
+	)),
 }
 
 // taskStart is the state that the start stages of one task share.
@@ -52,6 +53,8 @@ type taskStart struct {
 	handle *exec.Handle
 
 	outputLeases *save.OutputLeases
+	omitsJobDir  bool
+	warnings     []string // for the task's log and for llmos why
 
 	agentCtx    context.Context // canceled if the agent stops
 	isAbandoned bool            // blocked stages still use the state
@@ -123,7 +126,8 @@ func (s *taskStart) waitForSelfTests(ctx context.Context) error {
 }
 
 func (s *taskStart) leaseOutputs(ctx context.Context) error {
-	return s.outputLeases.Acquire(ctx, s.reportWaiting)
+	warn := func(text string) { s.warnings = append(s.warnings, text) }
+	return s.outputLeases.Acquire(ctx, s.reportWaiting, warn)
 }
 
 func (s *taskStart) recordEarlierFiles(ctx context.Context) error {
@@ -141,6 +145,7 @@ func (s *taskStart) stageContent(ctx context.Context) error {
 	}
 	err := s.restorer.StageTaskContent(ctx, s.assignment, &s.spec)
 	s.restored = s.restorer.ServeMount(s.assignment)
+	s.spec.InputWarnings = append(s.spec.InputWarnings, s.warnings...)
 	if len(s.spec.InputWarnings) > 0 {
 		s.post(inputWarningEvent{s.taskID(), s.spec.InputWarnings[0]})
 	}

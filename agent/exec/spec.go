@@ -169,13 +169,14 @@ type Spec struct {
 
 	UnchargedBytes int64 `json:"uncharged_bytes,omitempty"` // size of other ranks' restored files, which DiskBytes does not limit
 
-	OtherHiddenDirs []string `json:"hidden_dirs,omitempty"`   // hidden like HiddenDir, because they hold other jobs' files
-	VisiblePaths    []string `json:"visible_paths,omitempty"` // additional paths that stay available in hidden directories
-	AttemptDir      string   `json:"attempt_dir,omitempty"`   // optional directory that the attempt's tasks on the node share
-	AttemptTempDir  string   `json:"attempt_tmp,omitempty"`   // directory in AttemptDir to which TempDir links
-	HasLocalPeers   bool     `json:"local_peers,omitempty"`   // the tasks with the same AttemptDir may access each other's processes
-	InAttemptDomain bool     `json:"in_domain,omitempty"`     // the shim started in the attempt's Landlock domain; set by the Driver
-	InheritsView    bool     `json:"inherits_view,omitempty"` // the shim inherited the task's mount namespace; set by the Driver
+	OtherHiddenDirs []string `json:"hidden_dirs,omitempty"`    // hidden like HiddenDir, because they hold other jobs' files
+	DetachedMount   string   `json:"detached_mount,omitempty"` // see sandbox.View.Detached
+	VisiblePaths    []string `json:"visible_paths,omitempty"`  // additional paths that stay available in hidden directories
+	AttemptDir      string   `json:"attempt_dir,omitempty"`    // optional directory that the attempt's tasks on the node share
+	AttemptTempDir  string   `json:"attempt_tmp,omitempty"`    // directory in AttemptDir to which TempDir links
+	HasLocalPeers   bool     `json:"local_peers,omitempty"`    // the tasks with the same AttemptDir may access each other's processes
+	InAttemptDomain bool     `json:"in_domain,omitempty"`      // the shim started in the attempt's Landlock domain; set by the Driver
+	InheritsView    bool     `json:"inherits_view,omitempty"`  // the shim inherited the task's mount namespace; set by the Driver
 
 	InPIDNamespace bool `json:"in_pid_namespace,omitempty"` // the shim runs in a PID namespace without other attempts; set by the Driver
 

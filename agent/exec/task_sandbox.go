@@ -29,6 +29,7 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 		allowNamespaces: mounts || spec.HiddenDir == "", nodeName: spec.NodeName}
 	if spec.isSandboxed() {
 		b.view.Hidden = append([]string{spec.HiddenDir}, spec.OtherHiddenDirs...)
+		b.view.Detached = spec.DetachedMount
 		b.view.TasksDir = filepath.Dir(dir)
 		b.needsDomain = !spec.InPIDNamespace && (sandbox.LandlockScopesSupported() || !mounts && sandbox.LandlockSupported())
 		if !mounts {

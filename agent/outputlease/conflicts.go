@@ -95,7 +95,9 @@ func (s *search) checkDir(parent, output string) {
 		case !isWithin(leased, output) && !isWithin(output, leased):
 		case !s.canAffect(taskfs.Owner(info), dir, output):
 		case s.now.Sub(info.ModTime()) > Duration:
-			revoke(dir, file)
+			if revoke(dir, file) && s.request.OnTakeover != nil {
+				s.request.OnTakeover()
+			}
 		default:
 			s.conflicts[name] = info.ModTime()
 		}

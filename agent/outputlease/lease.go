@@ -45,6 +45,8 @@ type Request struct {
 	Job    string // equal for all tasks that may share the output; contains no dash
 	Epoch  uint64
 	OnWait func() // called while another lease is neither renewed nor expired
+	// OnTakeover is called if the request revokes an expired lease, whose task may still run. It may be nil.
+	OnTakeover func()
 }
 
 // Acquire reserves an output. If the task cannot write a lease, Acquire only checks for other
@@ -124,9 +126,12 @@ func (v View) Release(l Lease) error {
 	return errors.Join(v.Base.RemoveAll(l.path()), v.Base.RemoveAll(l.path()+revokedSuffix))
 }
 
-// revoke leaves a mark for the holder of an expired lease, whose task may still run.
-func revoke(dir *taskfs.Dir, name string) {
-	if f, err := dir.OpenFile(name+revokedSuffix, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644); err == nil {
+// revoke leaves a mark for the holder of an expired lease, whose task may still run. It returns false if
+// the lease already has a mark.
+func revoke(dir *taskfs.Dir, name string) bool {
+	f, err := dir.OpenFile(name+revokedSuffix, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if err == nil {
 		_ = f.Close() // nothing was written
 	}
+	return !errors.Is(err, fs.ErrExist)
 }

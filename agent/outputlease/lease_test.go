@@ -96,7 +96,9 @@ func TestExpiredLeaseIsRevoked(t *testing.T) {
 		t.Fatal("a renewed lease was taken over")
 	}
 	must(t, v.Base.SetModified(first.path(), time.Now().Add(-2*Duration).UnixNano()))
-	if tryAcquire(t, v, "b", "out") == nil || !v.IsRevoked(*first) {
+	isReported := false
+	second, err := v.Acquire(t.Context(), Request{Output: "out", Job: "b", OnTakeover: func() { isReported = true }})
+	if err != nil || second == nil || !isReported || !v.IsRevoked(*first) {
 		t.Fatal("an expired lease was not revoked")
 	}
 }

@@ -29,7 +29,7 @@ func (s Site) jobsDir() string { return filepath.Join(s.SharedDir, taskfs.JobsDi
 // sharedJobDir returns the directory of a prepared task's job, or "" if the node has no shared
 // directory. It does not access the shared directory.
 func (s Site) sharedJobDir(a *pb.Assignment) string {
-	if s.SharedDir == "" {
+	if s.SharedDir == "" || s.omittedMount(a) != "" {
 		return ""
 	}
 	if syscall.Access(s.nestedMarker(a), syscall.F_OK) == nil {

@@ -20,7 +20,9 @@ func (s Site) configureSandbox(a *pb.Assignment, localWorld int, spec *exec.Spec
 	if s.Caches != nil && !isBelow(s.HiddenDir, s.Caches.Dir) {
 		spec.OtherHiddenDirs = append(spec.OtherHiddenDirs, s.Caches.Dir)
 	}
-	if s.hidesJobDirs(a) {
+	if omitted := s.omittedMount(a); omitted != "" && s.hidesJobDirs(a) {
+		spec.DetachedMount = omitted
+	} else if s.hidesJobDirs(a) {
 		dirs, err := s.otherJobDirs(a)
 		if err != nil {
 			return fmt.Errorf("list the shared directory: %w", err)

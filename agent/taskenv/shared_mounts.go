@@ -23,6 +23,11 @@ func (s Site) hideOtherJobDirs(a *pb.Assignment, mounts []exec.Mount) ([]exec.Mo
 	if !a.GetStanding().GetConfined() || !s.hidesJobDirs(a) || len(mounts) == 0 {
 		return mounts, nil
 	}
+	omitted := s.omittedMount(a)
+	overlaps := func(m exec.Mount) bool { return isWithinDir(omitted, m.Source) || isWithinDir(m.Source, omitted) }
+	if omitted != "" && !slices.ContainsFunc(mounts, overlaps) {
+		return mounts, nil
+	}
 	dirs, err := s.otherJobDirs(a)
 	if err != nil {
 		return nil, err

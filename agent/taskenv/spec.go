@@ -120,7 +120,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 			return exec.Spec{}, fmt.Errorf("cannot write the Python SDK for the task: %w", err)
 		}
 	}
-	if s.SharedDir != "" {
+	if s.SharedDir != "" && s.omittedMount(a) == "" {
 		needsChown, err := s.prepareJobDir(a)
 		if err != nil {
 			return exec.Spec{}, err

@@ -26,15 +26,20 @@ func (s Site) ResultPaths(a *pb.Assignment) []string {
 
 // StartPaths returns the paths without which a task cannot start.
 func (s Site) StartPaths(a *pb.Assignment) []string {
+	return append(s.OwnStartPaths(a), s.SharedDir)
+}
+
+// OwnStartPaths is StartPaths without the shared directory.
+func (s Site) OwnStartPaths(a *pb.Assignment) []string {
 	role := a.GetRole()
 	if RunsInContainer(a) {
-		paths := append(s.mountPaths(a), s.SharedDir, role.GetImage())
+		paths := append(s.mountPaths(a), role.GetImage())
 		for _, m := range s.Mounts {
 			paths = append(paths, m.Source)
 		}
 		return paths
 	}
-	paths := []string{s.SharedDir, role.GetWorkdir()}
+	paths := []string{role.GetWorkdir()}
 	if command := role.GetCommand(); len(command) > 0 {
 		paths = append(paths, command[0])
 	}

@@ -82,6 +82,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	if job.InputWarning != "" {
 		x.Reason += "; warning: " + job.InputWarning
 	}
+	explainReplicaWarning(st, job, x)
 	if job.Unkept != "" {
 		x.Reason += "; " + job.Unkept
 	}
@@ -92,6 +93,19 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		x.Details = append(x.Details, fmt.Sprintf("attempt %d ended: %s", compat.AttemptNumber(job, last.Epoch), last.Cause))
 	}
 	return x, nil
+}
+
+// explainReplicaWarning adds the first warning that an active replica of a service got at its start.
+func explainReplicaWarning(st *state.State, service *pb.Job, x *pb.Explanation) {
+	if !state.IsService(service) {
+		return
+	}
+	for replica := range st.Replicas(service.Id) {
+		if state.IsActiveReplica(replica) && replica.InputWarning != "" && replica.InputWarning != service.InputWarning {
+			x.Reason += "; warning: " + replica.InputWarning
+			return
+		}
+	}
 }
 
 // explainMissingBestRun adds to x that a finished sweep has no run to provide its outputs.

@@ -43,7 +43,7 @@ func (res *Results) NewOutputLeases(ctx context.Context, a *pb.Assignment) *Outp
 }
 
 // Acquire reserves the shared outputs of a starting task.
-func (l *OutputLeases) Acquire(ctx context.Context, reportWaiting func(reason string)) error {
+func (l *OutputLeases) Acquire(ctx context.Context, reportWaiting, warn func(string)) error {
 	if l == nil || !l.results.hasSharedOutputs(l.assignment) {
 		return nil
 	}
@@ -61,6 +61,9 @@ func (l *OutputLeases) Acquire(ctx context.Context, reportWaiting func(reason st
 			hasWaited = true
 			reportWaiting("waiting for another job to release the path of output " + out.GetPath())
 		})
+		request.OnTakeover = sync.OnceFunc(func() {
+			warn("output " + out.GetPath() + " was reserved by a job whose agent has stopped; if that job still runs, the output can include its files")
+		})
 		lease, err := view.Acquire(ctx, request)
 		if hasWaited {
 			reportWaiting("")
@@ -69,7 +72,7 @@ func (l *OutputLeases) Acquire(ctx context.Context, reportWaiting func(reason st
 			return fmt.Errorf("cannot use output %s: %w", out.GetPath(), err)
 		}
 		if lease == nil {
-			l.results.manager.Log().Warn("failed to write the lease on a shared output", "task", a.GetTask().GetId(), "output", out.GetPath())
+			warn("cannot reserve output " + out.GetPath() + ", because its directories are not writable; the output can include the files of another job")
 			continue
 		}
 		held[i] = *lease

@@ -24,6 +24,8 @@ type View struct {
 	Visible  []string          // paths that stay available below Hidden and Replaced; "" is ignored
 	Alias    Alias             // optional
 	Overlays []Overlay
+	// Detached is an optional mount point that appears empty. Its file system need not respond.
+	Detached string
 	// TasksDir is an optional directory below Hidden[0]. The mount table omits the mounts of its
 	// entries that are not visible, because their paths name other jobs.
 	TasksDir string
@@ -57,6 +59,22 @@ func (v View) hide(target string) error {
 	}
 	defer unix.Close(fd)
 	return unix.Mount("llmos", descriptorPath(fd), "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755")
+}
+
+// detach replaces all mounts at v.Detached with an empty directory. Unlike other calls, an unmount does
+// not query the file system. The directory also covers a mount that the host creates later.
+func (v View) detach() error {
+	if v.Detached == "" {
+		return nil
+	}
+	var err error
+	for err == nil {
+		err = unix.Unmount(v.Detached, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
+	}
+	if err != unix.EINVAL { // EINVAL means that no mount is left
+		return err
+	}
+	return v.hide(v.Detached)
 }
 
 // Alias makes a directory available under a second path. Unlike a symbolic link, the second path is
@@ -199,6 +217,9 @@ func (v View) Enter() error {
 		return v.mountAlias()
 	}
 	unix.Umask(0o022) // affects only this thread, which no longer shares its file system attributes
+	if err := v.detach(); err != nil {
+		return fmt.Errorf("hide %s: %w", v.Detached, err)
+	}
 	mounts, err := v.mounts()
 	if err != nil {
 		return err
