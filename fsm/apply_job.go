@@ -74,7 +74,7 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 		}
 	}
 	if running := a.findServiceToUpdate(c); running != nil {
-		return a.updateService(running, a.keepOffRootNodes(spec, request), request, r)
+		return a.updateService(running, a.keepOffRootNodes(spec, request), c.AllowFewerReplicas, request, r)
 	}
 	spec, blocked, f := a.resolveDependencies(a.fsm.specs.intern(spec, digest, len(encoded)), request.by)
 	if f != nil {

@@ -47,7 +47,7 @@ func (a *applier) findServiceToUpdate(c *pb.SubmitJob) *pb.Job {
 
 // updateService replaces the spec of a running service. A new revision starts only if the change
 // requires replacing the replicas.
-func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitRequest, r *pb.Result) *pb.Fault {
+func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, allowsFewer bool, request submitRequest, r *pb.Result) *pb.Fault {
 	spec, f := a.resolveInputs(spec, request.by)
 	if f != nil {
 		return f
@@ -68,7 +68,9 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 	}
 	r.JobId, r.Revision = job.Id, job.Serving.Revision
 	keepsReplicas = keepsReplicas && getsSameSecrets(spec, job.PersonalSecrets, ticket.PersonalSecrets())
-	if !keepsReplicas || !proto.Equal(spec, job.Spec) {
+	hasRollout := !keepsReplicas || job.Serving.Rollout != pb.RolloutState_ROLLOUT_STATE_DONE
+	allowsFewer = allowsFewer && hasRollout
+	if !keepsReplicas || allowsFewer || !proto.Equal(spec, job.Spec) {
 		next := state.CopyJob(job)
 		ticket.SetSpec(next)
 		next.Serving = state.CopyServiceStatus(job.Serving)
@@ -78,6 +80,9 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 		} else {
 			a.startNextRevision(next, job)
 			a.addEvent("service.revised", job.Id, "", "", "revision %d replaces revision %d%s", next.Serving.Revision, r.Revision, a.txn.ByUserSuffix(request.by.user))
+		}
+		if allowsFewer {
+			next.Serving.AllowFewerReplicas = true
 		}
 		if f := a.syncWeights(next, job.Spec); f != nil {
 			return f
@@ -120,6 +125,7 @@ func (a *applier) startNextRevision(next, job *pb.Job) {
 		v.Previous, v.PreviousRevision = job.Spec, v.Revision
 	}
 	v.Revision++
+	v.AllowFewerReplicas = false
 	v.Rollout, v.RolloutSinceMs = pb.RolloutState_ROLLOUT_STATE_ROLLING, a.txn.TimeMS()
 	if next.Spec.Service.GetRollout().GetCanary() > 0 {
 		v.Rollout = pb.RolloutState_ROLLOUT_STATE_CANARY
@@ -206,7 +212,7 @@ func (a *applier) changeReplicas(c *pb.ChangeReplicas) *pb.Fault {
 		reason = a.txn.Text("the service no longer needs this replica")
 	}
 	if c.Back {
-		if f := a.rollBackService(service, reason); f != nil {
+		if f := a.rollBackService(service, reason, c.AllowFewerReplicas); f != nil {
 			return f
 		}
 	}
@@ -328,7 +334,7 @@ func (a *applier) startRequestedReplicas(next *pb.Job, c *pb.ChangeReplicas) *pb
 // the previous revision already have that spec, so they move to the new revision without a restart,
 // unless the service's personal secrets have changed. The current minimum and maximum replica counts
 // are kept.
-func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
+func (a *applier) rollBackService(service *pb.Job, reason string, allowsFewer bool) *pb.Fault {
 	was := service.Serving
 	if was.Previous == nil {
 		return withField(conflictError(staleDecisionHint, "service %s has no previous revision to roll back to", service.Id), "back")
@@ -341,6 +347,7 @@ func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
 	a.claimNames(next, service, jobActor(service))
 	v.Revision, v.FailedRevision, v.Previous, v.PreviousRevision = was.Revision+1, was.Revision, nil, 0
 	v.Rollout, v.RolloutSinceMs = pb.RolloutState_ROLLOUT_STATE_ROLLING, a.txn.TimeMS()
+	v.AllowFewerReplicas = allowsFewer
 	if was.Weights.GetNextRevision() > 0 {
 		v.Weights = state.CopyWeightsStatus(was.Weights)
 		if f := a.rejectNextWeights(next, reason); f != nil {

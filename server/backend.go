@@ -19,6 +19,7 @@ import (
 	"llmos/server/controller"
 	"llmos/server/pools"
 	"llmos/server/scheduler"
+	"llmos/server/serving"
 	"llmos/transport"
 )
 
@@ -141,6 +142,24 @@ func (s *Server) DryRunJob(ctx context.Context, spec *pb.JobSpec, user, serviceI
 		plan.BlockedAfterStop = nil
 	}
 	return plan, err
+}
+
+// ForecastUpdate predicts whether an update leaves a service with fewer ready replicas.
+func (s *Server) ForecastUpdate(ctx context.Context, serviceID string, spec *pb.JobSpec, keptRevision uint64) (shortfall *serving.Shortfall, err error) {
+	err = s.dryRun(ctx, func(c *controller.Controller) func() {
+		run := c.PrepareUpdateForecast(serviceID, spec, keptRevision, pools.StartsOnNewHosts)
+		return func() { shortfall = run() }
+	})
+	return shortfall, err
+}
+
+// ForecastDrain returns a warning for each service whose replicas cannot move off a node.
+func (s *Server) ForecastDrain(ctx context.Context, drain *pb.DrainNode) (warnings []string, err error) {
+	err = s.dryRun(ctx, func(c *controller.Controller) func() {
+		run := c.PrepareDrainForecast(drain, pools.StartsOnNewHosts)
+		return func() { warnings = run() }
+	})
+	return warnings, err
 }
 
 // DryRunReservation predicts which running jobs would overlap a new reservation.

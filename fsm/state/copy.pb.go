@@ -613,21 +613,22 @@ func CopyServiceStatus(m *pb.ServiceStatus) *pb.ServiceStatus {
 		return &pb.ServiceStatus{}
 	}
 	return &pb.ServiceStatus{
-		Replicas:         m.Replicas,
-		Revision:         m.Revision,
-		Previous:         m.Previous,
-		PreviousRevision: m.PreviousRevision,
-		Rollout:          m.Rollout,
-		RolloutSinceMs:   m.RolloutSinceMs,
-		Reason:           m.Reason,
-		ScaledMs:         m.ScaledMs,
-		FailedRevision:   m.FailedRevision,
-		Conflicts:        m.Conflicts,
-		AdapterNames:     m.AdapterNames,
-		YieldedTo:        m.YieldedTo,
-		Owner:            m.Owner,
-		Weights:          m.Weights,
-		Crashes:          m.Crashes,
+		Replicas:           m.Replicas,
+		Revision:           m.Revision,
+		Previous:           m.Previous,
+		PreviousRevision:   m.PreviousRevision,
+		Rollout:            m.Rollout,
+		RolloutSinceMs:     m.RolloutSinceMs,
+		Reason:             m.Reason,
+		ScaledMs:           m.ScaledMs,
+		FailedRevision:     m.FailedRevision,
+		Conflicts:          m.Conflicts,
+		AdapterNames:       m.AdapterNames,
+		YieldedTo:          m.YieldedTo,
+		Owner:              m.Owner,
+		Weights:            m.Weights,
+		Crashes:            m.Crashes,
+		AllowFewerReplicas: m.AllowFewerReplicas,
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/serving"
 )
 
 // controllerQueries is the set of read-only queries that only the leader's controller can answer,
@@ -33,6 +34,11 @@ type controllerQueries interface {
 	DryRunJob(ctx context.Context, spec *pb.JobSpec, user, serviceID string) (*pb.PlanJobResponse, error)
 	// ExplainDryRunWithPools corrects the explanation of a dry run for the hosts that node pools can add.
 	ExplainDryRunWithPools(ctx context.Context, spec *pb.JobSpec, user string, x *pb.Explanation) (*pb.Explanation, error)
+	// ForecastUpdate returns nil if a service keeps its number of ready replicas in an update to
+	// spec. The replicas of keptRevision already have that spec.
+	ForecastUpdate(ctx context.Context, serviceID string, spec *pb.JobSpec, keptRevision uint64) (*serving.Shortfall, error)
+	// ForecastDrain returns a warning for each service whose replicas cannot move off a node.
+	ForecastDrain(ctx context.Context, drain *pb.DrainNode) ([]string, error)
 	// DryRunReservation predicts which running jobs would overlap a new reservation.
 	DryRunReservation(ctx context.Context, r *pb.Reservation) (*pb.PlanReservationResponse, error)
 	// QueueViews returns every queue with its allocated resources. Parents precede children, and

@@ -20,6 +20,7 @@ import (
 	"llmos/server/archive"
 	"llmos/server/auth"
 	"llmos/server/keyring"
+	"llmos/server/serving"
 	"llmos/transport"
 )
 
@@ -443,3 +444,9 @@ func checkErrorKind(t *testing.T, action string, err error, kind pb.ErrorKind) {
 func (*fakeBackend) DryRunReservation(context.Context, *pb.Reservation) (*pb.PlanReservationResponse, error) {
 	return &pb.PlanReservationResponse{}, nil
 }
+
+func (*fakeBackend) ForecastUpdate(context.Context, string, *pb.JobSpec, uint64) (*serving.Shortfall, error) {
+	return nil, nil
+}
+
+func (*fakeBackend) ForecastDrain(context.Context, *pb.DrainNode) ([]string, error) { return nil, nil }

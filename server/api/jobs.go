@@ -62,9 +62,14 @@ func (s *clusterService) commitJob(ctx context.Context, req *pb.SubmitJobRequest
 	if err != nil {
 		return nil, err
 	}
+	warnings, err := s.checkUpdateCapacity(ctx, st, req, cmd.GetSubmitJob())
+	if err != nil {
+		return nil, err
+	}
 	if rollback := rollbackCommand(st, req.Spec, callerUserID(ctx)); req.GetUpdate() && rollback != nil {
+		rollback.AllowFewerReplicas = cmd.GetSubmitJob().AllowFewerReplicas
 		if res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: rollback}}); err == nil { // on error, fall back to a normal update
-			resp := &pb.SubmitJobResponse{JobId: rollback.JobId, Index: res.Index, Revision: rollback.Revision + 1}
+			resp := &pb.SubmitJobResponse{JobId: rollback.JobId, Index: res.Index, Revision: rollback.Revision + 1, Warnings: warnings}
 			s.reportBlockedUpdate(ctx, resp)
 			return resp, nil
 		}
@@ -76,6 +81,7 @@ func (s *clusterService) commitJob(ctx context.Context, req *pb.SubmitJobRequest
 	resp := newSubmitResponse(ctx, s.b.LocalState(), req.GetSpec(), res)
 	resp.Warnings = append(resp.Warnings, changedFilesWarnings(s.b.LocalState(), cmd.GetSubmitJob(), res)...)
 	if req.Spec.Service != nil {
+		resp.Warnings = append(resp.Warnings, warnings...)
 		resp.Warnings = append(resp.Warnings, nameConflictWarnings(s.b.LocalState().Job(res.JobId))...)
 		s.reportBlockedUpdate(ctx, resp)
 	}
@@ -94,6 +100,9 @@ func (s *clusterService) SubmitJobs(ctx context.Context, req *pb.SubmitJobsReque
 	}
 	for i, cmd := range commands {
 		if err := s.resolveStoreResume(ctx, st, cmd.GetSubmitJob()); err != nil {
+			return nil, err
+		}
+		if _, err := s.checkUpdateCapacity(ctx, st, req.Jobs[i], cmd.GetSubmitJob()); err != nil {
 			return nil, err
 		}
 		if err := s.sealPayload(req.Jobs[i], cmd.GetSubmitJob()); err != nil {

@@ -43,7 +43,8 @@ func (s *clusterService) RollbackService(ctx context.Context, req *pb.RollbackSe
 	if downtime != nil && !req.StopFirst {
 		return nil, downtimeError(downtime)
 	}
-	resp, err := s.commitJob(ctx, &pb.SubmitJobRequest{RequestId: key, Spec: spec, Update: true})
+	update := &pb.SubmitJobRequest{RequestId: key, Spec: spec, Update: true, StopFirst: req.StopFirst, AllowFewerReplicas: req.AllowFewerReplicas}
+	resp, err := s.commitJob(ctx, update)
 	if err != nil || !req.StopFirst {
 		return resp, err
 	}

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -105,12 +106,17 @@ func (s *clusterService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest
 			cmd.Drain.StopAtMs = now + max(0, req.GetStopAfterMs())
 		}
 	}
+	warnings := s.drainWarnings(ctx, cmd)
+	if len(warnings) > 0 && req.GetProtectServices() {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", strings.Join(warnings, "; ")).
+			Hint("no changes were made; free more capacity, or omit protect_services").At("protect_services", 0)
+	}
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_DrainNode{DrainNode: cmd}})
 	if err != nil {
 		return nil, err
 	}
 	s.log.Info("node drained", "node", node.Id, "name", node.Name, "undone", req.GetUndo(), "user", callerUserID(ctx))
-	resp := &pb.DrainNodeResponse{Index: res.Index}
+	resp := &pb.DrainNodeResponse{Index: res.Index, Warnings: warnings}
 	if !req.GetUndo() {
 		content := state.NewContentIndex(st)
 		resp.ToCopy = redactContentNames(ctx, content.ContentToCopy(node.Id))
@@ -119,6 +125,22 @@ func (s *clusterService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest
 		resp.HookFailure = after.Node(node.Id).HookFailure
 	}
 	return resp, nil
+}
+
+// drainWarnings describes the effect of a drain on services. A failed forecast is only a warning,
+// because a drain can be urgent.
+func (s *clusterService) drainWarnings(ctx context.Context, cmd *pb.DrainNode) []string {
+	movesReplicas := cmd.Drain != nil && (cmd.Drain.StopAtMs > 0 || cmd.Maintenance != "")
+	if !movesReplicas {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, updateCheckTimeout)
+	defer cancel()
+	warnings, err := s.b.ForecastDrain(ctx, cmd)
+	if err != nil {
+		return []string{"the effect of the drain on services is unknown: " + fault.From(err).Fault.Message}
+	}
+	return warnings
 }
 
 // PlanJob predicts the outcome of submitting the job now, without changing anything. For a service,

@@ -166,6 +166,10 @@ func (s *clusterService) buildSubmitCommand(ctx context.Context, st *state.State
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "stop_first applies only to a service update").
 			Hint("set update, or omit stop_first").At("stop_first", 0)
 	}
+	if req.GetAllowFewerReplicas() && !req.GetUpdate() {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "allow_fewer_replicas applies only to a service update").
+			Hint("set update, or omit allow_fewer_replicas").At("allow_fewer_replicas", 0)
+	}
 	if keepReplicas {
 		inheritReplicaRange(st, req.Spec)
 	}
@@ -196,6 +200,9 @@ func (s *clusterService) buildSubmitCommand(ctx context.Context, st *state.State
 	submit := &pb.SubmitJob{RequestId: key, Spec: req.Spec, User: p.UserID(), Update: req.GetUpdate(), Limit: p.UserRecord().Limit()}
 	if st.Supports(stateversion.Admission) {
 		submit.TaskId = p.TaskID()
+	}
+	if st.Supports(stateversion.FewerReplicas) {
+		submit.AllowFewerReplicas = allowsFewerReplicas(req)
 	}
 	if st.Supports(stateversion.RequestDigests) {
 		submit.RequestDigests = req.RequestDigests

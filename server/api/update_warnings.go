@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// updateCheckTimeout limits how long a committed update waits for its turn to do a dry run.
+// updateCheckTimeout limits how long a drain or a committed update waits for a dry run.
 const updateCheckTimeout = 2 * time.Second
 
 // reportBlockedUpdate adds a warning to resp if the committed revision of a service cannot get the

@@ -175,16 +175,16 @@ func (c *Controller) keptCapacity(nowMS int64) (kept []scheduler.KeptCapacity) {
 		}
 		nodes, released := unusedReleases(history.changes(c.st, status))
 		if limit := released.Min(demand); !limit.IsEmpty() {
-			kept = append(kept, scheduler.KeptCapacity{
-				Group:     id,
-				Queue:     state.JobQueue(service.Spec),
-				User:      service.User,
-				Priority:  service.Spec.Priority,
-				NoPreempt: service.Spec.NoPreempt,
-				Nodes:     nodes,
-				Limit:     limit,
-			})
+			k := newKeptCapacity(service, service.Spec)
+			k.Nodes = nodes
+			k.Limit = limit
+			kept = append(kept, k)
 		}
 	}
 	return kept
+}
+
+// newKeptCapacity returns an empty KeptCapacity for the replicas of a service that have spec.
+func newKeptCapacity(service *pb.Job, spec *pb.JobSpec) scheduler.KeptCapacity {
+	return scheduler.KeptCapacity{Group: service.Id, Queue: state.JobQueue(spec), User: service.User, Priority: spec.Priority, NoPreempt: spec.NoPreempt}
 }

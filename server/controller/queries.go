@@ -60,6 +60,12 @@ func (c *Controller) PrepareReservationDryRun(r *pb.Reservation) func() *pb.Plan
 // dryRunInput returns the job for spec, and the input of a pass in which that job is pending.
 func (c *Controller) dryRunInput(spec *pb.JobSpec, user string) (scheduler.Job, scheduler.Snapshot, scheduler.Policy) {
 	c.syncView()
+	job := c.dryRunJob(spec, user)
+	pending, _, _ := c.schedulableJobs()
+	return job, c.schedulerSnapshot(append(pending, job)), c.dryRunPolicy()
+}
+
+func (c *Controller) dryRunJob(spec *pb.JobSpec, user string) scheduler.Job {
 	convert := func(spec *pb.JobSpec) scheduler.Job {
 		job := schedulerinput.JobFromSpec(spec)
 		job.Inputs = toSchedulerInputs(c.st, spec)
@@ -68,11 +74,14 @@ func (c *Controller) dryRunInput(spec *pb.JobSpec, user string) (scheduler.Job, 
 	job := schedulerinput.WithMinimumReplicas(convert(spec), spec, convert)
 	job.ID, job.User, job.Submit, job.Attempt = dryRunJobID, user, ^uint64(0), 1
 	job.Q50, job.Q90 = c.estimateRuntime(spec, user, 0)
+	return c.guard.ConstrainJob(c.st, job, spec, nil)
+}
+
+func (c *Controller) dryRunPolicy() scheduler.Policy {
 	policy := c.schedulerPolicy()
 	// per-pass limits must not make the job appear pending.
 	policy.MaxGangs, policy.MaxTasks = 1<<20, 1<<20
-	pending, _, _ := c.schedulableJobs()
-	return job, c.schedulerSnapshot(append(pending, c.guard.ConstrainJob(c.st, job, spec, nil))), policy
+	return policy
 }
 
 // DryRunPoolSnapshot is like PoolSnapshot with the job of a dry run, whose ID it also returns.

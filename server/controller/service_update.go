@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 	"llmos/server/serving"
@@ -38,6 +39,15 @@ func fitCheck(s scheduler.Snapshot, policy scheduler.Policy, serviceID, jobID st
 	s.Pending[at].Replacement = true
 	s.Kept = slices.DeleteFunc(slices.Clone(s.Kept), func(k scheduler.KeptCapacity) bool { return k.Group == serviceID })
 	return scheduler.NewFitChecker(s, policy, jobID).StartsWithout
+}
+
+// predictShortfall returns the forecast for the rollout in progress. It ignores node pools, because
+// a rollout stops no ready replica while it waits for a host.
+func (c *Controller) predictShortfall(service *pb.Job) *serving.Shortfall {
+	if !c.st.Supports(stateversion.FewerReplicas) { // the state cannot record the user's consent
+		return nil
+	}
+	return c.PrepareUpdateForecast(service.Id, service.Spec, service.Serving.Revision, NoPools)()
 }
 
 // protectOldReplica raises the priority of an old replica to that of the newest revision. A new

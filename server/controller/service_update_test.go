@@ -136,6 +136,9 @@ func TestUpdateKeepsItsCapacityFromABacklog(t *testing.T) {
 			id := m.deployShape(c.from.replicas, c.from.gpus, "")
 			m.submitBacklog()
 			m.deployShape(c.to.replicas, c.to.gpus, "")
+			if c.ready < c.to.replicas {
+				m.allowFewerReplicas(id)
+			}
 			m.simulateFor(3 * time.Minute)
 			m.checkOutcome(id, 2, c.ready, c.others)
 		})
@@ -151,6 +154,7 @@ func startPartialRelease(t *testing.T) (m *servingCluster, serviceID string) {
 	m.busy = map[string]bool{"chat-1_0": true, "chat-1_1": true, "chat-1_2": true}
 	m.simulateFor(time.Second)
 	m.deployShape(4, 2, "")
+	m.allowFewerReplicas(serviceID)
 	m.simulateFor(30 * time.Second)
 	if got := m.log.State().Job("chat-1_3").State; !state.IsJobFinished(got) {
 		t.Fatalf("the idle replica is %s, want it finished", got)
@@ -192,6 +196,7 @@ func TestUpdateThatWouldLoseMostGPUsIsRolledBack(t *testing.T) {
 	id := m.deployShape(5, 1, "")
 	m.submitBacklog()
 	m.deployShape(5, 2, "")
+	m.allowFewerReplicas(id)
 	m.simulateFor(5 * time.Minute)
 	m.checkOutcome(id, 3, 5, 0)
 }
@@ -217,6 +222,7 @@ func TestUpdateDoesNotTakeCapacityThatIsHeldForAnotherJob(t *testing.T) {
 	m.runCommand("submit train gpus=2")
 	m.simulateFor(time.Minute)
 	m.deployShape(4, 2, "no_preempt:true")
+	m.allowFewerReplicas(id)
 	m.simulateFor(3 * time.Minute)
 	m.runCommand("stop first-1")
 	m.simulateFor(10 * time.Second)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/serving"
 )
@@ -129,6 +130,7 @@ func (c *Controller) evaluateService(k *serviceEntry, job *pb.Job) (commands []*
 	k.history.update(c.st, job, snapshot.NowMS)
 	weights, weightsAgain := k.DecideWeights(snapshot)
 	if change != nil {
+		change.AllowFewerReplicas = change.AllowFewerReplicas && c.st.Supports(stateversion.FewerReplicas)
 		commands = append(commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: change}})
 	}
 	if weights != nil {
@@ -170,6 +172,7 @@ func (l *serviceLoop) proposalDone(c *Controller, ev ProposalDone, applied bool)
 func (c *Controller) serviceSnapshot(job *pb.Job) *serving.ServiceSnapshot {
 	s := &serving.ServiceSnapshot{Job: job, Traffic: c.services.traffic, Now: c.now, NowMS: c.wallClockMS(), NodesFreed: func(id string) int { return countNodesFreedBy(c.st, id) }}
 	s.NewFitCheck = func() serving.FitCheck { return c.newFitCheck(job) }
+	s.PredictShortfall = func() *serving.Shortfall { return c.predictShortfall(job) }
 	if weights := job.Serving.GetWeights(); weights.GetCurrent() != nil {
 		s.WeightsUnreachable = !c.st.IsWeightVersionReachable(weights.Current)
 	}

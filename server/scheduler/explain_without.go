@@ -15,7 +15,7 @@ func (p *Plan) ExplainWithout(jobID string, removed []string) (reason PendingRea
 	defer p.explained.mu.Unlock()
 	reason, known := p.explained.without[jobID]
 	if !known {
-		plan := Schedule(p.snapshot.withoutJobs(removed), p.policy)
+		plan := Schedule(p.snapshot.WithoutJobs(removed), p.policy)
 		if r, ok := plan.Explain(jobID); ok && r.Cause != CauseVictims && r.Cause != CauseNextPass {
 			reason = r
 		}
@@ -35,9 +35,9 @@ func newIDSet(ids []string) map[string]bool {
 	return set
 }
 
-// withoutJobs returns a copy of the snapshot in which the given jobs have ended and released their
+// WithoutJobs returns a copy of the snapshot in which the given jobs have ended and released their
 // resources.
-func (s Snapshot) withoutJobs(ids []string) Snapshot {
+func (s Snapshot) WithoutJobs(ids []string) Snapshot {
 	ended := newIDSet(ids)
 	s.Nodes = slices.Clone(sortNodesByID(s.Nodes))
 	for i := range s.Running {

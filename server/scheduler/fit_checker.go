@@ -43,7 +43,7 @@ func (f *FitChecker) StartsWithout(ended []string) bool {
 	if sp.policy.NoPreempt || len(sp.snapshot.Running) > maxAttemptsForFitPreemption {
 		return false
 	}
-	plan := Schedule(sp.snapshot.withoutJobs(ended), sp.policy)
+	plan := Schedule(sp.snapshot.WithoutJobs(ended), sp.policy)
 	return plan.placed[f.job] || plan.blocks[f.job].kind == blockedByVictims
 }
 

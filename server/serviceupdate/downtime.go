@@ -22,6 +22,9 @@ import (
 	"llmos/server/jobspec"
 )
 
+// AllowFewerField is the field of the conflict for an update that would lose ready replicas.
+const AllowFewerField = "allow_fewer_replicas"
+
 // Querier is the read-only subset of the cluster API that service updates use.
 type Querier interface {
 	GetJob(context.Context, *pb.GetJobRequest, ...grpc.CallOption) (*pb.JobView, error)
@@ -127,6 +130,15 @@ func requiresNewReplicas(was, next *pb.JobSpec) bool {
 	return !proto.Equal(replicaTemplate(was), replicaTemplate(next))
 }
 
+// ReplacesReplicas is like requiresNewReplicas, and also compares the versions of the inputs.
+func ReplacesReplicas(st *state.State, was, next *pb.JobSpec) bool {
+	sameVersion := func(a, b *pb.InputSpec) bool {
+		return st.FindArtifactVersion(a.Artifact).GetVersion() == st.FindArtifactVersion(b.Artifact).GetVersion()
+	}
+	sameInputs := func(a, b *pb.RoleSpec) bool { return slices.EqualFunc(a.Inputs, b.Inputs, sameVersion) }
+	return requiresNewReplicas(was, next) || !slices.EqualFunc(was.Roles, next.Roles, sameInputs)
+}
+
 // replicaTemplate returns a copy of spec without the fields that can change without replacing
 // replicas.
 func replicaTemplate(spec *pb.JobSpec) *pb.JobSpec {
@@ -134,6 +146,9 @@ func replicaTemplate(spec *pb.JobSpec) *pb.JobSpec {
 	jobspec.ApplyDefaults(spec)
 	v := spec.Service
 	v.ReplicasMin, v.ReplicasMax, v.Models, v.Rollout, v.Scale, v.Traffic, v.DrainMs = 0, 0, nil, nil, nil, nil, 0
+	if w := v.Weights; w != nil {
+		w.Follow, w.Job, w.Artifact = "", "", nil
+	}
 	for _, r := range spec.Roles {
 		for _, in := range r.Inputs { // ignore the versions and the default layout, which the server resolves
 			in.Artifact = &pb.ArtifactRef{Name: in.GetArtifact().GetName(), Tag: in.GetArtifact().GetTag()}

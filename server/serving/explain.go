@@ -62,7 +62,7 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 	for _, r := range all {
 		if r.Job.GetState() == pb.JobState_JOB_STATE_PENDING && short {
 			reason := waits(r.Job.GetId())
-			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is pending: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.stopFirstRemedy(r, startsAlone), reason.GetRemedy())
+			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is pending: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.shortfallRemedy(), p.stopFirstRemedy(r, startsAlone), reason.GetRemedy())
 			x.Details, x.ExpectedStartMs = reason.GetDetails(), reason.GetExpectedStartMs()
 			return nil
 		}

@@ -74,6 +74,11 @@ func (p *reconcilePass) rollBackIfFailing() bool {
 		return false
 	}
 	reason := p.rolloutFailureReason()
+	failsRequests := false
+	if reason == "" && p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY {
+		reason = p.canaryFailureReason()
+		failsRequests = reason != ""
+	}
 	if reason == "" {
 		return false
 	}
@@ -82,10 +87,11 @@ func (p *reconcilePass) rollBackIfFailing() bool {
 		return false
 	}
 	p.change.Back, p.change.Reason = true, fmt.Sprintf("revision %d was rolled back: %s", p.status.GetRevision(), reason)
+	p.change.AllowFewerReplicas = failsRequests // a bad canary is worse than a missing replica
 	return true
 }
 
-// rolloutFailureReason returns why the revision being rolled out is failing, or "".
+// rolloutFailureReason returns why the replicas of the new revision do not become ready, or "".
 func (p *reconcilePass) rolloutFailureReason() string {
 	if c := p.crashHistoryFor(p.status.GetRevision()); c.consecutive >= crashLoopThreshold {
 		return c.describe()
@@ -106,13 +112,7 @@ func (p *reconcilePass) rolloutFailureReason() string {
 		}
 		return text
 	}
-	if reason := p.unschedulableReason(); reason != "" {
-		return reason
-	}
-	if p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY {
-		return p.canaryFailureReason()
-	}
-	return ""
+	return p.unschedulableReason()
 }
 
 const (

@@ -26,6 +26,7 @@ const (
 type rolloutCapacity struct {
 	pendingSince map[string]time.Duration // when each pending replica was first seen pending
 	blockedSince time.Duration            // since when no capacity can be freed; 0 if not blocked
+	shortfall    *Shortfall               // the prediction that blocks the rollout, if any
 
 	successor     string // ID of the pending replica for which old replicas release their capacity
 	retired       int    // old replicas that were retired for capacity and must not be replaced
@@ -57,6 +58,7 @@ func (c *rolloutCapacity) trackPendingReplicas(p *reconcilePass) {
 	awaitsHosts := slices.ContainsFunc(p.current, func(r *Replica) bool { return r.AwaitsHosts })
 	if len(waits) == 0 || awaitsHosts || slices.ContainsFunc(p.current, (*Replica).isStarting) {
 		c.blockedSince = 0
+		c.shortfall = nil
 	}
 }
 
@@ -93,6 +95,7 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 		return
 	}
 	c := &p.service.capacity
+	c.shortfall = nil
 	pending := p.current[at]
 	isReleasing := len(p.leavingReplicas()) > 0
 	if p.isPreempting(pending) {
@@ -120,7 +123,7 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 	serving := countMatching(victims, func(r *Replica) bool { return !p.isPersistentlyUnavailable(r) })
 	if serving > 0 {
 		continuesStep := isHeld && c.successor != ""
-		ok = p.canSpare(serving) && (continuesStep || p.canStartStep())
+		ok = p.canSpare(serving) && (continuesStep || p.canStartStep()) && !p.wouldShrink()
 	}
 	if !ok {
 		p.markBlocked()
@@ -175,6 +178,7 @@ func (p *reconcilePass) retireLeftovers() {
 	case p.status.GetRollout() != pb.RolloutState_ROLLOUT_STATE_ROLLING:
 	case since == 0 || p.Now-since < blockedSearchInterval:
 	case len(ready) == 0 || !p.isNewRevisionStable():
+	case p.wouldShrink():
 	case len(p.old) == 0 || countGPUs(filterReplicas(p.old, (*Replica).isAvailable)) > countGPUs(ready):
 	default:
 		p.retireReplicas(p.old, len(p.old))
@@ -238,7 +242,11 @@ func (p *reconcilePass) countServing() int { return countAvailable(p.current) + 
 
 // restartsForOwner reports whether the rollout changes only the weights of a service that a job owns.
 func (p *reconcilePass) restartsForOwner() bool {
-	return p.status.GetOwner() != nil && p.status.GetWeights().GetNextRevision() == p.status.GetRevision()
+	return p.status.GetOwner() != nil && p.restartsForWeights()
+}
+
+func (p *reconcilePass) restartsForWeights() bool {
+	return p.status.GetWeights().GetNextRevision() == p.status.GetRevision()
 }
 
 // countMissingOld returns the number of old replicas to replace while the new revision is on trial.
@@ -296,9 +304,15 @@ func (p *reconcilePass) unschedulableReason() string {
 	if len(p.old) == 0 && countAvailable(p.current) > 0 {
 		return "" // the new revision has taken over
 	}
+	if c.shortfall != nil && p.restartsForWeights() {
+		return "" // a rollback would reject good weights
+	}
 	if left := c.blockedSince + unschedulableTimeout - p.Now; left > 0 {
 		p.requeueAfter(left)
 		return ""
+	}
+	if c.shortfall != nil {
+		return "the update would leave the service with " + c.shortfall.String()
 	}
 	pending := p.current[slices.IndexFunc(p.current, (*Replica).isPending)]
 	return fmt.Sprintf("replica %s cannot be scheduled, and the service cannot free enough capacity while it serves requests", pending.Job.GetId())

@@ -7,6 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/serving"
 )
 
 // TestUpdateProceedsExactlyIfOldReplicasCanMakeRoom updates services of any shape and health on
@@ -67,4 +68,20 @@ func (w *serviceSim) fitsBesideOneReadyReplica() bool {
 		}
 	}
 	return w.readyCount() == 0 && fitsBeside(nil)
+}
+
+func TestRestartForWeightsWaitsForCapacity(t *testing.T) {
+	w := newServiceSim(&pb.ServiceSpec{ReplicasMin: 2, ReplicasMax: 2}, 1, 2, 1)
+	w.advanceTime(time.Minute)
+	w.shortfall = &serving.Shortfall{Ready: 1, Desired: 2}
+	w.addRevision(replicaBehavior{start: time.Second})
+	status := w.job.Serving
+	status.Weights = &pb.WeightsStatus{NextRevision: 2}
+	for _, want := range []pb.RolloutState{pb.RolloutState_ROLLOUT_STATE_ROLLING, pb.RolloutState_ROLLOUT_STATE_DONE} {
+		w.advanceTime(5 * time.Minute)
+		if status.Revision != 2 || status.Rollout != want || w.readyCount() != 2 {
+			t.Fatalf("the status is %v, want revision 2 %s with 2 ready replicas; events:\n%s", status, want, w.eventLog())
+		}
+		w.shortfall = nil
+	}
 }

@@ -50,6 +50,8 @@ type ServiceSnapshot struct {
 	NodesFreed func(jobID string) int
 	// NewFitCheck returns the check for the next replica of the newest revision.
 	NewFitCheck func() FitCheck
+	// PredictShortfall returns nil if the newest revision can replace all ready replicas.
+	PredictShortfall func() *Shortfall
 	// WeightsUnreachable is true if no ready node stores the current weights.
 	WeightsUnreachable bool
 }

@@ -28,6 +28,8 @@ type replicaBehavior struct {
 // serviceSim simulates a service with a few nodes, gateways and requests. It applies the
 // Reconciler's decisions with a simplified model of the state machine.
 type serviceSim struct {
+	shortfall *serving.Shortfall // the result of every forecast
+
 	service       *serving.Reconciler
 	traffic       *serving.TrafficTable
 	job           *pb.Job
@@ -128,6 +130,7 @@ func (w *serviceSim) advanceTime(d time.Duration) {
 
 func (w *serviceSim) serviceSnapshot() *serving.ServiceSnapshot {
 	snapshot := &serving.ServiceSnapshot{Job: w.job, Finished: w.past, Traffic: w.traffic, Now: w.now, NowMS: w.nowMS(), NodesFreed: func(string) int { return 0 }}
+	snapshot.PredictShortfall = func() *serving.Shortfall { return w.shortfall }
 	snapshot.NewFitCheck = func() serving.FitCheck {
 		return func(ended []string) bool { return w.findNode(w.job.Serving.Revision, ended) >= 0 }
 	}

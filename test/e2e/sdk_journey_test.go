@@ -43,7 +43,8 @@ def train(rates):
     return job
 
 def serve(job):
-    return llmos.serve(job, name="chat", engine="vllm", env={"PATH": os.getcwd() + ":/usr/bin:/bin"}, options=["--cpu=10m", "--model=chat"])
+    return llmos.serve(job, name="chat", engine="vllm", env={"PATH": os.getcwd() + ":/usr/bin:/bin"}, options=["--cpu=10m", "--model=chat"],
+                       allow_fewer_replicas=True)
 
 def ask(service):
     headers = {"Authorization": "Bearer " + sys.argv[1], "Content-Type": "application/json"}
@@ -58,7 +59,7 @@ chat = serve(sweep)
 ask(chat)
 ask(serve(train([0.125, 1])))
 chat.scale(2)
-chat.rollback()
+chat.rollback(allow_fewer_replicas=True)
 ask(chat)
 print((best.job.pull("results") / "notes").read_text().strip())
 llmos.pull("tuned:best", "pulled")

@@ -61,3 +61,43 @@ func TestUpdateWithoutCapacityIsReportedAtSubmission(t *testing.T) {
 	serve("--name idle --replicas 0..1 --gpus 1", "")
 	serve("--name idle --gpus 2", "is untested until a replica can start: ")
 }
+
+func TestLossOfReplicasIsReportedBeforehand(t *testing.T) {
+	skipIfShort(t)
+	if _, err := exec.LookPath("python3"); err != nil {
+		t.Skip("the test's model server needs python3")
+	}
+	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 2, Devices: "1xH100-80GB"}, testTimeout)
+	w := newHTTPAPIClient(t, c, c.Servers[0].Addr)
+	node := c.Agents[0].Name
+	serve := func(flags string) []string {
+		args := strings.Fields("serve --name chat --replicas 2 --gpus 1 --cpu 100m --memory 64Mi --workdir / " + flags)
+		return append(args, "--", "python3", "-c", echoServerProgram)
+	}
+	c.MustRun(serve("--env WORD=one")...)
+
+	const drainCost = "the drain leaves service chat-1 with 1 of 2 replicas"
+	w.requireText(w.call(409, "POST", "/nodes/"+node+":drain", `{"stop_after_ms": -1, "protect_services": true}`), drainCost)
+	prompt := c.startOnTerminal("drain", node, "--now")
+	prompt.waitForOutput("Continue?")
+	prompt.write("n\n")
+	prompt.waitForOutput("was cancelled")
+	confirmed := c.startOnTerminal("drain", node, "--stop-after", "1h", "--yes")
+	confirmed.waitForOutput("no longer accepts")
+	w.requireText(confirmed.output, drainCost)
+	w.requireText(w.call(200, "POST", "/nodes/"+node+":drain", `{"stop_after_ms": 3600000}`), drainCost)
+	c.MustRun("drain", node, "--undo")
+	c.MustRun("drain", node)
+
+	updateCost := "the update would leave chat-1 with 1 of 2 replicas (node " + node + " is drained"
+	if s := runCLI(t, c, serve("--env WORD=two")...); s.code == 0 || !strings.Contains(s.stderr, updateCost) {
+		t.Fatalf("llmos serve returned %v, want a failure with %q", s, updateCost)
+	}
+	const file = "name: chat\ncommand: sleep 600\nresources: {gpus: 1, cpu: 100m}\nservice: {replicas: 2}"
+	w.requireText(w.call(409, "POST", "/jobs?update", file), `"field":"allow_fewer_replicas"`)
+	w.requireText(c.MustRun(serve("--env WORD=one")...), "is ready: revision 1, 2 replicas")
+	w.requireText(w.call(200, "POST", "/jobs?update&allow_fewer_replicas", file), updateCost)
+	w.call(200, "POST", "/jobs/chat:rollback", `{"allow_fewer_replicas": true}`)
+	w.requireText(w.call(200, "GET", "/jobs/chat", ""), `"allow_fewer_replicas":true`)
+	w.requireText(c.MustRun(serve("--env WORD=two --allow-fewer-replicas")...), "is ready: revision 4, 1 of 2 replicas")
+}

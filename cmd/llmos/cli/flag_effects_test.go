@@ -78,8 +78,7 @@ var unobservedFlags = map[string]string{
 	"stop --runs":            "needs a cron job with a run; test/e2e covers it",
 	"stop --stray":           "without the flag, the command needs a job",
 	"notebook --no-browser":  "needs a running Jupyter server",
-	"serve --stop-first":     "needs a full cluster",
-	"rollback --stop-first":  "needs a full cluster",
+	"drain --yes":            "needs a full cluster and a terminal",
 	"serve --no-environment": "a service file never inherits the environment",
 }
 

@@ -48,7 +48,7 @@ var jobFlagGroups = []struct {
 		"follow", "no-wait", "replicas", "idle", "keep", "port", "no-browser", "files", "output",
 		"help",
 	}},
-	{"Service flags", []string{"model", "health", "engine", "stop-first"}},
+	{"Service flags", []string{"model", "health", "engine", "stop-first", "allow-fewer-replicas"}},
 	{"Resource and placement flags", []string{
 		"gpu-model", "gpu-share", "gpu-memory", "disk", "where", "within", "reservation",
 	}},

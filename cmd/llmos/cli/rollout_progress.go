@@ -13,12 +13,8 @@ import (
 	"llmos/proto/util/humanize"
 )
 
-// maxReplicaCrashes is the number of crashed replicas after which the CLI stops waiting for a
-// revision that has never had a ready replica.
-const maxReplicaCrashes = 3
-
-// replicaStartingStatus is the status of a replica that is running but is not ready yet.
-const replicaStartingStatus = "is starting"
+// maxCrashRounds is the number of rounds of crashes after which the CLI stops waiting.
+const maxCrashRounds = 3
 
 // rolloutStatusFormatter is the statusFormatter for the rollout of a service revision. Its methods
 // do not print or read the clock.
@@ -33,8 +29,8 @@ type rolloutStatusFormatter struct {
 	reportedByReplica map[string]string      // last status printed for each replica
 	reason            string                 // reason for the service's latest decision, as printed
 	pendingByReplica  map[string]timedReason // pending reasons by replica ID
-	crashed           []string               // replicas that exited before any replica was ready
-	anyReady          bool                   // a replica of the revision has been ready
+	earlierCrashMS    int64                  // the latest round of crashes in the first view
+	crashing          bool                   // failure describes a crash loop
 	sawRollout        bool                   // a view has shown the rollout in progress
 	done              bool                   // the rollout is complete
 	failure           *fault.Error           // why the rollout cannot complete
@@ -52,6 +48,7 @@ func (f *rolloutStatusFormatter) observe(v *pb.JobView, now time.Time) (messages
 	if first {
 		f.startTime, f.reportedByReplica, f.pendingByReplica = now, map[string]string{}, map[string]timedReason{}
 		f.reason = v.GetJob().GetServing().GetReason()
+		f.earlierCrashMS = v.GetJob().GetServing().GetCrashes().GetRoundMs()
 	}
 	f.last = v
 	status := v.GetJob().GetServing()
@@ -59,7 +56,6 @@ func (f *rolloutStatusFormatter) observe(v *pb.JobView, now time.Time) (messages
 		f.revision = status.GetRevision()
 	}
 	addMessage := func(format string, args ...any) { messages = append(messages, fmt.Sprintf(format, args...)) }
-	f.recordCrashedReplicas(v)
 	for _, r := range v.Replicas {
 		if word := f.observeReplica(r, now); word != "" && word != f.reportedByReplica[r.JobId] {
 			f.reportedByReplica[r.JobId] = word
@@ -92,29 +88,23 @@ func (f *rolloutStatusFormatter) observeReplica(r *pb.ReplicaView, now time.Time
 	}
 	switch {
 	case r.GetStatus().GetReady():
-		f.anyReady = true
 		return "is ready"
 	case r.State == pb.JobState_JOB_STATE_RUNNING:
-		return replicaStartingStatus
+		return "is starting"
 	}
 	return ""
 }
 
-// recordCrashedReplicas records the starting replicas that have disappeared since the previous
-// view.
-func (f *rolloutStatusFormatter) recordCrashedReplicas(v *pb.JobView) {
-	present := map[string]bool{}
-	for _, r := range v.Replicas {
-		present[r.JobId] = true
+// keepsCrashing reports whether the server counts a crash loop of the target revision that no
+// rollback will end. The status also holds a series that has ended, so a new crash is required.
+func (f *rolloutStatusFormatter) keepsCrashing(service *pb.Job) bool {
+	status := service.GetServing()
+	canRollBack := status.GetPrevious() != nil && status.Rollout != pb.RolloutState_ROLLOUT_STATE_DONE
+	if canRollBack && !service.GetSpec().GetService().GetRollout().GetKeep() {
+		return false
 	}
-	for id, word := range f.reportedByReplica {
-		if !present[id] {
-			delete(f.reportedByReplica, id)
-			if word == replicaStartingStatus && !f.anyReady {
-				f.crashed = append(f.crashed, id)
-			}
-		}
-	}
+	crashes := status.GetCrashes()
+	return crashes.GetRounds() >= maxCrashRounds && crashes.Revision == f.revision && crashes.RoundMs > f.earlierCrashMS
 }
 
 // countReadyReplicas returns the number of ready replicas of the target revision and the desired
@@ -128,6 +118,16 @@ func (f *rolloutStatusFormatter) countReadyReplicas() (ready, wanted int32) {
 	return ready, f.last.GetJob().GetServing().GetReplicas()
 }
 
+// countServingReplicas returns the number of replicas of any revision that accept requests.
+func countServingReplicas(v *pb.JobView) (count int) {
+	for _, r := range v.Replicas {
+		if r.GetStatus().GetReady() && r.Status.RetireMs == 0 {
+			count++
+		}
+	}
+	return count
+}
+
 // evaluateOutcome sets done if the rollout is complete, or failure if the rollout cannot complete.
 func (f *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
 	job, status := v.GetJob(), v.GetJob().GetServing()
@@ -137,12 +137,14 @@ func (f *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", job.GetId())
 	case status.GetFailedRevision() == f.revision && f.revision > 0:
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the update of %s to revision %d failed: %s", job.GetId(), f.revision, cmp.Or(sanitizeLine(status.GetReason()), "the revision was rolled back")).
-			Hint("the previous revision is serving requests; for details, run: llmos why -v %s", job.GetId())
+			Hint("the service returns to the previous revision, and has %d of %s ready; for details, run: llmos why -v %s",
+				countServingReplicas(v), humanize.Plural(int(wanted), "replica"), job.GetId())
 	case status.GetRevision() > f.revision:
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was replaced by revision %d before it was ready", f.revision, job.GetId(), status.GetRevision())
-	case len(f.crashed) >= maxReplicaCrashes && status.GetPrevious() == nil: // with a previous revision, wait for the rollback
-		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s of %s exited before becoming ready; llmos keeps retrying", humanize.Plural(len(f.crashed), "replica"), job.GetId()).
-			Hint("to see the cause, run: llmos logs %s", f.crashed[len(f.crashed)-1])
+	case ready < max(wanted, 1) && f.keepsCrashing(job):
+		f.crashing = true
+		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the replicas of %s exited %d times in a row; llmos keeps retrying", job.GetId(), status.Crashes.Rounds).
+			Hint("to see the cause, run: llmos why %s", job.GetId())
 	case status.GetRollout() != pb.RolloutState_ROLLOUT_STATE_DONE:
 		f.sawRollout = true
 		f.done = wanted == 0 && f.blocked // the next request gets the new revision
@@ -199,6 +201,9 @@ func (f *rolloutStatusFormatter) statusLine(now time.Time, width int) string {
 func formatServiceUsage(t colorizer, spec *pb.JobSpec, s serviceEndpoints) string {
 	var b strings.Builder
 	replicas := formatReplicaRange(spec.GetService())
+	if s.ReadyReplicas < s.DesiredReplicas {
+		replicas = fmt.Sprintf("%d of %d replicas", s.ReadyReplicas, s.DesiredReplicas)
+	}
 	state := t.colorize(colorGreen, "is ready")
 	if !s.ready {
 		state = t.colorize(colorYellow, "is starting")

@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -16,14 +18,17 @@ import (
 	"llmos/server/serviceupdate"
 )
 
+const explainCrashesTimeout = 10 * time.Second
+
 // serveFlags holds the flags of `llmos serve`.
 type serveFlags struct {
-	conn      connectionFlags
-	output    outputFormat
-	noWait    bool
-	stopFirst bool
-	requestID string
-	spec      specFlags
+	conn       connectionFlags
+	output     outputFormat
+	noWait     bool
+	stopFirst  bool
+	allowFewer bool
+	requestID  string
+	spec       specFlags
 }
 
 // jobFlagsForServices lists the `llmos run` flags that `llmos serve` also accepts.
@@ -114,6 +119,7 @@ func (f *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
 	cmd.SetUsageFunc(printJobCommandUsage)
 	flags.BoolVar(&f.noWait, "no-wait", false, "exit without waiting for the replicas to become ready")
 	flags.BoolVar(&f.stopFirst, "stop-first", false, "if a new replica fits only after all current replicas stop, stop them first (causes downtime)")
+	flags.BoolVar(&f.allowFewer, "allow-fewer-replicas", false, "proceed even if the service ends with fewer ready replicas, because only some new replicas fit (implied by --stop-first)")
 	flags.StringVar(&f.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not repeat the deployment (default: a random key)")
 	return flags
 }
@@ -163,6 +169,14 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 		return s.diagnoseError(err)
 	}
 	resp, err := a.submitService(ctx, s, o, b)
+	if cost := conflictAt(err, serviceupdate.AllowFewerField); cost != "" {
+		if !canPrompt(a.in, a.errTTY) || !promptToContinue(a.in, a.messageErrOut(), cost) {
+			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", cost).
+				Hint("no changes were made; free more capacity, or to accept the loss, add --allow-fewer-replicas")
+		}
+		o.allowFewer = true
+		resp, err = a.submitService(ctx, s, o, b)
+	}
 	if err != nil {
 		return b.addErrorLocation(err, 0)
 	}
@@ -170,8 +184,9 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 		err = serviceupdate.AcceptDowntime(ctx, s, resp, gap)
 	}
 	a.printWarnings(resp.Warnings)
+	out := serviceEndpoints{JobID: resp.JobId, Revision: resp.Revision}
 	if err == nil && !o.noWait {
-		err = a.waitForServiceReady(ctx, s, shown, resp)
+		err = a.waitForServiceReady(ctx, s, shown, resp, &out)
 	}
 	if err != nil {
 		return err
@@ -179,7 +194,7 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	if metric := shown.GetService().GetScale().GetMetric(); metric != "" && !o.noWait && isScaleMetricMissing(ctx, s, resp.JobId) {
 		a.printWarnings([]string{"no replica exports the metric " + metric + ", so the service cannot scale on it; check service.scale.metric against the names on the replicas' /metrics page"})
 	}
-	return a.showServiceEndpoints(ctx, s, o, shown, resp)
+	return a.showServiceEndpoints(ctx, s, o, shown, out)
 }
 
 // unsetDefaultReplicas clears a replica count that the user did not specify, so that an update
@@ -199,7 +214,9 @@ func (a *app) submitService(ctx context.Context, s *session, o *serveFlags, b *s
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.conn.timeout)
 	defer cancel()
-	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: o.requestID, RequestDigests: b.digests[spec], Spec: spec, Update: true})
+	req := &pb.SubmitJobRequest{RequestId: o.requestID, RequestDigests: b.digests[spec], Spec: spec, Update: true}
+	req.AllowFewerReplicas = o.allowFewer || o.stopFirst
+	resp, err := s.SubmitJob(ctx, req)
 	if err == nil {
 		return resp, nil
 	}
@@ -214,8 +231,8 @@ func (a *app) submitService(ctx context.Context, s *session, o *serveFlags, b *s
 var errServiceReady = errors.New("the service is ready")
 
 // waitForServiceReady waits for the rollout to complete and copies the actual replica range into
-// shown. An interrupt ends the wait but does not affect the service.
-func (a *app) waitForServiceReady(ctx context.Context, s *session, shown *pb.JobSpec, resp *pb.SubmitJobResponse) error {
+// shown and the replica counts into out. An interrupt ends the wait, but not the rollout.
+func (a *app) waitForServiceReady(ctx context.Context, s *session, shown *pb.JobSpec, resp *pb.SubmitJobResponse, out *serviceEndpoints) error {
 	u := &rolloutStatusFormatter{tty: a.errTTY, colors: a.stderrColorizer(), revision: resp.Revision, blocked: resp.UpdateBlocked}
 	w := &statusPrinter{a: a, formatter: u, useStatusLine: a.errTTY}
 	stopDrawing := w.startRedrawLoop()
@@ -233,16 +250,31 @@ func (a *app) waitForServiceReady(ctx context.Context, s *session, shown *pb.Job
 	switch {
 	case errors.Is(err, errServiceReady):
 		if ready, wanted := u.countReadyReplicas(); ready < wanted {
+			out.ReadyReplicas = ready
+			out.DesiredReplicas = wanted
 			a.printWarnings([]string{fmt.Sprintf("the update is complete, but only %d of %d replicas are ready; for the cause, run: llmos why %s", ready, wanted, resp.JobId)})
 		}
 		return nil
 	case ctx.Err() != nil:
 		a.eprintf("detached; the deployment of %s continues\n  llmos why %s   # show the status\n  llmos stop %s  # stop the service\n", resp.JobId, resp.JobId, resp.JobId)
 		return exitStatus(exitInterrupted)
+	case u.crashing:
+		return explainCrashes(ctx, s, resp.JobId, u.failure)
 	case err == nil: // the watch ended because the service finished
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", resp.JobId).Hint("for details, run: llmos why %s", resp.JobId)
 	}
 	return s.diagnoseError(err)
+}
+
+// explainCrashes adds the server's explanation to the failure of a service, if one is available.
+func explainCrashes(ctx context.Context, s *session, serviceID string, failure *fault.Error) error {
+	ctx, cancel := context.WithTimeout(ctx, explainCrashesTimeout)
+	defer cancel()
+	if x, err := s.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: serviceID}); err == nil {
+		failure.Fault.Message += "; " + sanitizeLine(x.Reason)
+		failure.Fault.Hint = cmp.Or(sanitizeLine(x.Remedy), failure.Fault.Hint)
+	}
+	return failure
 }
 
 // serviceEndpoints is the output of `llmos serve -o json`.
@@ -252,16 +284,20 @@ type serviceEndpoints struct {
 	BaseURL  string   `json:"base_url"` // for OpenAI clients; empty if no gateway is known
 	URL      string   `json:"url"`      // for plain HTTP clients
 	Models   []string `json:"models"`
+	// The counts are set only if the update ended with fewer ready replicas than requested.
+	ReadyReplicas   int32 `json:"ready_replicas,omitempty"`
+	DesiredReplicas int32 `json:"desired_replicas,omitempty"`
 
 	ready       bool
 	keyOptional bool // the gateway accepts requests from this machine without an API key
 }
 
 // showServiceEndpoints prints the URLs at which clients reach the service.
-func (a *app) showServiceEndpoints(ctx context.Context, s *session, o *serveFlags, spec *pb.JobSpec, resp *pb.SubmitJobResponse) error {
+func (a *app) showServiceEndpoints(ctx context.Context, s *session, o *serveFlags, spec *pb.JobSpec, out serviceEndpoints) error {
 	ctx, cancel := context.WithTimeout(ctx, o.conn.timeout)
 	defer cancel()
-	out := serviceEndpoints{JobID: resp.JobId, Revision: resp.Revision, Models: spec.GetService().GetModels(), ready: !o.noWait}
+	out.Models = spec.GetService().GetModels()
+	out.ready = !o.noWait
 	if len(out.Models) == 0 {
 		out.Models = []string{spec.Name}
 	}

@@ -1,13 +1,7 @@
 package cli
 
 import (
-	"bufio"
-	"fmt"
 	"io"
-	"os"
-	"strings"
-
-	"golang.org/x/term"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -23,13 +17,10 @@ func confirmDowntime(d *serviceupdate.Downtime, in io.Reader, out io.Writer, ter
 	if err := d.BlockedError(); err != nil {
 		return err
 	}
-	if f, is := in.(*os.File); !terminal || is && !term.IsTerminal(int(f.Fd())) {
+	if !canPrompt(in, terminal) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", d.Warning()).Hint("no changes were made; to accept the downtime, add --stop-first")
 	}
-	fmt.Fprintf(out, "%s.\nContinue? [y/N] ", d.Warning())
-	line, _ := bufio.NewReader(in).ReadString('\n')
-	switch strings.ToLower(strings.TrimSpace(line)) {
-	case "y", "yes":
+	if promptToContinue(in, out, d.Warning()) {
 		return nil
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the update was cancelled; %s stays at revision %d", d.Service, d.Revision).Hint("to update without downtime, free enough capacity for a second replica")

@@ -45,6 +45,13 @@ func serviceView(wanted int32, replicas ...*pb.ReplicaView) *pb.JobView {
 		Serving: &pb.ServiceStatus{Replicas: wanted, Revision: 1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE}}, Replicas: replicas}
 }
 
+// crashedView returns a view of a service that has no replica after some rounds of crashes.
+func crashedView(rounds int32) *pb.JobView {
+	v := serviceView(1)
+	v.Job.Serving.Crashes = &pb.CrashSeries{Revision: 1, Rounds: rounds, RoundMs: int64(rounds)}
+	return v
+}
+
 func replicaView(n int, state pb.JobState, ready bool, reason string) *pb.ReplicaView {
 	return &pb.ReplicaView{JobId: fmt.Sprintf("chat-1_%d", n), State: state, Reason: reason, Status: &pb.ReplicaStatus{Revision: 1, Ready: ready}}
 }
@@ -76,8 +83,10 @@ func TestServiceRolloutPrintsProgress(t *testing.T) {
 		{"it sleeps", []*pb.JobView{serviceView(0)}},
 		{"a canary, then a revision that is taken back", []*pb.JobView{canary, back}},
 		{"it ends again and again", []*pb.JobView{
-			serviceView(1, replicaView(0, jobRunning, false, "")), serviceView(1, replicaView(1, jobRunning, false, "")),
-			serviceView(1, replicaView(2, jobRunning, false, "")), serviceView(1),
+			serviceView(1), crashedView(2), crashedView(3),
+		}},
+		{"it recovers from an earlier crash loop", []*pb.JobView{
+			crashedView(3), serviceView(1, replicaView(3, jobRunning, true, "")),
 		}},
 	} {
 		fmt.Fprintf(&b, "# %s\n", story.name)

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -80,7 +81,7 @@ func (a *app) waitForJobs(ctx context.Context, s *session, views []*pb.JobView, 
 			return a.waitForJob(ctx, s, job.GetId(), tasks > 1, false, asJSON)
 		}
 		if !asJSON {
-			return a.waitForServiceReady(ctx, s, &pb.JobSpec{Service: &pb.ServiceSpec{}}, &pb.SubmitJobResponse{JobId: job.GetId()})
+			return a.waitForServiceReady(ctx, s, &pb.JobSpec{Service: &pb.ServiceSpec{}}, &pb.SubmitJobResponse{JobId: job.GetId()}, &serviceEndpoints{})
 		}
 	}
 	watching, cancel := context.WithCancel(ctx)
@@ -141,7 +142,11 @@ func (a *app) watchUntilDoneOrReady(ctx context.Context, s *session, job *pb.Job
 		return nil
 	})
 	if errors.Is(e.err, errServiceReady) {
-		return waitResult{view: e.view, text: job.GetId() + " is ready"}
+		text := job.GetId() + " is ready"
+		if ready, wanted := u.countReadyReplicas(); ready < wanted {
+			text += fmt.Sprintf(" with %d of %d replicas", ready, wanted)
+		}
+		return waitResult{view: e.view, text: text}
 	}
 	if e.err == nil {
 		e.text, e.code = n.summaryLine(), jobExitCode(e.view.GetJob())

@@ -42,12 +42,12 @@ func (r *run) maintainNode(ctx context.Context, n *pb.Node) error {
 		r.skip(n.Name, reason)
 		return nil
 	}
-	if err := r.drain(ctx, &pb.DrainNodeRequest{NodeId: n.Id, Reason: "maintenance " + r.Name, StopAfterMs: r.StopAfterMS}); err != nil {
+	if err := r.drain(ctx, n, &pb.DrainNodeRequest{NodeId: n.Id, Reason: "maintenance " + r.Name, StopAfterMs: r.StopAfterMS}); err != nil {
 		return err
 	}
 	r.Progress(n.Name, "drained")
 	if err = r.runSteps(ctx, n); err == nil {
-		err = r.drain(ctx, &pb.DrainNodeRequest{NodeId: n.Id, Undo: true})
+		err = r.drain(ctx, n, &pb.DrainNodeRequest{NodeId: n.Id, Undo: true})
 	}
 	switch {
 	case err == nil:
@@ -62,7 +62,7 @@ func (r *run) maintainNode(ctx context.Context, n *pb.Node) error {
 	r.failed.CompareAndSwap(nil, &failure)
 	r.Progress(n.Name, "failed: "+err.Error())
 	if !errors.Is(err, errDrainChanged) && !errors.Is(err, errNodeRemoved) {
-		if err := r.drain(ctx, &pb.DrainNodeRequest{NodeId: n.Id, Reason: fmt.Sprintf("maintenance %s failed: %v", r.Name, err)}); err != nil {
+		if err := r.drain(ctx, n, &pb.DrainNodeRequest{NodeId: n.Id, Reason: fmt.Sprintf("maintenance %s failed: %v", r.Name, err)}); err != nil {
 			r.Progress(n.Name, "cannot record the failure in the node's drain: "+err.Error())
 		}
 	}
@@ -305,10 +305,13 @@ func (r *run) fetchNodes(ctx context.Context) ([]*pb.NodeView, error) {
 	return resp.GetNodes(), err
 }
 
-func (r *run) drain(ctx context.Context, req *pb.DrainNodeRequest) error {
+func (r *run) drain(ctx context.Context, n *pb.Node, req *pb.DrainNodeRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, r.CallTimeout)
 	defer cancel()
 	req.Maintenance = r.Name
-	_, err := r.api.DrainNode(ctx, req)
+	resp, err := r.api.DrainNode(ctx, req)
+	for _, warning := range resp.GetWarnings() {
+		r.Progress(n.Name, "warning: "+warning)
+	}
 	return err
 }

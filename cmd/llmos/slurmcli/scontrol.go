@@ -197,8 +197,12 @@ func (c *command) updateNodes(ctx context.Context, list string, settings slurm.V
 		return errors.New("llmos can set only a node's State, to DRAIN, DOWN or RESUME")
 	}
 	for _, req.NodeId = range hosts {
-		if _, err := call(ctx, c, (*client.Client).DrainNode, req); err != nil {
+		resp, err := call(ctx, c, (*client.Client).DrainNode, req)
+		if err != nil {
 			return err
+		}
+		for _, warning := range resp.Warnings {
+			c.notef("warning: %s", warning)
 		}
 	}
 	return nil

@@ -201,8 +201,11 @@ type SubmitJobRequest struct {
 	// A request repeats an earlier request with the same request_id if the specs are equal, or if the
 	// requests have a digest in common.
 	RequestDigests [][]byte `protobuf:"bytes,2950,rep,name=request_digests,json=requestDigests,proto3" json:"request_digests,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// With update: proceed even if the service ends with fewer ready replicas. Without this field or
+	// stop_first, such an update fails with a conflict whose field is "allow_fewer_replicas".
+	AllowFewerReplicas bool `protobuf:"varint,3200,opt,name=allow_fewer_replicas,json=allowFewerReplicas,proto3" json:"allow_fewer_replicas,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SubmitJobRequest) Reset() {
@@ -277,6 +280,13 @@ func (x *SubmitJobRequest) GetRequestDigests() [][]byte {
 	return nil
 }
 
+func (x *SubmitJobRequest) GetAllowFewerReplicas() bool {
+	if x != nil {
+		return x.AllowFewerReplicas
+	}
+	return false
+}
+
 type RollbackServiceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // ID or name of the service.
@@ -285,9 +295,10 @@ type RollbackServiceRequest struct {
 	// If a replica of the previous revision fits only after all current replicas stop, stop those
 	// replicas first. Without this field, such a rollback of a service with one replica fails with a
 	// conflict whose field is "stop_first".
-	StopFirst     bool `protobuf:"varint,3,opt,name=stop_first,json=stopFirst,proto3" json:"stop_first,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	StopFirst          bool `protobuf:"varint,3,opt,name=stop_first,json=stopFirst,proto3" json:"stop_first,omitempty"`
+	AllowFewerReplicas bool `protobuf:"varint,3200,opt,name=allow_fewer_replicas,json=allowFewerReplicas,proto3" json:"allow_fewer_replicas,omitempty"` // See SubmitJobRequest.allow_fewer_replicas.
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *RollbackServiceRequest) Reset() {
@@ -337,6 +348,13 @@ func (x *RollbackServiceRequest) GetRequestId() string {
 func (x *RollbackServiceRequest) GetStopFirst() bool {
 	if x != nil {
 		return x.StopFirst
+	}
+	return false
+}
+
+func (x *RollbackServiceRequest) GetAllowFewerReplicas() bool {
+	if x != nil {
+		return x.AllowFewerReplicas
 	}
 	return false
 }
@@ -3593,9 +3611,12 @@ type DrainNodeRequest struct {
 	// Name of the rolling maintenance that makes the request. The request then fails if an operator, a
 	// departure or another maintenance has drained the node. With undo, the name is recorded in
 	// Node.last_maintenance.
-	Maintenance   string `protobuf:"bytes,1900,opt,name=maintenance,proto3" json:"maintenance,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Maintenance string `protobuf:"bytes,1900,opt,name=maintenance,proto3" json:"maintenance,omitempty"`
+	// Change nothing if a service's replicas cannot move to other nodes before they stop. The request
+	// then fails with a conflict whose field is "protect_services".
+	ProtectServices bool `protobuf:"varint,3200,opt,name=protect_services,json=protectServices,proto3" json:"protect_services,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *DrainNodeRequest) Reset() {
@@ -3663,13 +3684,22 @@ func (x *DrainNodeRequest) GetMaintenance() string {
 	return ""
 }
 
+func (x *DrainNodeRequest) GetProtectServices() bool {
+	if x != nil {
+		return x.ProtectServices
+	}
+	return false
+}
+
 type DrainNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Index uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
 	// Content of the node that has no copy yet on another node that is ready and not drained.
-	ToCopy        *ContentSummary `protobuf:"bytes,920,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
-	HookFailure   *HookFailure    `protobuf:"bytes,1900,opt,name=hook_failure,json=hookFailure,proto3" json:"hook_failure,omitempty"` // With undo: the failure that keeps the node drained, if any.
-	RemovalLoss   *RemovalLoss    `protobuf:"bytes,2100,opt,name=removal_loss,json=removalLoss,proto3" json:"removal_loss,omitempty"` // Without undo: what the removal of the node would lose now.
+	ToCopy      *ContentSummary `protobuf:"bytes,920,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
+	HookFailure *HookFailure    `protobuf:"bytes,1900,opt,name=hook_failure,json=hookFailure,proto3" json:"hook_failure,omitempty"` // With undo: the failure that keeps the node drained, if any.
+	RemovalLoss *RemovalLoss    `protobuf:"bytes,2100,opt,name=removal_loss,json=removalLoss,proto3" json:"removal_loss,omitempty"` // Without undo: what the removal of the node would lose now.
+	// One sentence for each service whose replicas cannot move to other nodes before they stop.
+	Warnings      []string `protobuf:"bytes,3200,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3728,6 +3758,13 @@ func (x *DrainNodeResponse) GetHookFailure() *HookFailure {
 func (x *DrainNodeResponse) GetRemovalLoss() *RemovalLoss {
 	if x != nil {
 		return x.RemovalLoss
+	}
+	return nil
+}
+
+func (x *DrainNodeResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -7376,7 +7413,7 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\xf4\x01\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\xa7\x02\n" +
 	"\x10SubmitJobRequest\x12$\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\trequestId\x12%\n" +
@@ -7385,13 +7422,15 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\apayload\x18\x88\x0e \x01(\fB\v\xc0\x8c\x19\x01\x80\x99\x19\x80\x80\x80\bR\apayload\x12\x1e\n" +
 	"\n" +
 	"stop_first\x18\xc4\x13 \x01(\bR\tstopFirst\x123\n" +
-	"\x0frequest_digests\x18\x86\x17 \x03(\fB\t\x80\x99\x19\x80 \x88\x99\x19@R\x0erequestDigests\"{\n" +
+	"\x0frequest_digests\x18\x86\x17 \x03(\fB\t\x80\x99\x19\x80 \x88\x99\x19@R\x0erequestDigests\x121\n" +
+	"\x14allow_fewer_replicas\x18\x80\x19 \x01(\bR\x12allowFewerReplicas\"\xae\x01\n" +
 	"\x16RollbackServiceRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12$\n" +
 	"\n" +
 	"request_id\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\trequestId\x12\x1d\n" +
 	"\n" +
-	"stop_first\x18\x03 \x01(\bR\tstopFirst\"\x9a\x02\n" +
+	"stop_first\x18\x03 \x01(\bR\tstopFirst\x121\n" +
+	"\x14allow_fewer_replicas\x18\x80\x19 \x01(\bR\x12allowFewerReplicas\"\x9a\x02\n" +
 	"\x11SubmitJobResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12)\n" +
@@ -7641,18 +7680,20 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06config\x18\x01 \x01(\v2\x19.llmos.v1.SchedulerConfigR\x06config\"O\n" +
 	"\x1aSetSchedulerConfigResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1b\n" +
-	"\bwarnings\x18\xb0\t \x03(\tR\bwarnings\"\xb4\x01\n" +
+	"\bwarnings\x18\xb0\t \x03(\tR\bwarnings\"\xe0\x01\n" +
 	"\x10DrainNodeRequest\x12\x1e\n" +
 	"\anode_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06nodeId\x12\x12\n" +
 	"\x04undo\x18\x02 \x01(\bR\x04undo\x12\"\n" +
 	"\rstop_after_ms\x18\x03 \x01(\x03R\vstopAfterMs\x12\x1e\n" +
 	"\x06reason\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80\x04R\x06reason\x12(\n" +
-	"\vmaintenance\x18\xec\x0e \x01(\tB\x05\x80\x99\x19\x80 R\vmaintenance\"\xd3\x01\n" +
+	"\vmaintenance\x18\xec\x0e \x01(\tB\x05\x80\x99\x19\x80 R\vmaintenance\x12*\n" +
+	"\x10protect_services\x18\x80\x19 \x01(\bR\x0fprotectServices\"\xf0\x01\n" +
 	"\x11DrainNodeResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x122\n" +
 	"\ato_copy\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\x06toCopy\x129\n" +
 	"\fhook_failure\x18\xec\x0e \x01(\v2\x15.llmos.v1.HookFailureR\vhookFailure\x129\n" +
-	"\fremoval_loss\x18\xb4\x10 \x01(\v2\x15.llmos.v1.RemovalLossR\vremovalLoss\"L\n" +
+	"\fremoval_loss\x18\xb4\x10 \x01(\v2\x15.llmos.v1.RemovalLossR\vremovalLoss\x12\x1b\n" +
+	"\bwarnings\x18\x80\x19 \x03(\tR\bwarnings\"L\n" +
 	"\x16ListCheckpointsRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x94\x03\n" +

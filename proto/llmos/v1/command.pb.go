@@ -1203,12 +1203,13 @@ type SubmitJob struct {
 	// The limit of the credential or task that submits the job. See Job.limit.
 	Limit *RightsLimit `protobuf:"bytes,930,opt,name=limit,proto3" json:"limit,omitempty"`
 	// The checkpoint that spec.store_resume selects.
-	Stored         *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
-	SealedPayload  []byte         `protobuf:"bytes,1800,opt,name=sealed_payload,json=sealedPayload,proto3" json:"sealed_payload,omitempty"`    // See Job.sealed_payload.
-	TaskId         string         `protobuf:"bytes,2100,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`                         // The task that submits the job, if any.
-	RequestDigests [][]byte       `protobuf:"bytes,2950,rep,name=request_digests,json=requestDigests,proto3" json:"request_digests,omitempty"` // See SubmitJobRequest.request_digests.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	Stored             *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
+	SealedPayload      []byte         `protobuf:"bytes,1800,opt,name=sealed_payload,json=sealedPayload,proto3" json:"sealed_payload,omitempty"`                   // See Job.sealed_payload.
+	TaskId             string         `protobuf:"bytes,2100,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`                                        // The task that submits the job, if any.
+	RequestDigests     [][]byte       `protobuf:"bytes,2950,rep,name=request_digests,json=requestDigests,proto3" json:"request_digests,omitempty"`                // See SubmitJobRequest.request_digests.
+	AllowFewerReplicas bool           `protobuf:"varint,3200,opt,name=allow_fewer_replicas,json=allowFewerReplicas,proto3" json:"allow_fewer_replicas,omitempty"` // See ServiceStatus.allow_fewer_replicas.
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SubmitJob) Reset() {
@@ -1302,6 +1303,13 @@ func (x *SubmitJob) GetRequestDigests() [][]byte {
 		return x.RequestDigests
 	}
 	return nil
+}
+
+func (x *SubmitJob) GetAllowFewerReplicas() bool {
+	if x != nil {
+		return x.AllowFewerReplicas
+	}
+	return false
 }
 
 // StopJob stops a job permanently.
@@ -4175,7 +4183,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x11content_key_epoch\x18\x92\t \x01(\x04B\x04\xc0\xf3\x18\bR\x0fcontentKeyEpoch\"<\n" +
 	"\fRaiseVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\"\xef\x02\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\"\xa8\x03\n" +
 	"\tSubmitJob\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
@@ -4187,7 +4195,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x0esealed_payload\x18\x88\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\x12\x1e\n" +
 	"\atask_id\x18\xb4\x10 \x01(\tB\x04\xc0\xf3\x18\tR\x06taskId\x122\n" +
 	"\x0frequest_digests\x18\x86\x17 \x03(\fB\b\xc0\xf3\x18\n" +
-	"\xc0\x8c\x19\x01R\x0erequestDigests\"\x92\x01\n" +
+	"\xc0\x8c\x19\x01R\x0erequestDigests\x127\n" +
+	"\x14allow_fewer_replicas\x18\x80\x19 \x01(\bB\x04\xc0\xf3\x18\n" +
+	"R\x12allowFewerReplicas\"\x92\x01\n" +
 	"\aStopJob\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +

@@ -914,9 +914,11 @@ type ChangeReplicas struct {
 	Back   bool   `protobuf:"varint,9,opt,name=back,proto3" json:"back,omitempty"`
 	Reason string `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"` // One sentence that explains the decision.
 	// ID of the service for which the replicas in retire free their capacity, if any.
-	YieldTo       string `protobuf:"bytes,1400,opt,name=yield_to,json=yieldTo,proto3" json:"yield_to,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	YieldTo string `protobuf:"bytes,1400,opt,name=yield_to,json=yieldTo,proto3" json:"yield_to,omitempty"`
+	// With back: sets ServiceStatus.allow_fewer_replicas for the rollback.
+	AllowFewerReplicas bool `protobuf:"varint,3200,opt,name=allow_fewer_replicas,json=allowFewerReplicas,proto3" json:"allow_fewer_replicas,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ChangeReplicas) Reset() {
@@ -1024,6 +1026,13 @@ func (x *ChangeReplicas) GetYieldTo() string {
 		return x.YieldTo
 	}
 	return ""
+}
+
+func (x *ChangeReplicas) GetAllowFewerReplicas() bool {
+	if x != nil {
+		return x.AllowFewerReplicas
+	}
+	return false
 }
 
 // ScaleService sets the minimum and maximum number of replicas of a service without creating a
@@ -3180,7 +3189,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\fretire_index\x18\x05 \x01(\x04R\vretireIndex\x12\x16\n" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12 \n" +
 	"\bowner_id\x18\xa4\r \x01(\tB\x04\xc0\xf3\x18\bR\aownerId\x129\n" +
-	"\aweights\x18\xa5\r \x01(\v2\x18.llmos.v1.ReplicaWeightsB\x04\xc0\xf3\x18\bR\aweights\"\xc8\x02\n" +
+	"\aweights\x18\xa5\r \x01(\v2\x18.llmos.v1.ReplicaWeightsB\x04\xc0\xf3\x18\bR\aweights\"\x81\x03\n" +
 	"\x0eChangeReplicas\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1a\n" +
@@ -3194,7 +3203,9 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x06reason\x18\n" +
 	" \x01(\tR\x06reason\x12 \n" +
 	"\byield_to\x18\xf8\n" +
-	" \x01(\tB\x04\xc0\xf3\x18\bR\ayieldTo\"\x7f\n" +
+	" \x01(\tB\x04\xc0\xf3\x18\bR\ayieldTo\x127\n" +
+	"\x14allow_fewer_replicas\x18\x80\x19 \x01(\bB\x04\xc0\xf3\x18\n" +
+	"R\x12allowFewerReplicas\"\x7f\n" +
 	"\fScaleService\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12!\n" +
 	"\freplicas_min\x18\x02 \x01(\x05R\vreplicasMin\x12!\n" +

@@ -4427,9 +4427,11 @@ type ServiceStatus struct {
 	Owner     *ServiceOwner  `protobuf:"bytes,1700,opt,name=owner,proto3" json:"owner,omitempty"`     // Set if a job owns the service.
 	Weights   *WeightsStatus `protobuf:"bytes,1701,opt,name=weights,proto3" json:"weights,omitempty"` // Set if the weights follow a job or an artifact.
 	// The latest series of replica crashes, which may have ended. Unset if no replica has crashed.
-	Crashes       *CrashSeries `protobuf:"bytes,2470,opt,name=crashes,proto3" json:"crashes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Crashes *CrashSeries `protobuf:"bytes,2470,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	// Whether the rollout of the latest revision may stop ready replicas that it cannot replace.
+	AllowFewerReplicas bool `protobuf:"varint,3200,opt,name=allow_fewer_replicas,json=allowFewerReplicas,proto3" json:"allow_fewer_replicas,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ServiceStatus) Reset() {
@@ -4565,6 +4567,13 @@ func (x *ServiceStatus) GetCrashes() *CrashSeries {
 		return x.Crashes
 	}
 	return nil
+}
+
+func (x *ServiceStatus) GetAllowFewerReplicas() bool {
+	if x != nil {
+		return x.AllowFewerReplicas
+	}
+	return false
 }
 
 // CrashSeries describes unexpected exits of a service's replicas that followed each other closely.
@@ -10441,7 +10450,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0f_start_after_msB\v\n" +
 	"\t_parallel\"C\n" +
 	"\fDependencies\x123\n" +
-	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyB\x06\x88\x99\x19\x80\x80\x04R\x05after\"\xaa\x05\n" +
+	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyB\x06\x88\x99\x19\x80\x80\x04R\x05after\"\xe3\x05\n" +
 	"\rServiceStatus\x12\x1a\n" +
 	"\breplicas\x18\x01 \x01(\x05R\breplicas\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12-\n" +
@@ -10460,7 +10469,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	" \x01(\tB\x04\xc0\xf3\x18\bR\tyieldedTo\x123\n" +
 	"\x05owner\x18\xa4\r \x01(\v2\x16.llmos.v1.ServiceOwnerB\x04\xc0\xf3\x18\bR\x05owner\x128\n" +
 	"\aweights\x18\xa5\r \x01(\v2\x17.llmos.v1.WeightsStatusB\x04\xc0\xf3\x18\bR\aweights\x126\n" +
-	"\acrashes\x18\xa6\x13 \x01(\v2\x15.llmos.v1.CrashSeriesB\x04\xc0\xf3\x18\tR\acrashes\"\\\n" +
+	"\acrashes\x18\xa6\x13 \x01(\v2\x15.llmos.v1.CrashSeriesB\x04\xc0\xf3\x18\tR\acrashes\x127\n" +
+	"\x14allow_fewer_replicas\x18\x80\x19 \x01(\bB\x04\xc0\xf3\x18\n" +
+	"R\x12allowFewerReplicas\"\\\n" +
 	"\vCrashSeries\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06rounds\x18\x02 \x01(\x05R\x06rounds\x12\x19\n" +

@@ -26,7 +26,7 @@ func TestFailedDependencyAndCrashLoopAreFailures(t *testing.T) {
 	}
 
 	const service = "name: chat\nkind: service\ncommand: ['false']\nworkdir: /\nports: [http]\nnotify: {destination: loops, events: [crashing]}\n"
-	c.MustRun("serve", "--no-wait", writeFile(c, "chat.yaml", service))
+	checkRejected(c, "rank 0 exited with code 1", "serve", writeFile(c, "chat.yaml", service))
 	for _, name := range []string{"failures", "loops"} {
 		if got := rc.waitFor(name, "Job chat-1 keeps crashing"); got.Type != "job.crashing" {
 			t.Errorf("the service sent %s to %s, want job.crashing", got.body, name)

@@ -65,7 +65,7 @@ export function RollbackButton({ view }: { view: JobView }): JSX.Element {
         <p>The service returns from revision {serving.revision} to the configuration of revision {serving.previous_revision}. In-flight requests finish before a replica stops.</p>
         <label>
           <input type="checkbox" onChange={(e) => { request.stop_first = e.currentTarget.checked; }} />
-          {' '}Stop first: accept downtime if the cluster has no capacity for another replica
+          {' '}Stop first: accept downtime or fewer replicas if the cluster has no capacity for another replica
         </label>
       </>,
       run: () => change(`/jobs/${path(id)}:rollback`, request),

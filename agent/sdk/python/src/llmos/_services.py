@@ -31,9 +31,10 @@ class Service:
         """Set the number of replicas, or an autoscaling range such as `"1..8"`. The call does not wait."""
         cli_output(["scale", "--", self.id, str(replicas)], print_warnings=True)
 
-    def rollback(self, *, wait: bool = True, stop_first: bool = False) -> None:
+    def rollback(self, *, wait: bool = True, stop_first: bool = False, allow_fewer_replicas: bool = False) -> None:
         """Return to the revision before the last update. The arguments have the same meaning as in `llmos.serve`."""
-        cli_output(["rollback", *flags(no_wait=not wait, stop_first=stop_first), "--", self.id], print_warnings=True)
+        options = flags(no_wait=not wait, stop_first=stop_first, allow_fewer_replicas=allow_fewer_replicas)
+        cli_output(["rollback", *options, "--", self.id], print_warnings=True)
 
     def why(self) -> str:
         """Return a message that explains the state of the service."""
@@ -57,6 +58,7 @@ def serve(
     options: Sequence[str] = (),
     wait: bool = True,
     stop_first: bool = False,
+    allow_fewer_replicas: bool = False,
 ) -> Service:
     """Deploy a service, or update the service that has the same name.
 
@@ -73,9 +75,11 @@ def serve(
     - `options`: Additional command-line arguments for `llmos serve`.
     - `wait`: Block until the replicas are ready, and raise `LlmosError` if the rollout fails.
     - `stop_first`: On a full cluster, stop the current replicas first, which causes downtime.
+    - `allow_fewer_replicas`: Proceed even if the service ends with fewer ready replicas.
     """
     arguments = ["serve", "-o", "json", *options]
-    arguments += flags(name=name, replicas=replicas, gpus=gpus, engine=engine, queue=queue, env=env, no_wait=not wait, stop_first=stop_first)
+    arguments += flags(name=name, replicas=replicas, gpus=gpus, engine=engine, queue=queue, env=env)
+    arguments += flags(no_wait=not wait, stop_first=stop_first, allow_fewer_replicas=allow_fewer_replicas)
     command = list(engine_args)
     if isinstance(what, Job):
         arguments.append(f"job://{what.id}")
