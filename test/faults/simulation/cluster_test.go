@@ -129,6 +129,7 @@ func runCluster(w *World, covered coverage) {
 	}
 	c.users.stopEndlessJobs()
 	c.removeLabLimits()
+	c.setServingQuota("any")
 	c.runUntilRest()
 	c.promises.checkRest()
 	c.cloud.checkRest()

@@ -40,6 +40,7 @@ type promises struct {
 	exposed map[string]bool
 	ranked  rankedJobs
 	moves   replicaMoves
+	updates updateLosses
 	hooks   hookLimits
 
 	commandsAtLastAudit int
@@ -49,7 +50,8 @@ type promises struct {
 }
 
 func newPromises(c *cluster) *promises {
-	return &promises{c: c, ranked: rankedJobs{}, shellFiles: map[string]content{}, runInputs: map[string]content{}, lost: map[string]bool{}, undelivered: map[string]bool{},
+	return &promises{c: c, updates: updateLosses{accepted: map[string]bool{}},
+		ranked: rankedJobs{}, shellFiles: map[string]content{}, runInputs: map[string]content{}, lost: map[string]bool{}, undelivered: map[string]bool{},
 		exposed: map[string]bool{}, moves: replicaMoves{c: c, watched: map[string]*pb.Job{}}, hooks: newHookLimits(c)}
 }
 
@@ -86,6 +88,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 	}
 	c.checkBill(before)
 	p.moves.checkEntry(before, commands)
+	p.updates.checkEntry(c, before, commands)
 	p.hooks.checkEntry(before)
 }
 

@@ -27,11 +27,13 @@ type operator struct {
 type plannedDrain struct {
 	maintenance string // empty if the node is removed after the drain
 	stopAfter   time.Duration
+	plainUntil  time.Duration // if set, the drain stops no task and is undone at this time
 }
 
 func (c *cluster) operatorEventKinds() []EventKind {
 	return []EventKind{
 		{Name: "change-pool", Every: 90 * time.Second, Until: usersUntil, Do: c.cloud.changePool},
+		{Name: "plain-drain", Every: 4 * time.Minute, Until: usersUntil, Do: c.planPlainDrain},
 		{Name: "plan-drain", Every: 100 * time.Second, Until: usersUntil, Do: func() { c.planDrain(Pick(c.World, c.nodes...)) }},
 	}
 }
@@ -64,6 +66,9 @@ func (c *cluster) continueDrain(n *node, plan *plannedDrain) {
 	record := st.Node(n.id)
 	switch {
 	case n.destroyed:
+		delete(c.operator.drains, n.id)
+	case c.Now() < plan.plainUntil:
+	case plan.plainUntil > 0: // administer undoes the drain
 		delete(c.operator.drains, n.id)
 	case record.GetState() != pb.NodeState_NODE_STATE_READY || !c.IsConnected(n.id):
 	case record.Drain.GetStopAtMs() == 0 || record.Drain.Maintenance != plan.maintenance: // a restore can undo the drain

@@ -113,6 +113,9 @@ func (m *replicaMoves) canMove(service *pb.Job) bool {
 		return false
 	}
 	want := service.Spec.Roles[0].Resources
+	if !hasQuotaForReplacement(st, service) {
+		return false
+	}
 	isRival := func(j *pb.Job) bool { return j.State == pb.JobState_JOB_STATE_PENDING && j.Parent != service.Id }
 	hasRivals := len(c.users.unfinishedJobs(isRival)) > 0
 	if hasRivals && want.Gpus > 0 { // the free GPUs may be meant for another job
@@ -131,6 +134,17 @@ func (m *replicaMoves) canMove(service *pb.Job) bool {
 		nodes -= int(r.Nodes)
 	}
 	return nodes >= int(state.WorldSize(service.Spec))
+}
+
+// hasQuotaForReplacement reports whether a service's memory quota allows one more ready replica.
+func hasQuotaForReplacement(st *state.State, service *pb.Job) bool {
+	tasks := int64(countServing(st, service)+1) * int64(state.WorldSize(service.Spec))
+	for _, limit := range st.Queue(service.Spec.Queue).GetLimits() {
+		if limit.Resource == "memory" && limit.Borrow >= 0 {
+			return tasks*service.Spec.Roles[0].Resources.MemoryBytes <= limit.Nominal+limit.Borrow
+		}
+	}
+	return true
 }
 
 // fitsReplacement reports whether one task of a service fits on n, or is starting there.

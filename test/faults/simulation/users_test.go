@@ -59,6 +59,7 @@ func newUsers(c *cluster) *users {
 	must := func(format string, args ...any) { c.FailOnError(fault.Of(c.commitText(format, args...).Fault)) }
 	c.applyQueues(fmt.Sprintf("{name: team, network: %s%s}", Pick(c.World, "all", "none", "none"), Pick(c.World, "", ", store: /store")))
 	c.removeLabLimits()
+	c.setServingQuota("any")
 	backfill := "easy"
 	if c.OneIn(8) { // a pass then costs several times as much
 		backfill = "conservative"
@@ -80,6 +81,7 @@ func newUsers(c *cluster) *users {
 		ownerQueue, Pick(c.World, "gpu", "gpu:H100"), 1000*ownerQuota)
 	must(`change_access {role {person: "ada", role: ACCESS_ROLE_MEMBER, queue: %q}}`, ownerQueue)
 	must(`change_access {role {person: "ada", role: ACCESS_ROLE_MEMBER, queue: %q}}`, labQueue)
+	must(`change_access {role {person: "ada", role: ACCESS_ROLE_MEMBER, queue: %q}}`, servingQueue)
 	must(`change_secrets {set {queue: %q, name: "token", version: 1, sealed: "x"}}`, labQueue)
 	must(`change_secrets {user: "bob", set {queue: "~bob", name: "token", version: 1, sealed: "x"}}`)
 	must(`create_access_key {key {id: "key", user: "bob", secret_sha256: "%032d"}}`, 0)
@@ -104,6 +106,7 @@ var userActions = []struct {
 	{"compete", 20 * time.Second, (*users).competeForQuota},
 	{"serve-weights", 2 * time.Minute, (*users).serve},
 	{"update-service", 90 * time.Second, (*users).updateService},
+	{"limit-serving", 4 * time.Minute, (*users).limitServing},
 	{"push", 40 * time.Second, (*users).pushModel},
 	{"stop-trainer", 40 * time.Second, (*users).stopTrainer},
 	{"change-something", 30 * time.Second, (*users).changeSomething},
@@ -168,8 +171,13 @@ func (u *users) parseJob(queue, name, fields string) *pb.JobSpec {
 }
 
 func (u *users) submitSpec(user string, spec *pb.JobSpec, fields string) string {
-	result := u.c.Commit(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{User: user, Spec: spec, Update: spec.Service != nil}}})
-	u.c.Logf("submit %s by %s: %s %s", result.JobId, user, fields, result.Fault.GetMessage())
+	return u.commitSubmission(&pb.SubmitJob{User: user, Spec: spec, Update: spec.Service != nil}, fields)
+}
+
+func (u *users) commitSubmission(command *pb.SubmitJob, fields string) string {
+	spec := command.Spec
+	result := u.c.Commit(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: command}})
+	u.c.Logf("submit %s by %s: %s %s", result.JobId, command.User, fields, result.Fault.GetMessage())
 	highest := u.c.State().Queue(spec.Queue).GetPriorityMax()
 	exceedsPriority := highest > 0 && spec.Priority > highest
 	if result.Fault.GetKind() == pb.ErrorKind_ERROR_KIND_INVALID && !exceedsPriority {
