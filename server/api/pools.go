@@ -64,10 +64,6 @@ func (s *clusterService) checkHostsStayDeletable(req *pb.SetPoolRequest) error {
 	if st.Supports(stateversion.PoolHostCommands) || len(hosts) == 0 || slices.Equal(old.DeleteCommand, req.Pool.DeleteCommand) {
 		return nil
 	}
-	isFailing := slices.ContainsFunc(hosts, func(h *pb.PoolHost) bool { return h.Failure != nil })
-	if isFailing && slices.Equal(old.CreateCommand, req.Pool.CreateCommand) {
-		return nil
-	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "pool %s has hosts, and the cluster's state version cannot keep their delete command", old.Name).
 		Hint("upgrade every server, then run: llmos upgrade finish")
 }

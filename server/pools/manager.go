@@ -173,17 +173,8 @@ func (m *Manager) createHosts(ctx context.Context, st *state.State, spec *pb.Poo
 	}
 }
 
-// deleteCommands returns the commands to try for a host, until one succeeds. Only the recorded command
-// is known to look in the right place, such as a zone. The pool's current command counts as a
-// correction if the pool still creates hosts as it created this one.
-func deleteCommands(spec *pb.PoolSpec, h *pb.PoolHost) [][]string {
-	own := state.PoolHostCommands(spec, h)
-	if slices.Equal(own.CreateCommand, spec.CreateCommand) && !slices.Equal(own.DeleteCommand, spec.DeleteCommand) {
-		return [][]string{own.DeleteCommand, spec.DeleteCommand}
-	}
-	return [][]string{own.DeleteCommand}
-}
-
+// deleteHost runs only the host's own delete command. The pool's current command may look in another
+// zone, where it would succeed without deleting the host.
 func (m *Manager) deleteHost(ctx context.Context, host string) {
 	// The state from which the scan started can predate the end of the previous attempt.
 	st := m.cluster.State()
@@ -192,12 +183,7 @@ func (m *Manager) deleteHost(ctx context.Context, host string) {
 		return
 	}
 	spec := st.Pool(h.Pool).Spec
-	var err error
-	for _, command := range deleteCommands(spec, h) {
-		if err = m.run(ctx, spec, command, host, ""); err == nil {
-			break
-		}
-	}
+	err := m.run(ctx, spec, state.PoolHostCommands(spec, h).DeleteCommand, host, "")
 	change := &pb.ChangePool{Name: host, Change: &pb.ChangePool_Deleted{Deleted: true}}
 	if err != nil {
 		change.Change = &pb.ChangePool_DeleteFailed{DeleteFailed: "was not deleted: " + err.Error()}

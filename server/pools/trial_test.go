@@ -192,17 +192,11 @@ func TestHostWithoutRecordedCommandsKeepsItsDeleteCommand(t *testing.T) {
 	}
 	c := newCluster(t, withCommands("create-a", "delete-a"))
 	c.join(8, "p-a")
-	for _, step := range []struct {
-		spec *pb.PoolSpec
-		want []string
-	}{
-		{withCommands("create-a", "corrected"), []string{"delete-a", "corrected"}},
-		{withCommands("create-b", "delete-b"), []string{"delete-a"}},
-	} {
-		c.mustApply(change(&pb.ChangePool{Change: &pb.ChangePool_Set{Set: step.spec}}))
-		h := c.state().PoolHost("p-a")
-		if got := slices.Concat(deleteCommands(step.spec, h)...); !slices.Equal(got, step.want) {
-			t.Errorf("a host with the commands %v is deleted with %q, want %q", state.PoolHostCommands(step.spec, h), got, step.want)
+	for _, spec := range []*pb.PoolSpec{withCommands("create-a", "delete-b"), withCommands("create-b", "delete-b")} {
+		c.mustApply(change(&pb.ChangePool{Change: &pb.ChangePool_Set{Set: spec}}))
+		got := state.PoolHostCommands(spec, c.state().PoolHost("p-a")).DeleteCommand
+		if !slices.Equal(got, []string{"delete-a"}) {
+			t.Errorf("after the change to %v, the host is deleted with %q, want delete-a", spec, got)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/proto/fault"
@@ -33,9 +34,9 @@ LLMOS_POOL_HOST has the name of the host. The create command also receives LLMOS
 LLMOS_POOL_TOKEN, for the agent's --join and --token-file. The delete command must succeed if the host does
 not exist.
 
-Each host keeps the delete command that the pool had when it created the host. If that command fails and
---create has not changed since, the pool also tries its current delete command. To correct the command of
-other hosts, use --delete with --replaces.
+Each host keeps the delete command that the pool had when it created the host. To correct the command of
+existing hosts, use --delete with --replaces. To move a pool to another zone, change --create and --delete
+together.
 
 This command also ends the pool's retry delay. Without flags, the command does nothing else. The removal of
 a pool continues unless you specify --max.`
@@ -65,6 +66,7 @@ func (a *app) poolSetCommand() *cobra.Command {
 					return invalidInputf("there is no pool %s, and a new pool needs --max", fault.Quoted(args[0])).Hint("for an example, run: llmos pool set --help")
 				}
 				req.Pool = spec
+				old := proto.CloneOf(spec)
 				if err := o.applyToRequest(req, cmd.Flags()); err != nil {
 					return err
 				}
@@ -74,6 +76,9 @@ func (a *app) poolSetCommand() *cobra.Command {
 						return f.At(flagByPoolField[field], 0)
 					}
 					return err
+				}
+				if verb == "updated" && req.ReplaceDelete == nil {
+					a.explainPoolCommandChange(old, spec)
 				}
 				if req.Removing {
 					a.printf("pool %s is still being removed; to cancel the removal, run: llmos pool set %s --max %d\n", spec.Name, spec.Name, spec.MaxHosts)
@@ -102,6 +107,20 @@ func (a *app) poolSetCommand() *cobra.Command {
 	f.StringVar(&o.idleTimeout, "idle-timeout", "", "release a host that has had no task for `DURATION` (default: 10m)")
 	f.StringVar(&o.startTimeout, "start-timeout", "", "delete a host that has not joined after `DURATION`, and stop each command after that time (default: 15m)")
 	return cmd
+}
+
+// explainPoolCommandChange prints the consequences of changing only one of a pool's two commands.
+func (a *app) explainPoolCommandChange(old, spec *pb.PoolSpec) {
+	keepsCreate := slices.Equal(old.CreateCommand, spec.CreateCommand)
+	keepsDelete := slices.Equal(old.DeleteCommand, spec.DeleteCommand)
+	if keepsCreate == keepsDelete {
+		return
+	}
+	a.eprintf("new hosts are created with %q and deleted with %q; if the two commands do not match, change the other command now\n",
+		strings.Join(spec.CreateCommand, " "), strings.Join(spec.DeleteCommand, " "))
+	if keepsCreate {
+		a.eprintf("existing hosts keep their delete command; to correct that command, repeat this change with --replaces %q\n", strings.Join(old.DeleteCommand, " "))
+	}
 }
 
 // flagByPoolField maps each field of a pool to the flag that sets the field.

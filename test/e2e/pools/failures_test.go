@@ -60,13 +60,19 @@ func TestHostsThatDoNotStartTheirJobAreReportedOnce(t *testing.T) {
 
 func TestRemovalDeletesHostsWithTheirOwnCommand(t *testing.T) {
 	t.Parallel()
+	t.Run("both commands", func(t *testing.T) { testRemovalAfterChange(t, "--create", "new-zone", "--delete", "new-zone") })
+	t.Run("delete command", func(t *testing.T) { testRemovalAfterChange(t, "--delete", "new-zone") })
+}
+
+func testRemovalAfterChange(t *testing.T, change ...string) {
+	t.Parallel()
 	c := start(t, 1)
 	messages := c.subscribe()
 	c.write("old-zone", "#!/bin/sh\necho login expired; exit 1\n")
 	c.write("new-zone", "#!/bin/sh\n")
 	c.setPool("--min", "2", "--max", "2", "--delete", "old-zone")
 	c.waitForHosts(2, "idle")
-	c.MustRun("pool", "set", "gpu", "--create", "new-zone", "--delete", "new-zone")
+	c.MustRun(append([]string{"pool", "set", "gpu"}, change...)...)
 	c.MustRun("pool", "rm", "gpu")
 	c.waitForHosts(2, "deleting")
 	wait.For(t, "a notification", func() bool { return len(messages()) > 0 })

@@ -24,7 +24,7 @@ type cloud struct {
 	c       *cluster
 	hosts   map[string]*cloudHost // by name
 	hasPool bool                  // the operator of this seed uses a pool
-	zone    string                // of the latest `llmos pool set`
+	zone    string                // of the pool's latest delete command
 }
 
 type cloudHost struct {
@@ -41,13 +41,31 @@ func (k *cloud) start() {
 	}
 }
 
-// setPool does what `llmos pool set` does, often with another zone.
+// setPool does what `llmos pool set` does, often with another zone. The operator may change only one
+// command, and lets the pool create no host while the two commands name different zones.
 func (k *cloud) setPool() {
 	w := k.c.World
-	k.zone = Pick(w, "east", "west", "north")
+	createZone := Pick(w, "east", "west", "north")
+	k.zone = createZone
+	if old := k.c.State().Pool(poolName).GetSpec(); old != nil {
+		switch {
+		case old.CreateCommand[1] != old.DeleteCommand[1]: // the second step
+			createZone = Pick(w, old.CreateCommand[1], old.DeleteCommand[1])
+			k.zone = createZone
+		case w.OneIn(3):
+			createZone = old.CreateCommand[1]
+		case w.OneIn(3):
+			k.zone = old.DeleteCommand[1]
+		}
+	}
+	var minHosts, maxHosts int
+	if createZone == k.zone {
+		minHosts = Pick(w, 0, 0, 1)
+		maxHosts = Pick(w, 1, 2, 2)
+	}
 	k.c.commitText(`change_pool {set {name: %q, min_hosts: %d, max_hosts: %d, gpus: 2, gpu_model: "H100-80GB", cpu_milli: 8000, memory_bytes: %d,
-		create_command: ["create", %q], delete_command: ["delete", %[5]q], idle_timeout_ms: 30000, start_timeout_ms: 60000}}`,
-		poolName, Pick(w, 0, 0, 1), Pick(w, 1, 2, 2), int64(64<<30), k.zone)
+		create_command: ["create", %q], delete_command: ["delete", %q], idle_timeout_ms: 30000, start_timeout_ms: 60000}}`,
+		poolName, minHosts, maxHosts, int64(64<<30), createZone, k.zone)
 }
 
 // changePool changes, removes or recreates the pool.
