@@ -60,6 +60,9 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 		}
 		task = a.txn.Task(task.Id) // a divergence can stop the job
 	}
+	if f := a.recordPrologPass(task, report); f != nil {
+		return false, f
+	}
 	next := state.CopyTask(task)
 	if report.StartedMs > 0 {
 		next.StartedMs = min(report.StartedMs, maxTimeMS)

@@ -10,20 +10,18 @@ import (
 )
 
 // This file limits the nodes that the prolog and epilog failures of one job drain. A failure beyond
-// the limit leaves its node in service and holds the job, because the job is the likely cause.
+// the limit leaves its node in service. hook_evidence.go decides whether the job is held. Before
+// stateversion.HookEvidence, every failure beyond the limit holds the job.
 //
 // A failure is judged once, when the node first reports it. An epilog that the agent keeps retrying
 // therefore drains no further node and does not undo a release.
 
-// hookDrainMemoryMS is how long a drain counts toward a job's limit, even if the drain has ended. A
-// prolog's drain is short, and the job would otherwise drain one node after another.
-const hookDrainMemoryMS = 3_600_000
-
 // recordHookFailures sets the hook failures of next from an agent's report, and holds the jobs that
-// exceed their limit. old is nil for a new node. next must be a mutable copy.
+// are to blame. old is nil for a new node. next must be a mutable copy.
 func (a *applier) recordHookFailures(old, report, next *pb.Node) *pb.Fault {
 	next.HookFailure = a.hookFailureAtStateVersion(report.HookFailure)
 	next.HookFailures = nil
+	next.PrologHistory = old.GetPrologHistory()
 	if !a.txn.Supports(stateversion.JobHookLimit) || len(report.HookFailures) == 0 {
 		return nil
 	}
@@ -35,9 +33,9 @@ func (a *applier) recordHookFailures(old, report, next *pb.Node) *pb.Fault {
 		}
 		failure.JobKey = truncateText(reported.JobKey)
 		failure.FailedMs = reported.FailedMs
-		if known := findHookFailure(old, failure.JobKey); known != nil && failure.FailedMs <= known.FailedMs {
+		if known := state.FindHookFailure(old, failure.JobKey); known != nil && failure.FailedMs <= known.FailedMs {
 			failure.OverLimit = known.OverLimit
-		} else if f := a.judgeHookFailure(next.Id, reported.TaskId, failure); f != nil {
+		} else if f := a.judgeHookFailure(next, reported.TaskId, failure); f != nil {
 			return f
 		}
 	}
@@ -56,53 +54,67 @@ func hookPrecedence(f *pb.HookFailure) int {
 	return 0
 }
 
-// findHookFailure returns the failure of a job on n, or nil. n may be nil.
-func findHookFailure(n *pb.Node, jobKey string) *pb.HookFailure {
-	for _, f := range n.GetHookFailures() {
-		if f.JobKey == jobKey {
-			return f
-		}
-	}
-	return nil
-}
-
-// judgeHookFailure either counts a new failure toward its job's limit, or marks the failure as over
-// the limit and holds the job.
-func (a *applier) judgeHookFailure(nodeID, taskID string, failure *pb.HookFailure) *pb.Fault {
+// judgeHookFailure decides whether a new failure drains the node, and whether the job is held. node
+// must be a mutable copy.
+func (a *applier) judgeHookFailure(node *pb.Node, taskID string, failure *pb.HookFailure) *pb.Fault {
+	nodeID := node.Id
 	job, root := a.findHookJobs(nodeID, taskID, failure.JobKey)
 	recent := slices.DeleteFunc(slices.Clone(root.GetHookDrains()), func(d *pb.HookDrain) bool {
-		return a.txn.TimeMS()-d.TimeMs >= hookDrainMemoryMS
+		return a.txn.TimeMS()-d.TimeMs >= state.HookMemoryMS
 	})
 	drained := map[string]bool{}
 	for _, d := range recent {
 		drained[d.NodeId] = true
 	}
 	for n := range a.txn.NodesAfter("") {
-		if f := findHookFailure(n, failure.JobKey); f != nil && !f.OverLimit {
+		if isDrainedByJob(n, failure.JobKey) {
 			drained[n.Id] = true
 		}
 	}
 	limit := state.JobDrainLimit(a.txn.SchedulerConfig(), a.txn.NodeCount())
 	failure.OverLimit = !drained[nodeID] && len(drained) >= limit
-	switch {
-	case root == nil:
+	if root == nil {
 		return nil
-	case failure.OverLimit:
-		why := truncateText(a.txn.Textf("on %s, %s", a.txn.Node(nodeID).GetName(), failure.Message))
-		if root.HookHold == "" {
-			if f := a.holdForHook(root.Id, why); f != nil {
+	}
+	why := truncateText(a.txn.Textf("on %s, %s", a.txn.Node(nodeID).GetName(), failure.Message))
+	holds := failure.OverLimit
+	usesEvidence := a.txn.Supports(stateversion.HookEvidence)
+	// A cron run or an evaluation can outlive its root.
+	if !state.IsJobFinished(root.State) || usesEvidence && !state.IsJobFinished(job.State) {
+		next := state.CopyJob(root)
+		if usesEvidence {
+			blamesNode := a.recordHookEvidence(next, node, failure.Hook, why)
+			if !blamesNode && !isDrainedByJob(a.txn.Node(nodeID), failure.JobKey) {
+				failure.OverLimit = true
+			}
+			holds = root.HookHold != "" || a.blamesJob(next.HookEvidence, job, limit)
+		}
+		if !failure.OverLimit {
+			next.HookDrains = slices.DeleteFunc(recent, func(d *pb.HookDrain) bool { return d.NodeId == nodeID })
+			next.HookDrains = append(next.HookDrains, &pb.HookDrain{NodeId: nodeID, TimeMs: a.txn.TimeMS()})
+		}
+		if !failure.OverLimit || next.HookEvidence != nil {
+			if f := a.txn.PutJob(next); f != nil {
 				return f
 			}
 		}
-		// The job may have started or been released after its owner was held.
-		return a.holdForHook(job.Id, why)
-	case state.IsJobFinished(root.State):
+	}
+	if !holds {
 		return nil
 	}
-	next := state.CopyJob(root)
-	next.HookDrains = slices.DeleteFunc(recent, func(d *pb.HookDrain) bool { return d.NodeId == nodeID })
-	next.HookDrains = append(next.HookDrains, &pb.HookDrain{NodeId: nodeID, TimeMs: a.txn.TimeMS()})
-	return a.txn.PutJob(next)
+	if root.HookHold == "" {
+		if f := a.holdForHook(root.Id, why); f != nil {
+			return f
+		}
+	}
+	// The job may have started or been released after its owner was held.
+	return a.holdForHook(job.Id, why)
+}
+
+// isDrainedByJob reports whether a failure of the job drains n. n may be nil.
+func isDrainedByJob(n *pb.Node, jobKey string) bool {
+	f := state.FindHookFailure(n, jobKey)
+	return f != nil && !f.OverLimit
 }
 
 // findHookJobs returns the job of a task whose hook failed, and that job's state.HookRoot. Both are
@@ -145,8 +157,12 @@ func (a *applier) holdForHook(id, why string) *pb.Fault {
 			return f
 		}
 		if job.Id == id {
-			a.addEvent("job.held", id, "", "", "%s", state.HookHoldReason(next))
-			if f := a.notifyJobWarning(next, pb.NotifyEvent_NOTIFY_EVENT_STALLED, pb.EndKind_END_KIND_UNSPECIFIED, state.HookHoldReason(next)); f != nil {
+			reason := state.HookHoldReason(next)
+			if !a.txn.Supports(stateversion.HookEvidence) {
+				reason = "the job is held, because its prolog or epilog failed on too many nodes; " + why
+			}
+			a.addEvent("job.held", id, "", "", "%s", reason)
+			if f := a.notifyJobWarning(next, pb.NotifyEvent_NOTIFY_EVENT_STALLED, pb.EndKind_END_KIND_UNSPECIFIED, reason); f != nil {
 				return f
 			}
 		}
@@ -177,4 +193,5 @@ func clearHookHold(job *pb.Job) {
 	}
 	job.HookHold = ""
 	job.HookDrains = nil
+	job.HookEvidence = nil
 }

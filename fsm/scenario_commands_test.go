@@ -260,16 +260,21 @@ func nodeStateCommand(w scriptLine) *pb.Command {
 }
 
 // nodeCommandWithHooks is like nodeCommand. The option hooks=TASK@MS,... also reports a failed epilog
-// for each task.
+// for each task, or a failed prolog with hook=prolog.
 func nodeCommandWithHooks(s *scenario, w scriptLine) *pb.Command {
 	c := nodeCommand(w)
 	n := c.GetRegisterNode().Node
+	n.HasTaskHooks = w.set["hook"] != ""
 	for entry := range strings.FieldsFuncSeq(w.set["hooks"], func(r rune) bool { return r == ',' }) {
 		task, ms, _ := strings.Cut(strings.ReplaceAll(entry, " ", "_"), "@")
 		jobID, _, _ := strings.Cut(task, ".")
 		st := s.fsm.State()
 		failure := &pb.HookFailure{Hook: pb.Hook_HOOK_EPILOG, Message: "the epilog of " + jobID + " failed", TaskId: task,
 			JobKey: state.HookJobKey(state.HookRoot(st.Job, st.Job(jobID)))}
+		if w.set["hook"] == "prolog" {
+			failure.Hook = pb.Hook_HOOK_PROLOG
+			failure.Message = "the prolog of " + jobID + " failed"
+		}
 		failure.FailedMs, _ = strconv.ParseInt(ms, 10, 64)
 		n.HookFailures = append(n.HookFailures, failure)
 	}

@@ -24,6 +24,8 @@ type failures struct {
 	Health      string          `json:"health,omitempty"` // empty if the health check passes
 	Prologs     []prologFailure `json:"prologs,omitempty"`
 	PrologCount int             `json:"prolog_count,omitempty"` // number of failures since the last success
+	// FailedJobs has the keys of the latest jobs that have failed since the last success.
+	FailedJobs []string `json:"failed_jobs,omitempty"`
 }
 
 // prologFailure is the latest failed prolog of one job.
@@ -81,11 +83,19 @@ func (m *Manager) recordPrologResult(t Task, started time.Time, err error) {
 	if err == nil {
 		if isFirst {
 			f.PrologCount = 0
+			f.FailedJobs = nil
 		}
 		m.setFailures(f)
 		return
 	}
-	if isFirst { // prologs that fail together double the delay only once
+	// A job that fails again is no further evidence against the node.
+	key := t.Context.GetJobKey()
+	isRepeat := slices.Contains(f.FailedJobs, key)
+	if key != "" && !isRepeat {
+		f.FailedJobs = append(slices.Clip(f.FailedJobs), key)
+		f.FailedJobs = f.FailedJobs[max(len(f.FailedJobs)-limits.HookFailures, 0):]
+	}
+	if isFirst && !isRepeat { // prologs that fail together double the delay only once
 		f.PrologCount++
 	}
 	now := time.Now()

@@ -6,6 +6,7 @@ import (
 	"os"
 	osexec "os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -98,6 +99,22 @@ func TestPrologDrainDoublesAndSurvivesRestart(t *testing.T) {
 		if m.dueRetries(time.Now().Add(delay)); m.Failure() != nil {
 			t.Errorf("the failure %v lasts longer than %s", m.Failure(), delay)
 		}
+	}
+}
+
+func TestOnlyAnotherJobDoublesPrologDrain(t *testing.T) {
+	m := newManager(t, Config{Prolog: writeScript(t, "exit 1")})
+	var got []int
+	for _, key := range []string{"a", "a", "b", "a", "c"} {
+		if err := m.RunProlog(t.Context(), Task{ID: "task", Context: &pb.HookContext{JobKey: key}}); err == nil {
+			t.Fatal("RunProlog() succeeded")
+		}
+		m = New(m.Options)
+		m.dueRetries(time.Now().Add(maxRetryDelay))
+		got = append(got, m.failures.PrologCount)
+	}
+	if want := []int{1, 1, 2, 2, 3}; !slices.Equal(got, want) {
+		t.Errorf("the failure counts are %v, want %v", got, want)
 	}
 }
 

@@ -351,6 +351,7 @@ func CopyJob(m *pb.Job) *pb.Job {
 		ElementNotices:    m.ElementNotices,
 		HookHold:          m.HookHold,
 		HookDrains:        m.HookDrains,
+		HookEvidence:      m.HookEvidence,
 	}
 }
 
@@ -454,6 +455,7 @@ func CopyNode(m *pb.Node) *pb.Node {
 		LocalData:       m.LocalData,
 		HookFailures:    m.HookFailures,
 		HasTaskHooks:    m.HasTaskHooks,
+		PrologHistory:   m.PrologHistory,
 		Addresses:       m.Addresses,
 		TaskNetwork:     m.TaskNetwork,
 	}

@@ -49,7 +49,7 @@ func ExplainHold(of QueueGetter, j *pb.Job) *pb.Explanation {
 
 // HookHoldReason returns the reason for the hold of a job with Job.hook_hold. Events store the text.
 func HookHoldReason(j *pb.Job) string {
-	return "the job is held, because its prolog or epilog failed on too many nodes; " + j.HookHold
+	return "the job is held, because its prolog or epilog keeps failing; " + j.HookHold
 }
 
 // ExplainHookHold returns the reason and the remedy for a job with Job.hook_hold.

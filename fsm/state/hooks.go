@@ -13,6 +13,10 @@ const (
 	maxListedFailingNodes     = 10
 )
 
+// HookMemoryMS is how long a job's hook failure counts, even if the drain has ended. A prolog's
+// drain is short, and the job would otherwise drain one node after another.
+const HookMemoryMS = 3_600_000
+
 // HealthDrainLimit returns how many of a cluster's nodes failed health checks may drain. The limit is
 // at least 1 unless the setting is 0%, so that health checks also work in a small cluster.
 func HealthDrainLimit(c *pb.SchedulerConfig, nodes int) int {
@@ -24,7 +28,7 @@ func HealthDrainLimit(c *pb.SchedulerConfig, nodes int) int {
 }
 
 // JobDrainLimit returns how many nodes the prolog and epilog failures of one job may drain. The limit
-// is at least 1, because a broken node that stays in service would get every job held.
+// is at least 1, because a broken node that stays in service would fail every job.
 func JobDrainLimit(c *pb.SchedulerConfig, nodes int) int { return max(HealthDrainLimit(c, nodes), 1) }
 
 // HookRelations lists the relations in which a job shares the JobDrainLimit of its owner.
@@ -45,6 +49,16 @@ func HookRoot(job func(id string) *pb.Job, j *pb.Job) *pb.Job {
 // HookJobKey returns HookFailure.job_key for a HookRoot. The key does not reveal the job's name.
 func HookJobKey(root *pb.Job) string {
 	return fmt.Sprintf("%d.%d", root.GetSubmitIndex(), root.GetSubmitOrdinal())
+}
+
+// FindHookFailure returns the failure of a job on n, or nil. n may be nil.
+func FindHookFailure(n *pb.Node, jobKey string) *pb.HookFailure {
+	for _, f := range n.GetHookFailures() {
+		if f.JobKey == jobKey {
+			return f
+		}
+	}
+	return nil
 }
 
 // HookStatus summarizes the nodes that report a hook failure. It returns nil if there are none.

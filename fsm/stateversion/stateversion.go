@@ -153,6 +153,7 @@ const (
 // State version 10, which is not released yet.
 const (
 	DropOldestSave = 10 // at the limit of checkpoint shards, the oldest step is deleted and the new save is stored
+	HookEvidence   = 10 // Job.hook_evidence and Node.prolog_history decide about holds and repeated drains
 	LateRejections = 10 // the rejected checkpoint of an earlier attempt is recorded as an event
 	// RestoredSaves matches the saves that ranks have restored, and lets a rank that has succeeded
 	// contribute its last part to later steps.

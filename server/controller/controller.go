@@ -146,6 +146,7 @@ type Controller struct {
 
 	draining          drainTracker // replica tasks finishing their requests before a stop
 	transfers         transferState
+	hookExclusions    hookExclusions
 	nodeLists         nodeListCache
 	gangs             gangCache
 	arrayInputs       map[string]arrayInputs // by the names of the inputs

@@ -298,8 +298,8 @@ func grantsToProto(grants []scheduler.DeviceGrant) []*pb.DeviceGrant {
 }
 
 // schedulableJobs returns the pending jobs that a pass should consider now, and the cutoffs of the
-// truncated backlog buckets. resumes is the earliest time at which a job leaves its retry backoff
-// or checkpoint wait, or 0 if no job is delayed.
+// truncated backlog buckets. resumes is the earliest time at which a job leaves its retry backoff,
+// checkpoint wait or hook exclusion, or 0 if no job is delayed.
 func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCutoffs[*jobEntry], resumes time.Duration) {
 	nowMS := c.wallClockMS()
 	jobs = make([]scheduler.Job, 0, len(c.view.pending))
@@ -332,6 +332,9 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 		}
 		return c.buildPendingJob(e, nowMS), true
 	}, c.isInBackoff)
+	if endMS := c.hookExclusions.endMS; endMS > nowMS {
+		resumes = earlierNonZero(resumes, c.now+time.Duration(endMS-nowMS)*time.Millisecond)
+	}
 	return jobs, cutoffs, resumes
 }
 
@@ -348,6 +351,7 @@ func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 		job = schedulerinput.RequireCheckpointTrees(job)
 	}
 	job.Avoid = avoidedNodeIDs(e.job, nowMS)
+	c.hookExclusions.constrain(c.st, e.job, &job, nowMS)
 	job.WaitedMS = max(0, nowMS-max(e.job.SubmittedMs, e.job.ReadyMs))
 	c.setPredictedRuntime(e, &job)
 	return job

@@ -167,6 +167,19 @@ func TestOneJobDrainsOnlyShareOfCluster(t *testing.T) {
 	repairAll()
 }
 
+func TestRejectedArrayLeavesOnlyNodeToOtherJobs(t *testing.T) {
+	skipIfShort(t)
+	d := hookDir{t, t.TempDir()}
+	args := []string{"--prolog", d.script("prolog", `[ $LLMOS_JOB_NAME != rejected ] || { echo no allocation; exit 1; }`)}
+	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 1, Devices: "1xH100-80GB", AgentArgs: func(int) []string { return args }}, testTimeout)
+	const fields = "\nresources: {gpus: 1, cpu: 100m}\ncommand: [\"true\"]\n"
+	mustRun(t, c, "run", writeJobFile(t, "name: rejected\narray: 50"+fields))
+	c.WaitForOutput("no allocation", "why", "rejected-1_0")
+	mustRun(t, c, "run", writeJobFile(t, "name: healthy"+fields))
+	c.waitForSuccess("healthy-1")
+	c.WaitForOutput("which excludes "+c.Agents[0].Name, "why", "rejected-1_0")
+}
+
 func TestJobScopeRunsHooksOncePerNode(t *testing.T) {
 	skipIfShort(t)
 	d := hookDir{t, t.TempDir()}

@@ -28,7 +28,7 @@ func formatHookStatus(h *pb.HookStatus) (lines []string) {
 			humanize.Plural(int(h.DrainLimit), "node"), humanize.Plural(int(h.OverLimit), "failing node")))
 	}
 	if overJobLimit {
-		lines = append(lines, fmt.Sprintf("the prolog and epilog of one job may drain at most %s, and then the job is held; to see the pending jobs, run: llmos ps",
+		lines = append(lines, fmt.Sprintf("the prolog and epilog of one job may drain at most %s, and the job is held if it keeps failing; to see the pending jobs, run: llmos ps",
 			humanize.Plural(max(int(h.DrainLimit), 1), "node")))
 	}
 	return lines
@@ -39,7 +39,7 @@ func formatHookFailure(node string, drained bool, f *pb.HookFailure) string {
 		return node + " is drained: " + sanitizeLine(f.GetMessage())
 	}
 	if f.GetOverLimit() {
-		return node + " still accepts tasks, because the same job also failed on other nodes: " + sanitizeLine(f.GetMessage())
+		return node + " still accepts tasks, because the same job has failed before: " + sanitizeLine(f.GetMessage())
 	}
 	return node + " is over the drain limit and still accepts tasks: " + sanitizeLine(f.GetMessage())
 }

@@ -94,7 +94,8 @@ type HookFailure struct {
 	// With job_key: when a hook of the job last failed on the node, by the agent's clock. The retries
 	// of an epilog do not change the time.
 	FailedMs int64 `protobuf:"varint,1904,opt,name=failed_ms,json=failedMs,proto3" json:"failed_ms,omitempty"`
-	// Set by the servers if the failure does not drain the node, because the job has reached its limit.
+	// Set by the servers if the failure does not drain the node, because the job has reached its limit
+	// or has only repeated a failure on the node.
 	OverLimit     bool `protobuf:"varint,1905,opt,name=over_limit,json=overLimit,proto3" json:"over_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -225,6 +226,198 @@ func (x *HookDrain) GetTimeMs() int64 {
 	return 0
 }
 
+// HookEvidence has the recent prolog and epilog failures of a job and its child jobs.
+type HookEvidence struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nodes         []*FailedHookNode      `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	LastFailure   string                 `protobuf:"bytes,2,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"` // The node's name and the message of the latest failure.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HookEvidence) Reset() {
+	*x = HookEvidence{}
+	mi := &file_llmos_v1_hooks_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HookEvidence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HookEvidence) ProtoMessage() {}
+
+func (x *HookEvidence) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_hooks_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HookEvidence.ProtoReflect.Descriptor instead.
+func (*HookEvidence) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HookEvidence) GetNodes() []*FailedHookNode {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *HookEvidence) GetLastFailure() string {
+	if x != nil {
+		return x.LastFailure
+	}
+	return ""
+}
+
+// FailedHookNode is a node on which a job's prolog or epilog has failed.
+type FailedHookNode struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	NodeId   string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Hook     Hook                   `protobuf:"varint,2,opt,name=hook,proto3,enum=llmos.v1.Hook" json:"hook,omitempty"`      // The hook of the latest failure.
+	FailedMs int64                  `protobuf:"varint,3,opt,name=failed_ms,json=failedMs,proto3" json:"failed_ms,omitempty"` // Time of the latest failure.
+	Failures int32                  `protobuf:"varint,4,opt,name=failures,proto3" json:"failures,omitempty"`                 // Number of failures.
+	// Number of times that the job's prolog failed again after another job had passed on the node.
+	Rejections    int32 `protobuf:"varint,5,opt,name=rejections,proto3" json:"rejections,omitempty"`
+	JobPassed     bool  `protobuf:"varint,6,opt,name=job_passed,json=jobPassed,proto3" json:"job_passed,omitempty"` // Whether a task of the job has started since the latest prolog failure.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailedHookNode) Reset() {
+	*x = FailedHookNode{}
+	mi := &file_llmos_v1_hooks_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailedHookNode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailedHookNode) ProtoMessage() {}
+
+func (x *FailedHookNode) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_hooks_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailedHookNode.ProtoReflect.Descriptor instead.
+func (*FailedHookNode) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FailedHookNode) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *FailedHookNode) GetHook() Hook {
+	if x != nil {
+		return x.Hook
+	}
+	return Hook_HOOK_UNSPECIFIED
+}
+
+func (x *FailedHookNode) GetFailedMs() int64 {
+	if x != nil {
+		return x.FailedMs
+	}
+	return 0
+}
+
+func (x *FailedHookNode) GetFailures() int32 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
+func (x *FailedHookNode) GetRejections() int32 {
+	if x != nil {
+		return x.Rejections
+	}
+	return 0
+}
+
+func (x *FailedHookNode) GetJobPassed() bool {
+	if x != nil {
+		return x.JobPassed
+	}
+	return false
+}
+
+// PrologHistory shows whether a node's prolog has worked since a failure.
+type PrologHistory struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	FailedMs      int64                  `protobuf:"varint,1,opt,name=failed_ms,json=failedMs,proto3" json:"failed_ms,omitempty"` // Time of the latest failure.
+	PassedMs      int64                  `protobuf:"varint,2,opt,name=passed_ms,json=passedMs,proto3" json:"passed_ms,omitempty"` // The latest time at which a task was the first to start after a failure.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PrologHistory) Reset() {
+	*x = PrologHistory{}
+	mi := &file_llmos_v1_hooks_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PrologHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PrologHistory) ProtoMessage() {}
+
+func (x *PrologHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_hooks_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PrologHistory.ProtoReflect.Descriptor instead.
+func (*PrologHistory) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *PrologHistory) GetFailedMs() int64 {
+	if x != nil {
+		return x.FailedMs
+	}
+	return 0
+}
+
+func (x *PrologHistory) GetPassedMs() int64 {
+	if x != nil {
+		return x.PassedMs
+	}
+	return 0
+}
+
 // HookContext has the facts that a node needs to run the prolog and the epilog of a task.
 type HookContext struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -243,7 +436,7 @@ type HookContext struct {
 
 func (x *HookContext) Reset() {
 	*x = HookContext{}
-	mi := &file_llmos_v1_hooks_proto_msgTypes[2]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -255,7 +448,7 @@ func (x *HookContext) String() string {
 func (*HookContext) ProtoMessage() {}
 
 func (x *HookContext) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_hooks_proto_msgTypes[2]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -268,7 +461,7 @@ func (x *HookContext) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HookContext.ProtoReflect.Descriptor instead.
 func (*HookContext) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HookContext) GetJobKey() string {
@@ -330,7 +523,7 @@ type HookStatus struct {
 
 func (x *HookStatus) Reset() {
 	*x = HookStatus{}
-	mi := &file_llmos_v1_hooks_proto_msgTypes[3]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -342,7 +535,7 @@ func (x *HookStatus) String() string {
 func (*HookStatus) ProtoMessage() {}
 
 func (x *HookStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_hooks_proto_msgTypes[3]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -355,7 +548,7 @@ func (x *HookStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HookStatus.ProtoReflect.Descriptor instead.
 func (*HookStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HookStatus) GetFailing() int32 {
@@ -398,7 +591,7 @@ type FailingNode struct {
 
 func (x *FailingNode) Reset() {
 	*x = FailingNode{}
-	mi := &file_llmos_v1_hooks_proto_msgTypes[4]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -410,7 +603,7 @@ func (x *FailingNode) String() string {
 func (*FailingNode) ProtoMessage() {}
 
 func (x *FailingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_hooks_proto_msgTypes[4]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -423,7 +616,7 @@ func (x *FailingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailingNode.ProtoReflect.Descriptor instead.
 func (*FailingNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FailingNode) GetName() string {
@@ -462,7 +655,7 @@ type RunNodeHookRequest struct {
 
 func (x *RunNodeHookRequest) Reset() {
 	*x = RunNodeHookRequest{}
-	mi := &file_llmos_v1_hooks_proto_msgTypes[5]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -474,7 +667,7 @@ func (x *RunNodeHookRequest) String() string {
 func (*RunNodeHookRequest) ProtoMessage() {}
 
 func (x *RunNodeHookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_hooks_proto_msgTypes[5]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -487,7 +680,7 @@ func (x *RunNodeHookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunNodeHookRequest.ProtoReflect.Descriptor instead.
 func (*RunNodeHookRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RunNodeHookRequest) GetNodeId() string {
@@ -522,7 +715,7 @@ type RunNodeHookResponse struct {
 
 func (x *RunNodeHookResponse) Reset() {
 	*x = RunNodeHookResponse{}
-	mi := &file_llmos_v1_hooks_proto_msgTypes[6]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -534,7 +727,7 @@ func (x *RunNodeHookResponse) String() string {
 func (*RunNodeHookResponse) ProtoMessage() {}
 
 func (x *RunNodeHookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_hooks_proto_msgTypes[6]
+	mi := &file_llmos_v1_hooks_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -547,7 +740,7 @@ func (x *RunNodeHookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunNodeHookResponse.ProtoReflect.Descriptor instead.
 func (*RunNodeHookResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_hooks_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RunNodeHookResponse) GetFailure() *HookFailure {
@@ -573,7 +766,23 @@ const file_llmos_v1_hooks_proto_rawDesc = "" +
 	"over_limit\x18\xf1\x0e \x01(\bB\x04\xc0\xf3\x18\tR\toverLimit\"?\n" +
 	"\tHookDrain\x12\x18\n" +
 	"\anode_id\x18\xec\x0e \x01(\tR\x06nodeId\x12\x18\n" +
-	"\atime_ms\x18\xed\x0e \x01(\x03R\x06timeMs\"\xcf\x01\n" +
+	"\atime_ms\x18\xed\x0e \x01(\x03R\x06timeMs\"a\n" +
+	"\fHookEvidence\x12.\n" +
+	"\x05nodes\x18\x01 \x03(\v2\x18.llmos.v1.FailedHookNodeR\x05nodes\x12!\n" +
+	"\flast_failure\x18\x02 \x01(\tR\vlastFailure\"\xc5\x01\n" +
+	"\x0eFailedHookNode\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\"\n" +
+	"\x04hook\x18\x02 \x01(\x0e2\x0e.llmos.v1.HookR\x04hook\x12\x1b\n" +
+	"\tfailed_ms\x18\x03 \x01(\x03R\bfailedMs\x12\x1a\n" +
+	"\bfailures\x18\x04 \x01(\x05R\bfailures\x12\x1e\n" +
+	"\n" +
+	"rejections\x18\x05 \x01(\x05R\n" +
+	"rejections\x12\x1d\n" +
+	"\n" +
+	"job_passed\x18\x06 \x01(\bR\tjobPassed\"I\n" +
+	"\rPrologHistory\x12\x1b\n" +
+	"\tfailed_ms\x18\x01 \x01(\x03R\bfailedMs\x12\x1b\n" +
+	"\tpassed_ms\x18\x02 \x01(\x03R\bpassedMs\"\xcf\x01\n" +
 	"\vHookContext\x12\x18\n" +
 	"\ajob_key\x18\xec\x0e \x01(\tR\x06jobKey\x12\x1e\n" +
 	"\n" +
@@ -621,28 +830,33 @@ func file_llmos_v1_hooks_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_hooks_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_hooks_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_llmos_v1_hooks_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_llmos_v1_hooks_proto_goTypes = []any{
 	(Hook)(0),                   // 0: llmos.v1.Hook
 	(*HookFailure)(nil),         // 1: llmos.v1.HookFailure
 	(*HookDrain)(nil),           // 2: llmos.v1.HookDrain
-	(*HookContext)(nil),         // 3: llmos.v1.HookContext
-	(*HookStatus)(nil),          // 4: llmos.v1.HookStatus
-	(*FailingNode)(nil),         // 5: llmos.v1.FailingNode
-	(*RunNodeHookRequest)(nil),  // 6: llmos.v1.RunNodeHookRequest
-	(*RunNodeHookResponse)(nil), // 7: llmos.v1.RunNodeHookResponse
+	(*HookEvidence)(nil),        // 3: llmos.v1.HookEvidence
+	(*FailedHookNode)(nil),      // 4: llmos.v1.FailedHookNode
+	(*PrologHistory)(nil),       // 5: llmos.v1.PrologHistory
+	(*HookContext)(nil),         // 6: llmos.v1.HookContext
+	(*HookStatus)(nil),          // 7: llmos.v1.HookStatus
+	(*FailingNode)(nil),         // 8: llmos.v1.FailingNode
+	(*RunNodeHookRequest)(nil),  // 9: llmos.v1.RunNodeHookRequest
+	(*RunNodeHookResponse)(nil), // 10: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_hooks_proto_depIdxs = []int32{
 	0, // 0: llmos.v1.HookFailure.hook:type_name -> llmos.v1.Hook
-	5, // 1: llmos.v1.HookStatus.nodes:type_name -> llmos.v1.FailingNode
-	1, // 2: llmos.v1.FailingNode.failure:type_name -> llmos.v1.HookFailure
-	0, // 3: llmos.v1.RunNodeHookRequest.hook:type_name -> llmos.v1.Hook
-	1, // 4: llmos.v1.RunNodeHookResponse.failure:type_name -> llmos.v1.HookFailure
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	4, // 1: llmos.v1.HookEvidence.nodes:type_name -> llmos.v1.FailedHookNode
+	0, // 2: llmos.v1.FailedHookNode.hook:type_name -> llmos.v1.Hook
+	8, // 3: llmos.v1.HookStatus.nodes:type_name -> llmos.v1.FailingNode
+	1, // 4: llmos.v1.FailingNode.failure:type_name -> llmos.v1.HookFailure
+	0, // 5: llmos.v1.RunNodeHookRequest.hook:type_name -> llmos.v1.Hook
+	1, // 6: llmos.v1.RunNodeHookResponse.failure:type_name -> llmos.v1.HookFailure
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_hooks_proto_init() }
@@ -658,7 +872,7 @@ func file_llmos_v1_hooks_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_hooks_proto_rawDesc), len(file_llmos_v1_hooks_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -3508,7 +3508,9 @@ type Job struct {
 	// With held: the prolog or epilog failure for which llmos has held the job.
 	HookHold string `protobuf:"bytes,2372,opt,name=hook_hold,json=hookHold,proto3" json:"hook_hold,omitempty"`
 	// The nodes that the prolog and epilog failures of the job and its child jobs drained recently.
-	HookDrains    []*HookDrain `protobuf:"bytes,2373,rep,name=hook_drains,json=hookDrains,proto3" json:"hook_drains,omitempty"`
+	HookDrains []*HookDrain `protobuf:"bytes,2373,rep,name=hook_drains,json=hookDrains,proto3" json:"hook_drains,omitempty"`
+	// The failures that decide which nodes the job tries next, and whether the job is held.
+	HookEvidence  *HookEvidence `protobuf:"bytes,2374,opt,name=hook_evidence,json=hookEvidence,proto3" json:"hook_evidence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4008,6 +4010,13 @@ func (x *Job) GetHookHold() string {
 func (x *Job) GetHookDrains() []*HookDrain {
 	if x != nil {
 		return x.HookDrains
+	}
+	return nil
+}
+
+func (x *Job) GetHookEvidence() *HookEvidence {
+	if x != nil {
+		return x.HookEvidence
 	}
 	return nil
 }
@@ -6115,8 +6124,9 @@ type Node struct {
 	LocalData *LocalData `protobuf:"bytes,2100,opt,name=local_data,json=localData,proto3" json:"local_data,omitempty"`
 	// All current hook failures, with at most one for each job. hook_failure is the one that decides
 	// whether the node is drained. Empty if the agent predates state version 9.
-	HookFailures []*HookFailure `protobuf:"bytes,1913,rep,name=hook_failures,json=hookFailures,proto3" json:"hook_failures,omitempty"`
-	HasTaskHooks bool           `protobuf:"varint,1914,opt,name=has_task_hooks,json=hasTaskHooks,proto3" json:"has_task_hooks,omitempty"` // Whether the agent has a prolog or an epilog.
+	HookFailures  []*HookFailure `protobuf:"bytes,1913,rep,name=hook_failures,json=hookFailures,proto3" json:"hook_failures,omitempty"`
+	HasTaskHooks  bool           `protobuf:"varint,1914,opt,name=has_task_hooks,json=hasTaskHooks,proto3" json:"has_task_hooks,omitempty"` // Whether the agent has a prolog or an epilog.
+	PrologHistory *PrologHistory `protobuf:"bytes,1915,opt,name=prolog_history,json=prologHistory,proto3" json:"prolog_history,omitempty"` // Set by the servers after a failed prolog.
 	// The host's IP addresses, sorted, except for loopback and link-local addresses.
 	Addresses []string `protobuf:"bytes,2200,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// Unset if the agent does not report it.
@@ -6545,6 +6555,13 @@ func (x *Node) GetHasTaskHooks() bool {
 		return x.HasTaskHooks
 	}
 	return false
+}
+
+func (x *Node) GetPrologHistory() *PrologHistory {
+	if x != nil {
+		return x.PrologHistory
+	}
+	return nil
 }
 
 func (x *Node) GetAddresses() []string {
@@ -10326,7 +10343,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xe8\x14\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xac\x15\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -10408,7 +10425,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0felement_notices\x18\xa6\x13 \x03(\v2\x17.llmos.v1.ElementNoticeB\x04\xc0\xf3\x18\tR\x0eelementNotices\x12\"\n" +
 	"\thook_hold\x18\xc4\x12 \x01(\tB\x04\xc0\xf3\x18\tR\bhookHold\x12;\n" +
 	"\vhook_drains\x18\xc5\x12 \x03(\v2\x13.llmos.v1.HookDrainB\x04\xc0\xf3\x18\tR\n" +
-	"hookDrains\"\xa0\x01\n" +
+	"hookDrains\x12B\n" +
+	"\rhook_evidence\x18\xc6\x12 \x01(\v2\x16.llmos.v1.HookEvidenceB\x04\xc0\xf3\x18\n" +
+	"R\fhookEvidence\"\xa0\x01\n" +
 	"\aBestRun\x12\x17\n" +
 	"\x06metric\x18\xa4\x12 \x01(\tR\x06metric\x12\x16\n" +
 	"\x06job_id\x18\xa5\x12 \x01(\tR\x05jobId\x12 \n" +
@@ -10635,7 +10654,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12/\n" +
 	"\rnvlink_domain\x18\x12 \x01(\tB\n" +
-	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\xcb\x14\n" +
+	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\x92\x15\n" +
 	"\x04Node\x12\x15\n" +
 	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1a\n" +
 	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1a\n" +
@@ -10716,7 +10735,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"local_data\x18\xb4\x10 \x01(\v2\x13.llmos.v1.LocalDataB\x04\xc0\xf3\x18\tR\tlocalData\x12G\n" +
 	"\rhook_failures\x18\xf9\x0e \x03(\v2\x15.llmos.v1.HookFailureB\n" +
 	"\xc0\xf3\x18\t\x88\x99\x19\x80\xb5\x18R\fhookFailures\x12+\n" +
-	"\x0ehas_task_hooks\x18\xfa\x0e \x01(\bB\x04\xc0\xf3\x18\tR\fhasTaskHooks\x12/\n" +
+	"\x0ehas_task_hooks\x18\xfa\x0e \x01(\bB\x04\xc0\xf3\x18\tR\fhasTaskHooks\x12E\n" +
+	"\x0eprolog_history\x18\xfb\x0e \x01(\v2\x17.llmos.v1.PrologHistoryB\x04\xc0\xf3\x18\n" +
+	"R\rprologHistory\x12/\n" +
 	"\taddresses\x18\x98\x11 \x03(\tB\x10\xc0\xf3\x18\n" +
 	"\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\taddresses\x12?\n" +
 	"\ftask_network\x18\xf0\x15 \x01(\v2\x15.llmos.v1.TaskNetworkB\x04\xc0\xf3\x18\n" +
@@ -11384,24 +11405,26 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*SlurmStep)(nil),          // 112: llmos.v1.SlurmStep
 	(*ElementNotice)(nil),      // 113: llmos.v1.ElementNotice
 	(*HookDrain)(nil),          // 114: llmos.v1.HookDrain
-	(*SlurmChange)(nil),        // 115: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 116: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 117: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 118: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 119: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 120: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 121: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 122: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 123: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 124: llmos.v1.HookFailure
-	(*LocalData)(nil),          // 125: llmos.v1.LocalData
-	(*ChargedGpuMeter)(nil),    // 126: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 127: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 128: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 129: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 130: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 131: llmos.v1.GpuMeter
-	(Doing)(0),                 // 132: llmos.v1.Doing
+	(*HookEvidence)(nil),       // 115: llmos.v1.HookEvidence
+	(*SlurmChange)(nil),        // 116: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 117: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 118: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 119: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 120: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 121: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 122: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 123: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 124: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 125: llmos.v1.HookFailure
+	(*LocalData)(nil),          // 126: llmos.v1.LocalData
+	(*PrologHistory)(nil),      // 127: llmos.v1.PrologHistory
+	(*ChargedGpuMeter)(nil),    // 128: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 129: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 130: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 131: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 132: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 133: llmos.v1.GpuMeter
+	(Doing)(0),                 // 134: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -11461,83 +11484,85 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	41,  // 54: llmos.v1.Job.allocated:type_name -> llmos.v1.Resources
 	113, // 55: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
 	114, // 56: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
-	45,  // 57: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
-	47,  // 58: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	115, // 59: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	30,  // 60: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	25,  // 61: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	116, // 62: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	117, // 63: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	118, // 64: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	119, // 65: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	120, // 66: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	49,  // 67: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
-	121, // 68: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	122, // 69: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	13,  // 70: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	54,  // 71: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	73,  // 72: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	14,  // 73: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	16,  // 74: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	51,  // 75: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	56,  // 76: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	123, // 77: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	15,  // 78: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	18,  // 79: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	17,  // 80: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	61,  // 81: llmos.v1.Task.network:type_name -> llmos.v1.TaskNetwork
-	19,  // 82: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	20,  // 83: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	59,  // 84: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	98,  // 85: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	70,  // 86: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	68,  // 87: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	69,  // 88: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	67,  // 89: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	66,  // 90: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	65,  // 91: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	64,  // 92: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	12,  // 93: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	63,  // 94: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	124, // 95: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	125, // 96: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	124, // 97: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
-	61,  // 98: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
-	62,  // 99: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
-	99,  // 100: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
-	71,  // 101: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	73,  // 102: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	126, // 103: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	77,  // 104: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	76,  // 105: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	127, // 106: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	21,  // 107: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	128, // 108: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	129, // 109: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	22,  // 110: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	35,  // 111: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	23,  // 112: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	82,  // 113: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	100, // 114: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	82,  // 115: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	130, // 116: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	101, // 117: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	88,  // 118: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	111, // 119: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	131, // 120: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	89,  // 121: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	89,  // 122: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	132, // 123: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	69,  // 124: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	92,  // 125: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	93,  // 126: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	91,  // 127: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	95,  // 128: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	129, // [129:129] is the sub-list for method output_type
-	129, // [129:129] is the sub-list for method input_type
-	129, // [129:129] is the sub-list for extension type_name
-	129, // [129:129] is the sub-list for extension extendee
-	0,   // [0:129] is the sub-list for field type_name
+	115, // 57: llmos.v1.Job.hook_evidence:type_name -> llmos.v1.HookEvidence
+	45,  // 58: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
+	47,  // 59: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	116, // 60: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	30,  // 61: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	25,  // 62: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	117, // 63: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	118, // 64: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	119, // 65: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	120, // 66: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	121, // 67: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	49,  // 68: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
+	122, // 69: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	123, // 70: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	13,  // 71: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	54,  // 72: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	73,  // 73: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	14,  // 74: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	16,  // 75: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	51,  // 76: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	56,  // 77: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	124, // 78: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	15,  // 79: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	18,  // 80: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	17,  // 81: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	61,  // 82: llmos.v1.Task.network:type_name -> llmos.v1.TaskNetwork
+	19,  // 83: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	20,  // 84: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	59,  // 85: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	98,  // 86: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	70,  // 87: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	68,  // 88: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	69,  // 89: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	67,  // 90: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	66,  // 91: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	65,  // 92: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	64,  // 93: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	12,  // 94: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	63,  // 95: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	125, // 96: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	126, // 97: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	125, // 98: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
+	127, // 99: llmos.v1.Node.prolog_history:type_name -> llmos.v1.PrologHistory
+	61,  // 100: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
+	62,  // 101: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
+	99,  // 102: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
+	71,  // 103: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	73,  // 104: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	128, // 105: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	77,  // 106: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	76,  // 107: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	129, // 108: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	21,  // 109: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	130, // 110: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	131, // 111: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	22,  // 112: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	35,  // 113: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	23,  // 114: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	82,  // 115: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	100, // 116: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	82,  // 117: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	132, // 118: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	101, // 119: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	88,  // 120: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	111, // 121: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	133, // 122: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	89,  // 123: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	89,  // 124: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	134, // 125: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	69,  // 126: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	92,  // 127: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	93,  // 128: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	91,  // 129: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	95,  // 130: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	131, // [131:131] is the sub-list for method output_type
+	131, // [131:131] is the sub-list for method input_type
+	131, // [131:131] is the sub-list for extension type_name
+	131, // [131:131] is the sub-list for extension extendee
+	0,   // [0:131] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }

@@ -23,7 +23,7 @@ type faultKind struct {
 var faultKinds = []faultKind{
 	{"fail-task", failTask}, {"restart-agent", restartAgent}, {"destroy-host", destroyHost}, {"partition-node", partitionNode},
 	{"drain-node", drainNode}, {"lose-leader", loseLeader}, {"restore-backup", restoreBackup},
-	{"reclaim-host", reclaimHost}, {"announce-reclaim", announceReclaim},
+	{"reclaim-host", reclaimHost}, {"announce-reclaim", announceReclaim}, {"break-prolog", breakProlog},
 }
 
 // backup is a backup of the state, with the model's bill at that time.

@@ -3,6 +3,7 @@
 package simulation
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,14 +15,19 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// This file models a prolog, and checks that a job whose prolog fails on every node drains a limited
-// number of nodes and is then held.
+// This file models a prolog that fails for one job or on one node. It checks that a rejected job
+// drains few nodes, and that a faulty node does not get a healthy job held.
 
 const (
 	// failingPrologLabel makes the prolog fail. Its value is unique to one submission, and is the
 	// message of the failure.
 	failingPrologLabel = "failing-prolog"
 	prologFailureTime  = 10 * time.Second
+	// prologRetryTime is the shortest time after which a job may return to the node of a failure.
+	prologRetryTime    = 15 * time.Second
+	maxPrologRetryTime = 5 * time.Minute
+	// prologPatience is the time after which a user stops a rejected job that is not held.
+	prologPatience = 3 * time.Minute
 )
 
 func failsProlog(j *pb.Job) bool { return j.GetSpec().GetLabels()[failingPrologLabel] != "" }
@@ -31,12 +37,43 @@ func (u *users) submitJobWithFailingProlog() {
 		return
 	}
 	w := u.c.World
-	shape := Pick(w, "count: 1", "count: 3, resources: {gpus: 1}", "array: 6, resources: {gpus: 1}")
+	shape := Pick(w, "count: 1", "count: 3, resources: {gpus: 1}", "array: 6, resources: {gpus: 1}", `cron: "@every 60s"`)
+	if w.OneIn(3) { // only one node is suitable
+		shape = Pick(w, "count: 1", "count: 2", "array: 3") + ", resources: {gpus: 1}, where: node = " + Pick(w, u.c.nodes...).id
+	}
 	u.submit("ada", "broken", fmt.Sprintf("labels: {%s: p%d}, %s", failingPrologLabel, w.Rand.Int32(), shape))
 }
 
+// givesUpOnProlog reports whether the owner of a job is ready to stop it because of its prolog.
+func (c *cluster) givesUpOnProlog(job *pb.Job) bool {
+	if parent := c.State().Job(job.Parent); parent != nil && parent.Spec.Cron == nil {
+		return false // the job stops with its parent
+	}
+	return job.HookHold != "" || failsProlog(job) && time.Since(time.UnixMilli(job.SubmittedMs)) > prologPatience
+}
+
+// breakProlog makes the prolog fail for every job on n, and often on a second node.
+func breakProlog(c *cluster, n *node) func() {
+	other := Pick(c.World, c.nodes...)
+	n.prolog.faults++
+	other.prolog.faults++
+	n.prolog.outages++
+	other.prolog.outages++
+	return func() {
+		n.prolog.faults--
+		other.prolog.faults--
+	}
+}
+
 // prologModel has the unexpired prolog failures of a node, with one failure for each job key.
-type prologModel struct{ failures []*pb.HookFailure }
+type prologModel struct {
+	failures   []*pb.HookFailure
+	faults     int      // number of active faults that fail every job
+	outages    int      // number of such faults so far
+	failedKeys []string // the job key of every failure so far
+	// excludesOwnerUntil is the latest end of the node's exclusion for a job in ownerQueue.
+	excludesOwnerUntil time.Duration
+}
 
 func (m *prologModel) reports() (reports []*pb.HookFailure) {
 	for _, f := range m.failures {
@@ -66,9 +103,14 @@ func (t *task) passesProlog() bool {
 	isBlocking := func(f *pb.HookFailure) bool { return !slices.Contains(context.GetOverLimit(), f.JobKey) }
 	switch {
 	case slices.ContainsFunc(n.prolog.failures, isBlocking):
-	case failsProlog(t.job()):
+	case failsProlog(t.job()) || n.prolog.faults > 0:
+		n.prolog.failedKeys = append(n.prolog.failedKeys, context.GetJobKey())
+		if t.job() != nil && isOwnerJob(t.job()) {
+			n.prolog.excludesOwnerUntil = n.c.Now() + maxPrologRetryTime
+		}
+		message := cmp.Or(t.job().GetSpec().GetLabels()[failingPrologLabel], "the node is faulty")
 		n.c.Logf("prolog-failed %s %s", t.id(), n.id)
-		failure := &pb.HookFailure{Hook: pb.Hook_HOOK_PROLOG, Message: t.job().Spec.Labels[failingPrologLabel],
+		failure := &pb.HookFailure{Hook: pb.Hook_HOOK_PROLOG, Message: message,
 			JobKey: context.GetJobKey(), TaskId: t.id(), FailedMs: time.Now().UnixMilli()}
 		n.prolog.failures = slices.DeleteFunc(n.prolog.failures, func(f *pb.HookFailure) bool { return f.JobKey == failure.JobKey })
 		n.prolog.failures = append(n.prolog.failures, failure)
@@ -91,9 +133,9 @@ type hookLimits struct {
 
 type failingJob struct {
 	id      string
-	limit   int             // the highest limit since the submission
-	failed  map[string]bool // IDs of the nodes whose failure the servers have recorded
-	drained map[string]bool // IDs of the nodes that the job has drained
+	limit   int              // the highest limit since the submission
+	failed  map[string]int64 // by node ID: when the servers recorded the latest failure
+	drained map[string]bool  // IDs of the nodes that the job has drained
 }
 
 func newHookLimits(c *cluster) hookLimits {
@@ -105,18 +147,70 @@ func (h *hookLimits) checkEntry(before *state.State) {
 	for change := range st.DiffUnfinishedJobs(before) {
 		job := change.New
 		if change.Old == nil && failsProlog(job) && job.Parent == "" {
-			h.jobs[job.Spec.Labels[failingPrologLabel]] = &failingJob{id: job.Id, failed: map[string]bool{}, drained: map[string]bool{}}
+			h.jobs[job.Spec.Labels[failingPrologLabel]] = &failingJob{id: job.Id, failed: map[string]int64{}, drained: map[string]bool{}}
 		}
 		if job != nil && change.Old.GetHookHold() != "" && job.Epoch > change.Old.Epoch {
 			h.c.Failf("the held job %s has started an attempt", job.Id)
 		}
-		if job.GetHookHold() != "" && !failsProlog(job) {
-			h.c.Failf("job %s is held for the prolog of another job", job.Id)
+		if job.GetHookHold() != "" && change.Old.GetHookHold() == "" && state.HookRoot(st.Job, job) == job {
+			h.checkHold(job)
+		}
+		if failsProlog(job) && job.Epoch > change.Old.GetEpoch() {
+			h.checkPlacement(job)
 		}
 	}
 	for _, label := range slices.Sorted(maps.Keys(h.jobs)) {
 		h.checkJob(before, label, h.jobs[label])
 	}
+}
+
+// checkHold requires that a held job has failed on every node, or three times on one node.
+func (h *hookLimits) checkHold(job *pb.Job) {
+	key := state.HookJobKey(job)
+	var untried []string
+	for _, n := range h.c.nodes {
+		failures := 0
+		for _, failed := range n.prolog.failedKeys {
+			if failed == key {
+				failures++
+			}
+		}
+		if failures >= 3 && (failsProlog(job) || n.prolog.outages >= 3) {
+			return
+		}
+		if failures == 0 && h.c.State().Node(n.id) != nil {
+			untried = append(untried, n.id)
+		}
+	}
+	if len(untried) > 0 {
+		h.c.Failf("job %s is held, but its prolog has not failed on %q", job.Id, untried)
+	}
+}
+
+// checkPlacement requires that a job leaves the node of a failure to other jobs for a while.
+func (h *hookLimits) checkPlacement(job *pb.Job) {
+	st := h.c.State()
+	f := h.jobs[job.Spec.Labels[failingPrologLabel]]
+	if f == nil {
+		return
+	}
+	for task := range st.JobTasks(job.Id, job.Epoch) {
+		// An earlier placement can come from a plan that predates the failure.
+		since := time.Duration(st.TimeMS()-f.failed[task.NodeId]) * time.Millisecond
+		if since >= prologFailureTime && since < prologRetryTime {
+			h.c.Failf("job %s has returned to node %s only %s after its prolog failed there", job.Id, task.NodeId, since)
+		}
+	}
+}
+
+// findPrologFailure returns the failure of n that has the given message, or nil. n may be nil.
+func findPrologFailure(n *pb.Node, message string) *pb.HookFailure {
+	for _, f := range n.GetHookFailures() {
+		if f.Message == message {
+			return f
+		}
+	}
+	return nil
 }
 
 func (h *hookLimits) checkJob(before *state.State, label string, f *failingJob) {
@@ -129,9 +223,15 @@ func (h *hookLimits) checkJob(before *state.State, label string, f *failingJob) 
 	}
 	nodes := slices.Collect(st.Nodes())
 	f.limit = max(f.limit, len(nodes)*h.drainPercent/100, 1)
+	hasNewFailure := false
 	for _, n := range nodes {
-		if slices.ContainsFunc(n.HookFailures, func(failure *pb.HookFailure) bool { return failure.Message == label }) {
-			f.failed[n.Id] = true
+		old := findPrologFailure(before.Node(n.Id), label)
+		if failure := findPrologFailure(n, label); failure.GetFailedMs() > old.GetFailedMs() {
+			if old == nil && f.drained[n.Id] && !failure.OverLimit {
+				c.Failf("job %s has drained node %s again", f.id, n.Id)
+			}
+			f.failed[n.Id] = st.TimeMS()
+			hasNewFailure = true
 		}
 		if n.Drain.GetForHook() && n.Drain.Reason == label {
 			f.drained[n.Id] = true
@@ -140,7 +240,8 @@ func (h *hookLimits) checkJob(before *state.State, label string, f *failingJob) 
 	if len(f.drained) > f.limit {
 		c.Failf("job %s has drained the nodes %q, but its limit is %d", f.id, slices.Sorted(maps.Keys(f.drained)), f.limit)
 	}
-	if len(f.failed) > f.limit && !job.Held && !job.StopRequested {
+	hasUntriedNode := slices.ContainsFunc(nodes, func(n *pb.Node) bool { return f.failed[n.Id] == 0 })
+	if hasNewFailure && !hasUntriedNode && len(f.failed) > f.limit && !job.Held && !job.StopRequested {
 		c.Failf("the prolog of job %s has failed on %q, but the job is not held", f.id, slices.Sorted(maps.Keys(f.failed)))
 	}
 	if job.Held && !before.Job(f.id).GetHeld() {

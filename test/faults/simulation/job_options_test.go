@@ -130,6 +130,12 @@ func (p *promises) checkPlacement(old, job *pb.Job) {
 		racks = append(racks, c.nodeByID(task.NodeId).rack)
 	}
 	racks = slices.Compact(racks)
+	if match := placement.Where.GetMatch(); match.GetKey() == "node" {
+		if !slices.Equal(slices.Compact(nodes), match.Values) {
+			c.Failf("job %s runs outside the nodes %q", job.Id, match.Values)
+		}
+		return
+	}
 	if placement.Within != "" && len(racks) > 1 || placement.Where != nil && !slices.Equal(racks, []string{"r0"}) {
 		c.Failf("job %s runs in the racks %q, although it has the placement %v", job.Id, racks, placement)
 	}

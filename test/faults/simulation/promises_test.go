@@ -290,7 +290,7 @@ func (p *promises) checkPeriodically() {
 		}
 	}
 	for job := range c.State().UnfinishedJobs() { // the owner of a held job or a job with a lost input gives up
-		if job.HookHold != "" && job.Parent == "" && !job.StopRequested && c.OneIn(4) {
+		if c.givesUpOnProlog(job) && !job.StopRequested && c.OneIn(4) {
 			c.commitText(`stop_job {job_id: %q, reason: "the prolog fails"}`, job.Id)
 		}
 		if isMixedJob(job) {

@@ -80,6 +80,9 @@ func (c *cluster) ownerCanReclaim() bool {
 				gpus -= held
 			}
 		}
+		if c.Now() < n.prolog.excludesOwnerUntil {
+			continue
+		}
 		if node := st.Node(n.id); c.IsConnected(n.id) && node.GetState() == pb.NodeState_NODE_STATE_READY && node.Drain == nil {
 			available += gpus
 			mostOnNode = max(mostOnNode, gpus)

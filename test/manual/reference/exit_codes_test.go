@@ -108,7 +108,7 @@ var quotaReasons = []pendingReason{
 var otherReasons = []pendingReason{
 	{"server/api server/controller", "Dependency", "A job that this job lists in `after` has not finished.", "Run `llmos why` on the job that this job depends on."},
 	{"fsm/state", "Job on hold", "A user has put the job on hold.", "Run `llmos update JOB --release`."},
-	{"fsm/state", "Held after hook failures", "The job's prolog or epilog failed on [too many nodes](../admin/hooks.md#limit-the-nodes-that-one-job-drains).", "Fix the cause in the script's message, and run `llmos update JOB --release`."},
+	{"fsm/state", "Held after hook failures", "The job's prolog or epilog [keeps failing](../admin/hooks.md#faulty-nodes-and-rejected-jobs).", "Fix the cause in the script's message, and run `llmos update JOB --release`."},
 	{"fsm/state", "Queue on hold", "The job's queue or a parent queue is on hold, so no new jobs start in the queue.", "Ask the queue's operator to remove `held` from the queue file and run `llmos queue apply FILE`."},
 	{"server/controller", "Cluster paused", "The cluster was restored from a backup and does not start jobs yet.", "Ask an administrator to run `llmos resume`."},
 	{"server/controller", "Start time", "The job's `start_after` is in the future.", "No action is needed."},
