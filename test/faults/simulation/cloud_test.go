@@ -25,6 +25,9 @@ type cloud struct {
 	hosts   map[string]*cloudHost // by name
 	hasPool bool                  // the operator of this seed uses a pool
 	zone    string                // of the pool's latest delete command
+	// All commands for failingZone fail until outageEnd.
+	failingZone string
+	outageEnd   time.Duration
 }
 
 type cloudHost struct {
@@ -48,11 +51,15 @@ func (k *cloud) setPool() {
 	createZone := Pick(w, "east", "west", "north")
 	k.zone = createZone
 	if old := k.c.State().Pool(poolName).GetSpec(); old != nil {
+		if k.c.Now() < faultsUntil && w.OneIn(2) { // an outage is a common reason for a change
+			k.failingZone = old.DeleteCommand[1]
+			k.outageEnd = min(k.c.Now()+2*time.Minute, faultsUntil)
+		}
 		switch {
 		case old.CreateCommand[1] != old.DeleteCommand[1]: // the second step
 			createZone = Pick(w, old.CreateCommand[1], old.DeleteCommand[1])
 			k.zone = createZone
-		case w.OneIn(3):
+		case w.OneIn(2):
 			createZone = old.CreateCommand[1]
 		case w.OneIn(3):
 			k.zone = old.DeleteCommand[1]
@@ -79,6 +86,8 @@ func (k *cloud) changePool() {
 	}
 	k.setPool()
 }
+
+func (k *cloud) isDown(zone string) bool { return zone == k.failingZone && k.c.Now() < k.outageEnd }
 
 // run executes a command of the pool.
 func (k *cloud) run(command []string, name, token string) {

@@ -153,7 +153,7 @@ func (l *leaderLoops) newJoinToken(role pb.MemberRole, ttl time.Duration) (strin
 
 func (l *leaderLoops) runPoolCommand(command []string, host, token string) error {
 	return l.call("cloud "+host, 5*time.Second, func() error {
-		if l.failsNow() {
+		if l.failsNow() || l.c.cloud.isDown(command[1]) {
 			return errUnreachable
 		}
 		l.c.cloud.run(command, host, token)
