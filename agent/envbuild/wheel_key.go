@@ -46,7 +46,7 @@ func (s *wheelServer) wheelKey(ctx context.Context, r wheelRequest, source *whee
 	top := source.top
 	system, _ := readStart("/etc/os-release")
 	seesEnvironment := slices.Contains(r.Path, findSitePackages(s.prefix))
-	return envspec.Digest(s.owner, source.digest, describeCommit(ctx, top), strings.TrimPrefix(r.Source, top), r.Settings, s.keyVariables(r, source.named),
+	return envspec.Digest(s.owner, source.digest, describeCommit(ctx, top), strings.TrimPrefix(r.Source, top), s.secrets.redact(r.Settings), s.keyVariables(r, source.named),
 		s.buildRequirements(r.Path, top), strconv.FormatBool(seesEnvironment), runtime.GOARCH, r.Python, system, compilerVersions(ctx, r.Variables))
 }
 

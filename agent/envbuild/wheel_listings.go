@@ -11,6 +11,7 @@ import (
 )
 
 // This file repeats the listings of packages, entry points and directories in the build of a wheel.
+// A test for a path counts as a listing of that path.
 
 // listingCommand matches a command that can list the packages without Python.
 var listingCommand = lazyregexp.New(`\buv pip (list|freeze|show|tree)\b|\b(ls|find) .*site-packages|site-packages/[\w.-]*\*`)
@@ -30,9 +31,11 @@ func (s *wheelServer) recordListings(o observations, searchPath []string) map[st
 	for _, group := range o.lookups[entryPointsLookup] {
 		add(entryPointsLookup + group)
 	}
-	for _, dir := range o.lookups[directoryLookup] {
-		if name, ok := strings.CutPrefix(dir, s.prefix+"/"); ok {
-			add(directoryLookup + name)
+	for _, kind := range []string{directoryLookup, probeLookup} {
+		for _, file := range o.lookups[kind] {
+			if name, ok := strings.CutPrefix(file, s.prefix+"/"); ok {
+				add(kind + name)
+			}
 		}
 	}
 	return digests
@@ -42,6 +45,13 @@ func (s *wheelServer) recordListings(o observations, searchPath []string) map[st
 func (s *wheelServer) digestListing(listing string, searchPath []string) string {
 	if dir, ok := strings.CutPrefix(listing, directoryLookup); ok {
 		return envspec.Digest(listNames(filepath.Join(s.prefix, dir)))
+	}
+	if name, ok := strings.CutPrefix(listing, probeLookup); ok {
+		info, err := os.Stat(filepath.Join(s.prefix, name))
+		if err != nil {
+			return ""
+		}
+		return info.Mode().Type().String()
 	}
 	group, isEntryPoints := strings.CutPrefix(listing, entryPointsLookup)
 	var found []string

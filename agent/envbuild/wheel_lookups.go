@@ -20,6 +20,7 @@ const (
 	packagesLookup     = "packages:"     // a listing of all distributions
 	entryPointsLookup  = "entry-points:" // a group of entry points, or "" for all groups
 	directoryLookup    = "directory:"    // a listed directory
+	probeLookup        = "probe:"        // a path whose presence was tested
 	fileLookup         = "file:"         // a file that was opened for reading
 	variableRead       = "variable:"     // the name of an environment variable
 	environLookup      = "environ:"      // an iteration over all environment variables

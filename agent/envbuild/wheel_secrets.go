@@ -42,3 +42,28 @@ func (s buildSecrets) hasPart(text string) bool {
 func (s buildSecrets) occurIn(text string) bool {
 	return slices.ContainsFunc(s.values, func(value string) bool { return strings.Contains(text, value) })
 }
+
+// installerWords has the words that Python, pip and uv put into variables and settings.
+const installerWords = "1 C.UTF-8 utf-8:backslashreplace bdist_wheel"
+
+// storeFor returns the store for a wheel. redact cannot recognize a transformed secret. If a script
+// has computed a word of the key, the wheel therefore belongs in a store that no build exports.
+func (s *wheelServer) storeFor(r wheelRequest) *wheelStore {
+	if len(s.secrets.values) == 0 || s.setup == "" {
+		return s.store
+	}
+	words := func(texts []string) []string {
+		return scriptWord().FindAllString(s.secrets.redact(strings.Join(texts, " ")), -1)
+	}
+	known := words(slices.Concat(s.env, s.secrets.values, []string{s.setupScripts, installerWords}))
+	assigned := []string{r.Settings}
+	for name, value := range r.Variables {
+		if s.isFromScript(r, name) {
+			assigned = append(assigned, value)
+		}
+	}
+	if slices.ContainsFunc(words(assigned), func(word string) bool { return !slices.Contains(known, word) }) {
+		return s.privateStore
+	}
+	return s.store
+}

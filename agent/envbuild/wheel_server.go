@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+
+	"llmos/agent/envspec"
 )
 
 // This file serves the Python processes in which the installers build wheels. A process connects when it
@@ -49,18 +51,21 @@ type wheelServer struct {
 	project      string // the build's copy of the project
 	workdir      string
 	setup        string
+	setupScripts string            // see readSetupScripts
 	owner        string            // see envspec.Options.Owner
 	env          []string          // the variables with which the build has started
-	jobVariables map[string]string // see envspec.Options.VariableVersions
+	jobVariables map[string]string // see envspec.Options.Variables
 	secrets      buildSecrets
 	node         nodeDigester
 	noCache      bool
 	store        *wheelStore
+	privateStore *wheelStore // see storeFor
 	log          *buildLog
 
 	mu                  sync.Mutex
 	variables           map[string]bool // the names of the variables that the build has used
 	hasPartialVariables bool            // see useVariables
+	toolVariables       envspec.ToolVariables
 }
 
 // start writes the hook, and serves connections until the caller calls stop.
@@ -138,7 +143,6 @@ func (s *wheelServer) serve(ctx context.Context, conn net.Conn) {
 	}
 	key := s.wheelKey(ctx, request, source)
 	if wheel := s.restore(ctx, key, request); wheel != "" {
-		s.log.printf("reusing %s from an earlier build", wheel)
 		reply(wheel)
 		return
 	}
@@ -166,14 +170,25 @@ func (s *wheelServer) restore(ctx context.Context, key string, request wheelRequ
 	if s.noCache || request.NoCache {
 		return ""
 	}
+	var tools envspec.ToolVariables
 	matches := func(r wheelRecord) bool {
 		if r.Values != s.digestVariables(r, request) || !s.matchesEnvironment(r, request.Path) || !s.matchesNode(ctx, r) {
 			return false
 		}
 		s.useVariables(s.recordedVariables(r, request), r.HasUnobservedReads)
+		tools = r.ToolVariables
 		return true
 	}
-	return s.store.restore(key, matches, request.Directory)
+	wheel := s.storeFor(request).restore(key, matches, request.Directory)
+	if wheel == "" {
+		return ""
+	}
+	s.log.printf("reusing %s from an earlier build", wheel)
+	s.useToolVariables(tools)
+	if note := tools.Note(wheel, s.jobVariables); note != "" {
+		s.log.printf("%s", note)
+	}
+	return wheel
 }
 
 // add stores a wheel that an installer has built.
@@ -189,5 +204,12 @@ func (s *wheelServer) add(ctx context.Context, key, wheel string, request wheelR
 	if err := s.recordNode(ctx, &record, request, o); err != nil {
 		return err
 	}
-	return s.store.add(key, record, filepath.Join(request.Directory, wheel))
+	store := s.storeFor(request)
+	if store == s.privateStore {
+		s.log.printf("only this node can reuse %s, because the setup script can have computed a setting from a secret", wheel)
+		if err := os.MkdirAll(store.node, 0o700); err != nil {
+			return err
+		}
+	}
+	return store.add(key, record, filepath.Join(request.Directory, wheel))
 }

@@ -45,6 +45,8 @@ type wheelRecord struct {
 	HasUnobservedReads bool     `json:"has_unobserved_reads,omitempty"`
 	Scripts            []string `json:"scripts,omitempty"` // absolute, or relative to the package
 	Values             string   `json:"values"`            // see digestVariables
+
+	ToolVariables envspec.ToolVariables `json:"tool_variables"`
 }
 
 // wheelUse is the last use of an entry. The time is rounded to a day, so that most builds publish the
@@ -72,6 +74,9 @@ func (s *wheelStore) markUsed(base, entry string) {
 // restore copies a wheel with the given key and a matching record to dir. It returns the wheel's name, or "".
 func (s *wheelStore) restore(key string, matches func(wheelRecord) bool, dir string) string {
 	for _, base := range []string{s.node, s.received} {
+		if base == "" {
+			continue
+		}
 		ids, _ := os.ReadDir(filepath.Join(base, key))
 		for _, id := range ids {
 			entry := filepath.Join(key, id.Name())

@@ -95,10 +95,11 @@ func (s *wheelServer) recordVariables(record *wheelRecord, r wheelRequest, o obs
 	record.HasUnobservedReads = len(o.lookups[environLookup]) > 0
 	searchPath := filepath.SplitList(r.Variables["PATH"])
 	for _, program := range o.lookups[programLookup] {
-		if knownProgram().MatchString(program) {
+		if !isTool(program) {
 			continue
 		}
 		record.HasUnobservedReads = true
+		record.ToolVariables = envspec.NewToolVariables(s.jobVariables)
 		if !filepath.IsAbs(program) {
 			program = findProgram(program, searchPath)
 		}
@@ -152,7 +153,12 @@ func (s *wheelServer) addUsedVariables(a *envspec.Accesses) error {
 	if err != nil && !os.IsNotExist(err) {
 		return err
 	}
-	s.useVariables(s.readVariables(parseLookups(strings.Split(string(text), "\n"))), false)
+	l := parseLookups(strings.Split(string(text), "\n"))
+	s.useVariables(s.readVariables(l), false)
+	if slices.ContainsFunc(l[programLookup], isTool) || startsTool(s.setupScripts) {
+		s.useToolVariables(envspec.NewToolVariables(s.jobVariables))
+	}
+	a.ToolVariables = s.toolVariables
 	var scripts []string
 	for name := range a.Opened {
 		if isScript(name) || filepath.Base(name) == "setup.py" {

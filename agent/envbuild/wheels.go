@@ -17,9 +17,8 @@ import (
 // finish after the last installer has run.
 func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (finish func() error, err error) {
 	scratch := b.scratch
-	variables := b.VariableVersions()
 	// The CLI of an earlier release reports no versions.
-	secretsVersion := cmp.Or(variables[envspec.SecretsVariable], rand.Text())
+	secretsVersion := cmp.Or(b.Variables[envspec.SecretsVariable], rand.Text())
 	b.wheels = &wheelServer{
 		dir:          filepath.Join(scratch, "hook"),
 		root:         b.root,
@@ -28,7 +27,7 @@ func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (fin
 		setup:        b.Setup,
 		owner:        b.Owner,
 		env:          b.Env,
-		jobVariables: variables,
+		jobVariables: b.Variables,
 		secrets:      readSecrets(lookupEnv(b.Env, envspec.SecretsVariable), secretsVersion),
 		workdir:      b.Workdir,
 		noCache:      b.settings.noCache,
@@ -36,6 +35,8 @@ func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (fin
 		log:          b.log,
 		variables:    map[string]bool{},
 	}
+	b.wheels.setupScripts = readSetupScripts(b.Setup, b.Workdir)
+	b.wheels.privateStore = &wheelStore{node: filepath.Join(b.wheels.store.node, "private-"+b.Owner), used: map[string]string{}}
 	stop, err := b.wheels.start(ctx)
 	if err != nil {
 		return nil, err

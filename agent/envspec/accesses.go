@@ -25,6 +25,7 @@ type Accesses struct {
 	Variables []string
 	// HasPartialVariables is true if Variables covers only the variables that the job sets.
 	HasPartialVariables bool
+	ToolVariables       ToolVariables
 }
 
 // compiledExtensions are the extensions of the sources of extension modules.
@@ -41,7 +42,7 @@ func (a Accesses) InputNames(t Tree) []string {
 		a.addListings(t, names)
 	}
 	const reserved = 3 // for the inputs without a path
-	named := namedVariableInputs(a.Variables)
+	named := slices.Concat(namedVariableInputs(a.Variables), a.ToolVariables.inputNames())
 	if a.HasPartialVariables {
 		named = append(named, variableNamesInput)
 	}

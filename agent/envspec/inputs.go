@@ -30,6 +30,8 @@ const (
 	allVariables        = "*"
 	// The names of the job's environment variables, without the values.
 	variableNamesInput = "variable-names"
+	// A list of ToolVariables. The digest is constant, so the input never starts a build.
+	toolVariablesInput = "tool-variables:"
 	// The nearest git tag of each package. Other commits do not count, as they do not for uv.
 	GitTagsInput = "git-tags"
 	// Options.RunsUV, which matters only for an environment without uv.
@@ -68,6 +70,8 @@ func Measure(t Tree, o Options, names []string) (Inputs, error) {
 			inputs[name] = Digest(t.MentionedVariables(files, o.Variables))
 		case namedVariablesInput:
 			inputs[name], _ = MeasureNamedVariables(o, name)
+		case toolVariablesInput:
+			inputs[name] = Digest()
 		case variableNamesInput + ":":
 			inputs[name] = Digest(slices.Sorted(maps.Keys(o.Variables)))
 		case runsUVInput + ":":

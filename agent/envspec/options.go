@@ -25,8 +25,6 @@ type Options struct {
 	// Variables has a digest of the value of each environment variable that the job sets. For a
 	// secret, the digest covers the name and the version instead.
 	Variables map[string]string `json:"variables,omitempty"`
-	// UnknownSecrets has a random text for each variable from a secret whose version the user cannot see.
-	UnknownSecrets map[string]string `json:"unknown_secrets,omitempty"`
 	// MeasuresNamedVariables is true if the CLI can measure the inputs for Accesses.Variables. A CLI that
 	// cannot measure an input considers the environment outdated.
 	MeasuresNamedVariables bool `json:"measures_named_variables,omitempty"`

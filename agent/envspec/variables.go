@@ -1,7 +1,6 @@
 package envspec
 
 import (
-	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -68,21 +67,13 @@ func MeasureNamedVariables(o Options, input string) (digest string, isNamed bool
 		return "", false
 	}
 	if list == allVariables {
-		return Digest(o.VariableVersions()), true
+		return Digest(o.Variables), true
 	}
-	return Digest(VariablesIn([]byte(list), o.VariableVersions())), true
+	return Digest(VariablesIn([]byte(list), o.Variables)), true
 }
 
 // SecretsVariable names the directory with a task's secrets. In Options, it stands for all secrets.
 const SecretsVariable = "LLMOS_SECRETS"
-
-// VariableVersions returns Variables, except that a secret of unknown version equals no other secret.
-func (o Options) VariableVersions() map[string]string {
-	versions := map[string]string{}
-	maps.Copy(versions, o.Variables)
-	maps.Copy(versions, o.UnknownSecrets)
-	return versions
-}
 
 // SetVariables sets the sorted names of the used variables. With isPartial, the build can also use
 // variables that are not in job. A list that is too long for the inputs becomes partial.

@@ -3,7 +3,10 @@ package api
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"slices"
+	"strings"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -11,6 +14,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
+	"llmos/server/jobinput"
 	"llmos/server/jobspec"
 )
 
@@ -23,12 +27,16 @@ func (s *clusterService) ResolveInput(ctx context.Context, req *pb.ResolveInputR
 	if err != nil {
 		return nil, err
 	}
-	if f := state.CheckArtifactRef(req.GetArtifact()); f != nil {
+	secret, isSecret := strings.CutPrefix(req.GetArtifact().GetName(), jobinput.SecretPrefix)
+	if f := state.CheckArtifactRef(req.GetArtifact()); f != nil && !isSecret {
 		return nil, fault.Of(f)
 	}
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if isSecret {
+		return resolveSecret(auth.FromContext(ctx), st, queue, secret)
 	}
 	if p := auth.FromContext(ctx); p.TaskID() != "" {
 		return resolveForTask(p, st, queue, req)
@@ -43,13 +51,33 @@ func (s *clusterService) ResolveInput(ctx context.Context, req *pb.ResolveInputR
 	return resp, auth.CheckJobReference(ctx, st, req.Artifact.Name, queue)
 }
 
+// resolveSecret identifies the version of the secret that the caller's job in queue would receive.
+// Such a job could read the value, so the caller needs no permission to list the secret.
+func resolveSecret(p *auth.Principal, st *state.State, queue, name string) (*pb.ResolveInputResponse, error) {
+	personal := access.FindPersonalSecret(st, p.UserID(), p.UserRecord().Limit(), queue, name)
+	secret := cmp.Or(personal, access.FindSecret(st, queue, name))
+	if p.TaskID() != "" {
+		job := st.Job(st.Task(p.TaskID()).GetJobId())
+		if job == nil || queue != state.JobQueue(job.Spec) {
+			return nil, taskLookupError()
+		}
+		secret = access.FindJobSecret(st, job, name)
+	}
+	digest := sha256.Sum256(fmt.Appendln(nil, secret.GetQueue(), secret.GetVersion(), secret.GetSetMs()))
+	return &pb.ResolveInputResponse{BuildInputs: []*pb.BuildInput{{Name: jobinput.SecretPrefix + name, Digest: digest[:]}}}, nil
+}
+
+func taskLookupError() error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task can look up only the environments of its own queue").
+		Hint("to use your own credentials inside the task, run: llmos login")
+}
+
 // resolveForTask finds an environment in the calling task's queue. The response names only a build that
 // the task's job has submitted, because the owner's other jobs are hidden from the task.
 func resolveForTask(p *auth.Principal, st *state.State, queue string, req *pb.ResolveInputRequest) (*pb.ResolveInputResponse, error) {
 	job := st.Job(st.Task(p.TaskID()).GetJobId())
 	if job == nil || req.Use != pb.InputUse_INPUT_USE_ENVIRONMENT || queue != state.JobQueue(job.Spec) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task can look up only the environments of its own queue").
-			Hint("to use your own credentials inside the task, run: llmos login")
+		return nil, taskLookupError()
 	}
 	resp := findEnvironment(p.UserRecord(), st, queue, req)
 	if resp.JobId != "" && !st.IsOwnedBy(st.Job(resp.JobId), job.Id) {

@@ -35,3 +35,32 @@ func TestTaskResolvesOnlyEnvironmentsOfItsQueue(t *testing.T) {
 		t.Errorf("the lookup without the permission submit returned %v, want a denial", err)
 	}
 }
+
+func TestTaskResolvesTheVersionOfASecret(t *testing.T) {
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	r.createQueuesUsersAndJobs()
+	job := r.startJobWithPermissions("line", "member", "submit")
+	c := pb.NewClusterServiceClient(r.dialAs(server, roleAgent, "n-1"))
+	ctx := metadata.AppendToOutgoingContext(testContext(t), compat.TaskMetadataKey, taskID(job, 1, 0))
+	req := &pb.ResolveInputRequest{Queue: "vision", Artifact: &pb.ArtifactRef{Name: "secret:token"}}
+	digests := map[string]bool{}
+	for _, version := range []uint64{1, 2} {
+		secret := &pb.Secret{Queue: "/", Name: "token", Version: version, Sealed: []byte("sealed")}
+		r.mustApply(&pb.Command{Op: &pb.Command_ChangeSecrets{ChangeSecrets: &pb.ChangeSecrets{Set: secret}}})
+		for range 2 {
+			resp, err := c.ResolveInput(ctx, req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			digests[string(resp.BuildInputs[0].Digest)] = true
+		}
+	}
+	if len(digests) != 2 {
+		t.Errorf("2 versions have %d digests, want 2", len(digests))
+	}
+	req.Queue = "default"
+	if _, err := c.ResolveInput(ctx, req); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
+		t.Errorf("the lookup in another queue returned %v, want a denial", err)
+	}
+}

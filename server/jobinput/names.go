@@ -13,6 +13,10 @@ import (
 // This file asks the servers what the name of an input means, and approximates the answer for servers of
 // releases that lack ResolveInput.
 
+// SecretPrefix precedes the name of a secret in a ResolveInput request. The response then has one
+// build input, which identifies the secret's version. No artifact's name has this prefix.
+const SecretPrefix = "secret:"
+
 // ResolveName returns what req means for the user with the ID caller.
 func (r *Resolver) ResolveName(ctx context.Context, req *pb.ResolveInputRequest, caller string) (*pb.ResolveInputResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 # These modules list directories to answer the lookups that Recorder observes as a finder.
 FINDER_MODULES = ("importlib._bootstrap_external", "_frozen_importlib_external", "importlib.metadata", "importlib_metadata")
+# These modules test for a path on behalf of their caller.
+PATH_MODULES = ("genericpath", "posixpath", "pathlib", "os", __name__)
 
 
 def module_of(frame: FrameType) -> str:
@@ -42,6 +44,25 @@ def observe(owner: Any, method: str, observer: Callable[..., None]) -> None:
 
 class EnvironCopy(dict):  # type: ignore[type-arg]
     """The result of os.environ.copy(). The methods of dict itself cannot be observed."""
+
+
+class Probe:
+    """Wraps a function such as os.stat. Like a builtin, a Probe in a class does not become a method."""
+
+    def __init__(self, function: Any, observer: Callable[[Any], None]) -> None:
+        self.function = function
+        self.observer = observer
+        self.__name__ = function.__name__
+        for group in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids):
+            if function in group:
+                group.add(self)
+
+    def __call__(self, path: Any, *args: Any, **kwargs: Any) -> Any:
+        try:
+            self.observer(path)
+        except (TypeError, ValueError, OSError):
+            pass  # path is a file descriptor, or the function reports the error
+        return self.function(path, *args, **kwargs)
 
 
 class Recorder:
@@ -103,6 +124,24 @@ class Recorder:
             sys.addaudithook(self.on_audit_event)
         else:
             self.record("unknown:")
+        for name in ("stat", "lstat", "access"):  # these functions raise no audit event
+            setattr(os, name, Probe(getattr(os, name), self.on_probe))
+
+    def observe_programs(self) -> None:
+        def on_event(event: str, args: tuple[Any, ...]) -> None:
+            if event in ("subprocess.Popen", "os.exec", "os.posix_spawn", "os.system"):
+                self.on_audit_event(event, args)
+
+        if hasattr(sys, "addaudithook"):
+            sys.addaudithook(on_event)
+
+    def on_probe(self, path: Any) -> None:
+        caller = sys._getframe()
+        while caller.f_back and module_of(caller).partition(".")[0] in PATH_MODULES:
+            caller = caller.f_back
+        module = module_of(caller)
+        if module not in ("site", "pkg_resources") and not module.endswith(FINDER_MODULES):
+            self.record("probe:" + os.path.abspath(os.fsdecode(path)))
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         self.record("module:" + name)

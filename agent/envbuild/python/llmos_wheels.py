@@ -1,8 +1,8 @@
 """Lets an environment build reuse a wheel instead of compiling the package again.
 
 Every Python process of a build imports this module. The module records only the environment
-variables that the process reads, unless an installer has started it or an ancestor to build a wheel.
-wheel_server.go has the other side of the protocol.
+variables and the programs that the process uses, unless an installer has started it or an ancestor
+to build a wheel. wheel_server.go has the other side of the protocol.
 """
 
 from __future__ import annotations
@@ -186,6 +186,8 @@ def main() -> None:
     # The key of an environment already has pip's settings.
     if not any(os.path.basename(word) in ("pip", "pip3", "__pip-runner__.py") for word in command[:4]):
         recorder.observe_variables()
+        if not wheel_files:
+            recorder.observe_programs()
 
 
 main()

@@ -35,8 +35,6 @@ const (
 	// maxOutdatedEnvironments is the number of outdated environments after which the next name depends on
 	// the whole project.
 	maxOutdatedEnvironments = 4
-	// maxParallelBuilds limits the running builds that differ only in their variables.
-	maxParallelBuilds = 3
 	// nameDigits is the number of a key's digits in the name of an artifact.
 	nameDigits = 12
 )
@@ -50,13 +48,14 @@ var errOtherVariables = errors.New("the running build has other environment vari
 
 // environmentRequest describes the environment that one role needs.
 type environmentRequest struct {
-	spec    *pb.JobSpec
-	role    *pb.RoleSpec
-	nodes   *pb.InspectWorkdirResponse
-	project *localProject
-	setup   string
-	env     map[string]string // the variables of the build job
-	options envspec.Options   // Versions is set on first use
+	spec         *pb.JobSpec
+	role         *pb.RoleSpec
+	nodes        *pb.InspectWorkdirResponse
+	project      *localProject
+	setup        string
+	env          map[string]string // the variables of the build job
+	options      envspec.Options   // Versions is set on first use
+	earlierBuild *pb.Job           // an unfinished build with the same files and other variables, or nil
 }
 
 func (r *environmentRequest) queue() string { return cmp.Or(r.spec.Queue, jobinput.DefaultQueueName) }
@@ -81,7 +80,9 @@ func (p *Preparer) attachEnvironment(ctx context.Context, r *environmentRequest)
 		return nil
 	}
 	r.setVariables(ctx)
-	p.addSecretVersions(ctx, r)
+	if err := p.addSecretVersions(ctx, r); err != nil {
+		return err
+	}
 	in := &pb.InputSpec{Path: taskconventions.EnvironmentDir, Use: pb.InputUse_INPUT_USE_ENVIRONMENT}
 	var build string
 	var err error
@@ -155,7 +156,7 @@ func (r *environmentRequest) firstKey() (string, error) {
 	}
 	for _, use := range r.role.Secrets {
 		if envspec.IsCompilerVariable(use.Name) {
-			variables[use.Name] = r.options.VariableVersions()[use.Name]
+			variables[use.Name] = r.options.Variables[use.Name]
 		} else if envspec.IsBuildVariable(use.Name) { // a new password for an index changes no package
 			variables[use.Name] = use.Secret
 		}
@@ -211,7 +212,7 @@ func (p *Preparer) findEnvironment(ctx context.Context, r *environmentRequest, n
 func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) (ref *pb.ArtifactRef, build string, err error) {
 	key, err := r.firstKey()
 	var changed []string
-	for attempt, outdated, parallel := 1, 0, 1; err == nil; {
+	for attempt, outdated := 1, 0; err == nil; {
 		ref = &pb.ArtifactRef{Name: r.queue() + "/env-" + key[:nameDigits]}
 		var found *pb.ResolveInputResponse
 		if found, err = p.findEnvironment(ctx, r, ref.Name); err != nil {
@@ -219,17 +220,16 @@ func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) 
 		}
 		if found.GetArtifact() != nil {
 			if key, changed, err = r.checkInputs(ctx, key, found.BuildInputs, outdated); key == "" {
+				p.warnAboutToolVariables(r, found.BuildInputs)
 				return found.Artifact, "", err
 			}
 			outdated++
 			continue
 		}
 		isLast := attempt == maxBuildSubmissions
-		waits := p.WaitsForJobs || p.waitsForBuild(r) || parallel == maxParallelBuilds
-		build, err = p.joinOrStartBuild(ctx, r, ref.Name, found.GetJobId(), isLast, waits)
+		build, err = p.joinOrStartBuild(ctx, r, ref.Name, found.GetJobId(), isLast)
 		if errors.Is(err, errOtherVariables) {
-			key, err = envspec.Digest(key, "parallel"), nil
-			parallel++
+			key, err = envspec.Digest(key, r.options.Variables), nil
 			continue
 		}
 		if build != "" && len(changed) > 0 {
@@ -245,6 +245,17 @@ func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) 
 	return ref, build, err
 }
 
+// warnAboutToolVariables warns if a tool in the build of a valid environment had other variables.
+func (p *Preparer) warnAboutToolVariables(r *environmentRequest, recorded []*pb.BuildInput) {
+	var names []string
+	for _, in := range recorded {
+		names = append(names, in.Name)
+	}
+	if note := envspec.ParseToolVariables(names).Note("the cached environment", r.options.Variables); note != "" {
+		p.warnOnce(note)
+	}
+}
+
 func describeChangedInputs(names []string) string {
 	const maxShown = 3
 	var parts []string
@@ -257,8 +268,8 @@ func describeChangedInputs(names []string) string {
 // joinOrStartBuild returns the ID of a job that builds the artifact from this project. running is the
 // caller's unfinished build of the artifact, or "". If the request cannot join that build,
 // joinOrStartBuild waits for the build and returns "". With isLast, it always
-// starts a build instead. Without waits, it returns errOtherVariables if only variables differ.
-func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, artifact, running string, isLast, waits bool) (string, error) {
+// starts a build instead. A detached submission gets errOtherVariables if only variables differ.
+func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, artifact, running string, isLast bool) (string, error) {
 	build, err := p.newBuildSpec(ctx, r, artifact)
 	if err != nil {
 		return "", err
@@ -274,7 +285,8 @@ func (p *Preparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, 
 			if r.hasSameVariables(roles[0]) {
 				return running, nil
 			}
-			if !waits {
+			if !p.WaitsForJobs && !p.waitsForBuild(r) && r.earlierBuild == nil {
+				r.earlierBuild = view.Job
 				return "", errOtherVariables
 			}
 		}
@@ -303,7 +315,7 @@ func (r *environmentRequest) hasSameVariables(running *pb.RoleSpec) bool {
 	if json.Unmarshal([]byte(running.Env[envspec.OptionsEnv]), &options) != nil {
 		return false
 	}
-	return maps.Equal(options.VariableVersions(), r.options.VariableVersions())
+	return maps.Equal(options.Variables, r.options.Variables)
 }
 
 // newBuildSpec uploads the project, and returns the job that builds its environment. The job has the role's
@@ -329,6 +341,9 @@ func (p *Preparer) newBuildSpec(ctx context.Context, r *environmentRequest, arti
 	p.attachWheels(ctx, r, role)
 	build := &pb.JobSpec{Name: jobspec.BuildJobName(artifact), Kind: pb.JobKind_JOB_KIND_BATCH, Queue: r.spec.Queue, Priority: r.spec.Priority, Reservation: r.spec.Reservation,
 		LostAfterMs: r.spec.LostAfterMs, Framework: pb.Framework_FRAMEWORK_NONE, Placement: &pb.PlacementSpec{Where: r.spec.GetPlacement().GetWhere()}, Roles: []*pb.RoleSpec{role}}
+	if r.earlierBuild != nil {
+		build.After = []*pb.Dependency{{Job: r.earlierBuild.Id}}
+	}
 	jobspec.AddNodeCondition(build, taskconventions.PlatformLabel, r.nodes.GetPlatform())
 	if r.project.Code == nil {
 		return build, nil

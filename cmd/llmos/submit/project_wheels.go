@@ -28,7 +28,12 @@ func (p *Preparer) attachWheels(ctx context.Context, r *environmentRequest, buil
 	name := r.queue() + "/wheels-" + r.options.Owner[:nameDigits]
 	output := &pb.OutputSpec{Artifact: name, Path: taskconventions.WheelsDir, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}
 	build.Outputs = append(build.Outputs, output)
-	if ref := p.findWheels(ctx, r, name); ref != nil {
+	ref := &pb.ArtifactRef{Name: name} // the servers select the output of the earlier build
+	isWheels := func(out *pb.OutputSpec) bool { return out.Artifact == name }
+	if r.earlierBuild == nil || !slices.ContainsFunc(r.earlierBuild.Spec.Roles[0].Outputs, isWheels) {
+		ref = p.findWheels(ctx, r, name)
+	}
+	if ref != nil {
 		build.Inputs = append(build.Inputs, &pb.InputSpec{Artifact: ref, Path: taskconventions.WheelsDir})
 	}
 }

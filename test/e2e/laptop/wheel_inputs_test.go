@@ -93,7 +93,7 @@ func TestWheelMatchesTheVersionOfASecret(t *testing.T) {
 	}
 }
 
-func TestSecretOfUnknownVersionMattersOnlyIfTheBuildReadsIt(t *testing.T) {
+func TestSecretOfAParentQueueMattersOnlyIfTheBuildReadsIt(t *testing.T) {
 	l := startPythonLaptop(t)
 	l.publishProbe(`len(os.environ.get("LICENSE_KEY", ""))`)
 	ann := *l
@@ -102,8 +102,50 @@ func TestSecretOfUnknownVersionMattersOnlyIfTheBuildReadsIt(t *testing.T) {
 	ann.runKernels("kernels", "probe=0;", "--secret", "OTHER=license:env")
 	ann.runKernels("kernels", noBuild, "--secret", "OTHER=license:env")
 	ann.runKernels("kernels", "probe=7;", "--secret", "LICENSE_KEY=license:env")
+	ann.runKernels("kernels", noBuild, "--secret", "LICENSE_KEY=license:env")
 	l.setSecret("/license", "eight888")
 	ann.runKernels("kernels", "probe=8;", "--secret", "LICENSE_KEY=license:env")
+}
+
+func TestWheelWithATransformedSecretStaysOnItsNode(t *testing.T) {
+	forEachInstaller(t, func(l *pythonLaptop, install string) {
+		l.publishProbe(`len(os.environ["AUTH"])`)
+		l.setSecret("license", "seven77")
+		l.flags = append(l.flags, "--secret", "KEY=license:env")
+		const received = `; echo received=$(find "$LLMOS_INPUTS/.llmos-wheels/" -name record.json | wc -l) >"$LLMOS_ENV/received"`
+		l.writeProjectFiles("install.sh", install+" kernels")
+		install = "sh install.sh" + received
+		encoded := `AUTH=$(echo $KEY | base64) ` + install
+		checkReceived := func(setup, want string) {
+			l.runJob("--setup", setup, "--", "sh", "-c", "cat $LLMOS_ENV/received").checkOutput(0, want)
+		}
+		first := l.runKernels("b", "probe=12;", "--setup", encoded)
+		l.runKernels("c", "id="+first, "--setup", encoded)
+		checkReceived(`AUTH="user:$KEY" `+install, "received=0")
+		checkReceived("true"+received, "received=1")
+	})
+}
+
+func TestReuseNamesTheVariablesThatAToolCanHaveRead(t *testing.T) {
+	const note = " was built with another value of FLAVOR; if a build tool reads such a variable, name it in the setup script, as in: # FLAVOR"
+	const noNote = "!another value"
+	l := startPythonLaptop(t)
+	l.publishProbe(`subprocess.getoutput("env | grep -i ^flavor=")`)
+	run := func(requirements, flavor, setup string, want ...string) {
+		t.Helper()
+		l.writeProjectFiles("requirements.txt", requirements)
+		l.runJob("-e", "SEED=1", "-e", "FLAVOR="+flavor, "--setup", setup, "--", "python", "-m", "kernels").checkOutput(0, want...)
+	}
+	run("kernels", "x", "true", "FLAVOR=x", noNote)
+	run("kernels", "x", "true", noBuild, noNote)
+	run("kernels", "y", "true", noBuild, "the cached environment"+note)
+	run("kernels\nb", "y", "true", "FLAVOR=x", ".whl"+note)
+	run("kernels\nb", "y", "true", noBuild, "the cached environment"+note)
+	run("kernels\nb", "y", "# FLAVOR", "FLAVOR=y", noNote)
+
+	l.publishKernels("without a tool", "")
+	run("c", "x", "uv pip install kernels", "without a tool", noNote)
+	run("c", "y", "uv pip install kernels", noBuild, noNote)
 }
 
 func (l *laptop) setSecret(name, value string) {
@@ -124,6 +166,8 @@ func TestWheelMatchesThePackagesThatItsBuildListed(t *testing.T) {
 		"entry_points":  `bool(importlib.metadata.entry_points(group="ops"))`,
 		"iter_modules":  `any(m.name == "d" for m in pkgutil.iter_modules())`,
 		"glob":          `bool(glob.glob(site.getsitepackages()[0] + "/d-*"))`,
+		"exists":        `os.path.exists(site.getsitepackages()[0] + "/d.py")`,
+		"pathlib":       `__import__("pathlib").Path(site.getsitepackages()[0], "d.py").is_file()`,
 		"working_set":   `any(d.key == "d" for d in __import__("pkg_resources").working_set)`,
 		"pip_list":      `"\nd " in subprocess.getoutput("pip list")`,
 		"uv_list":       `"\nd " in subprocess.getoutput("uv pip list")`,
@@ -179,6 +223,7 @@ func TestSetuptoolsWheelMatchesTheFilesOfTheNode(t *testing.T) {
 				l.writeProjectFiles("install.sh", install+c.options+" kernels")
 				first := l.runKernels(c.requirements, "value=11")
 				l.runKernels(c.requirements, noBuild, "-e", "LR=1")
+				l.runKernels(c.requirements, "!another value", "-e", "LR=3")
 				l.runKernels(c.requirements+" a", "id="+first, "-e", "LR=2")
 				installLibrary("2")
 				l.runKernels(c.requirements+" b", "!id="+first)

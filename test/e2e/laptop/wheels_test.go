@@ -201,8 +201,10 @@ func TestJobSharesARunningBuildOnlyIfTheUsedVariablesMatch(t *testing.T) {
 			l.runCLI(slices.Concat(detached, []string{"--name", "parallel", "-e", c.variable}, command)...).checkOutput(0, "installing", "!waiting")
 			l.runCLI(slices.Concat(detached, []string{"-e", "LR=1"}, command)...).checkOutput(0, "installing", "!waiting")
 
-			// Three builds are running, so this submission waits.
-			cmd := l.Command(l.Ctx, slices.Concat(detached, []string{"--name", "other", "-e", "LR=2", "-e", c.variable}, command)...)
+			l.runCLI(slices.Concat(detached, []string{"--name", "fourth", "-e", "LR=3"}, command)...).checkOutput(0, "installing", "!waiting")
+
+			// Only a submission that follows its job waits for the build.
+			cmd := l.Command(l.Ctx, slices.Concat(l.flags, []string{"--name", "other", "-e", "LR=2", "-e", c.variable}, command)...)
 			cmd.Dir, cmd.Env = l.dir, append(cmd.Env, l.env...)
 			out, err := cmd.StdoutPipe()
 			cmd.Stderr = cmd.Stdout
@@ -220,7 +222,9 @@ func TestJobSharesARunningBuildOnlyIfTheUsedVariablesMatch(t *testing.T) {
 			_ = cmd.Wait() // checkOutput checks the exit code
 			r.code = cmd.ProcessState.ExitCode()
 			r.checkOutput(0, "waiting for job", c.submission)
-			l.runCLI("logs", "--follow", "first").checkOutput(0, "mode=None")
+			first := l.runCLI("logs", "--follow", "first").checkOutput(0, "mode=None", "id=").stdout
+			l.runCLI("logs", "--follow", "fourth").checkOutput(0, regexp.MustCompile(`id=\S+`).FindString(first))
+			l.checkBuildReceivesWheels("fourth")
 			l.runCLI("logs", "--follow", "other").checkOutput(0, c.log)
 			l.runCLI("logs", "--follow", "parallel").checkOutput(0, c.log)
 		})
@@ -243,7 +247,12 @@ func TestBuildContinuesIfTheStoredWheelsAreUnreachable(t *testing.T) {
 	}
 	wait.For(t, "only agent2 to be ready", func() bool { return isReady("agent2") && !isReady("agent1") })
 	l.runKernels("b kernels", "!id="+first, "--name", "second")
-	build := l.WaitForJob("second", "the job", func(*pb.JobView) bool { return true }).Job.Spec.After[0].Job
+	l.checkBuildReceivesWheels("second")
+}
+
+func (l *laptop) checkBuildReceivesWheels(job string) {
+	l.T.Helper()
+	build := l.WaitForJob(job, "the job", func(*pb.JobView) bool { return true }).Job.Spec.After[0].Job
 	l.WaitForJob(build, "a build with the wheels input", func(view *pb.JobView) bool {
 		return slices.ContainsFunc(view.Job.Spec.Roles[0].Inputs, func(in *pb.InputSpec) bool { return in.Path == taskconventions.WheelsDir })
 	})
