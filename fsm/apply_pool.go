@@ -268,6 +268,10 @@ func (a *applier) releasePoolNode(h *pb.PoolHost, n *pb.Node) *pb.Fault {
 	if f := a.checkNothingIsLost(n); f != nil {
 		return f
 	}
+	// The pool may have decided the release while the node was lost.
+	if a.txn.Supports(stateversion.ReleaseAwaitsLogs) && n.State == pb.NodeState_NODE_STATE_READY && state.HasUncheckedLogs(n) {
+		return conflictError("retry the release", "node %s has not handed over its logs yet", n.Name)
+	}
 	if problem := cmp.Or(n.HookFailure.GetMessage(), n.Unfit); problem != "" && !a.txn.Supports(stateversion.PoolTrials) {
 		a.recordStartFailure(h, "was unusable: "+problem)
 	}

@@ -173,7 +173,11 @@ func (c *Controller) nextTimedPass(waiting bool) (at time.Duration) {
 		at = c.now + c.cfg.PlanInterval
 	}
 	if every := c.elasticInterval(); every > 0 && c.hasRunningElasticJob() {
-		at = earlierNonZero(at, c.now+every)
+		due := c.sizing.computedAt + every
+		if !c.sizing.valid || due <= c.now { // the next pass computes the sizes
+			due = c.now + every
+		}
+		at = earlierNonZero(at, due)
 	}
 	nowMS := c.wallClockMS()
 	for r := range c.st.Reservations() {

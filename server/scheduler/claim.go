@@ -42,15 +42,15 @@ func (sp *schedulingPass) activateClaims() {
 	sp.activateKeptCapacity()
 }
 
-// reviewClaim cancels the claim of a preemption on a node that has left service, so that the job can
-// search again. It lets other claims yield, except if a job that is not preemptible is restarting.
+// reviewClaim cancels the claim of a preemption or a resize on a node that has left service, so that
+// the job can search again. Other claims can yield, unless a job that is not preemptible is restarting.
 func (sp *schedulingPass) reviewClaim(job *Job, c *activeClaim) {
 	hasLeft := func(part nodeResources) bool {
 		node := &sp.current.free.specs[part.node]
 		return node.Drained || node.Status == NodeLost
 	}
 	switch {
-	case c.Kind == ClaimPreempt && (len(c.parts) < len(c.Slots) || slices.ContainsFunc(c.parts, hasLeft)):
+	case c.Kind != ClaimRepair && (len(c.parts) < len(c.Slots) || slices.ContainsFunc(c.parts, hasLeft)):
 		sp.cancelClaim(c)
 	case c.Kind == ClaimPreempt || !job.NoPreempt:
 		c.owner = job

@@ -124,6 +124,17 @@ func (sp *schedulingPass) distributeKept(k *KeptCapacity, whole *activeClaim) {
 	sp.withholdKept(k, owner, left)
 }
 
+// isKeptFrom reports whether a service will keep the resources of a stopping replica from a job. The
+// job must then not claim those resources.
+func (sp *schedulingPass) isKeptFrom(run *RunningAttempt, job *Job) bool {
+	if !run.Unbounded || !run.Ending || job.Group == run.PartOf {
+		return false
+	}
+	isKept := slices.ContainsFunc(sp.snapshot.Kept, func(k KeptCapacity) bool { return k.Group == run.PartOf })
+	hasPriority := job.Priority > run.Priority && !run.NoPreempt
+	return isKept && !hasPriority && (job.Queue == run.Queue || sp.guaranteedLevels(job) == 0)
+}
+
 // findRivals returns the pending jobs that do not fit beside the claim on k, and that may take k by
 // their quota or priority. Such jobs would otherwise wait, or preempt replicas that serve requests.
 func (sp *schedulingPass) findRivals(k *KeptCapacity, whole *activeClaim) (rivals []int) {

@@ -47,7 +47,7 @@ func (sp *schedulingPass) newPreemptor(job *Job) *preemptor {
 func (p *preemptor) beginSearches() {
 	p.applyConstraints()
 	for at := range p.snapshot.Running {
-		if p.isStopping(&p.snapshot.Running[at]) {
+		if run := &p.snapshot.Running[at]; p.isStopping(run) && !p.isKeptFrom(run, p.request) {
 			p.leaving = append(p.leaving, at)
 		}
 	}

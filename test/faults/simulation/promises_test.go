@@ -111,7 +111,7 @@ func (p *promises) checkJobChange(old, job *pb.Job) {
 	c := p.c
 	if job.GetEpoch() > old.GetEpoch() && job.State == pb.JobState_JOB_STATE_RUNNING {
 		p.checkPlacement(old, job)
-		p.checkQueueLimits(job)
+		p.checkQueueLimits(old, job)
 	}
 	p.checkPriority(old, job)
 	if job == nil || job.Replica != nil {
@@ -367,7 +367,8 @@ func (p *promises) findUnfinishedWork() string {
 		if n.destroyed && c.State().Node(n.id) != nil {
 			return "node " + n.id + " was not removed"
 		}
-		if c.operator.drains[n.id] != nil || !n.destroyed && len(n.prolog.failures) > 0 {
+		isDrained := n.poolHost == "" && c.State().Node(n.id).GetDrain() != nil
+		if isDrained || c.operator.drains[n.id] != nil || !n.destroyed && len(n.prolog.failures) > 0 {
 			return "node " + n.id + " is still drained"
 		}
 	}

@@ -68,7 +68,7 @@ func (u *users) limitLab() {
 }
 
 // checkQueueLimits checks the queues of a job that has just started.
-func (p *promises) checkQueueLimits(job *pb.Job) {
+func (p *promises) checkQueueLimits(old, job *pb.Job) {
 	c := p.c
 	st := c.State()
 	if !isLabJob(job) || c.Now() < p.queuesChangedAt+planLatency {
@@ -88,7 +88,8 @@ func (p *promises) checkQueueLimits(job *pb.Job) {
 			}
 		}
 		exceeds := func(used, limit int64) bool { return limit > 0 && used > limit }
-		if q.Held || exceeds(jobs, int64(q.RunningMax)) || exceeds(userJobs, int64(q.UserRunningMax)) {
+		resumes := old.GetClaim() != nil && old.Claim.Kind != pb.ClaimKind_CLAIM_KIND_PREEMPT
+		if q.Held && !resumes || exceeds(jobs, int64(q.RunningMax)) || exceeds(userJobs, int64(q.UserRunningMax)) {
 			c.Failf("job %s has started as one of %d jobs in the queue %v", job.Id, jobs, q)
 		}
 		isOver := exceeds(userGPUs, q.UserGpuMilliMax)

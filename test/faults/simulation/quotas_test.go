@@ -95,9 +95,14 @@ func (c *cluster) ownerCanReclaim() bool {
 }
 
 // checkOwnerIsNotPreempted rejects the preemption of the owner's job, whose minimum size is always
-// within the quota. A job that borrows a hold has agreed to yield.
+// within the quota. A job that borrows a hold has agreed to yield. A job whose first tasks have
+// exited can no longer shrink to its quota.
 func (p *promises) checkOwnerIsNotPreempted(victim *pb.Job, kind pb.EvictionKind) {
-	if victim != nil && isOwnerJob(victim) && state.IsPreemption(kind) && kind != pb.EvictionKind_EVICTION_KIND_FAIR {
+	if victim == nil || !isOwnerJob(victim) {
+		return
+	}
+	cannotShrink := !keepsRunning(victim) && p.c.State().Attempt(victim.Id, victim.Epoch).GetWorldSize() > ownerQuota
+	if !cannotShrink && state.IsPreemption(kind) && kind != pb.EvictionKind_EVICTION_KIND_FAIR {
 		p.c.Failf("job %s is preempted within its quota", victim.Id)
 	}
 }

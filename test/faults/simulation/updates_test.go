@@ -112,6 +112,12 @@ func changesCapacity(st *state.State, command *pb.Command, serviceID string) boo
 	case *pb.Command_SubmitJob:
 		return op.SubmitJob.Spec.Queue == servingQueue
 	}
+	for _, gang := range command.GetApplyPlan().GetGangs() { // only such a job competes for a replica's memory
+		spec := st.Job(gang.JobId).GetSpec()
+		if spec.GetPlacement().GetWholeNode() && spec.Priority > st.Job(serviceID).GetSpec().GetPriority() {
+			return true
+		}
+	}
 	evictsReplica := func(e *pb.Eviction) bool { return st.Job(e.JobId).GetParent() == serviceID }
 	return slices.ContainsFunc(command.GetApplyPlan().GetEvictions(), evictsReplica)
 }
