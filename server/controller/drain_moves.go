@@ -87,6 +87,10 @@ func (t *timerScan) expectsReplacement(service *pb.Job) bool {
 	for r := range c.st.Replicas(service.Id) {
 		switch {
 		case !state.IsActiveReplica(r):
+			// A replica that stops on a node that stays releases capacity and quota for a replacement.
+			if e := c.view.jobs[r.Id]; e != nil && e.isRunning() && c.leavingNodeOf(r) == nil {
+				return true
+			}
 		case r.State == pb.JobState_JOB_STATE_PENDING:
 			if r.Claim.GetKind() == pb.ClaimKind_CLAIM_KIND_PREEMPT || c.cfg.AwaitsPoolHosts(r.Id) {
 				return true
