@@ -140,7 +140,7 @@ func (a *Agent) Send() {
 	w := a.servers.w
 	if m := a.Outbox.TakeReports(); m != nil {
 		s.toLeader = append(s.toLeader, controller.ReportsReceived{NodeID: a.nodeID, Session: s.id, Seq: m.Seq, Reports: m.Reports, Checkpoints: m.Checkpoints})
-	} else if len(s.toLeader) == 0 && w.Now()%time.Second == 0 {
+	} else if len(s.toLeader) == 0 && w.Now()%time.Second < TickInterval {
 		s.toLeader = append(s.toLeader, controller.HeartbeatReceived{NodeID: a.nodeID})
 	}
 	for a.session() == s && len(s.toLeader) > 0 && !w.OneIn(4) {
