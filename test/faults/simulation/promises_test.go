@@ -330,7 +330,7 @@ func (c *cluster) waitsForNodeOfService(job *pb.Job) bool {
 	if c.Leader == nil || !job.Spec.Placement.GetWholeNode() {
 		return false
 	}
-	return strings.Contains(c.Leader.Explain(job.Id).GetReason(), "runs indefinitely")
+	return strings.Contains(c.Leader.Explain(job.Id).GetReason(), " indefinitely")
 }
 
 // findUnfinishedWork returns something that must still happen, or "".

@@ -309,7 +309,7 @@ func (u *users) continueTrainer() {
 		return
 	}
 	u.stopped = u.stopped[1:]
-	if !state.IsJobFinished(job.GetState()) || !u.hasSaved(job) || c.lacksInput(job) {
+	if !state.IsJobFinished(job.GetState()) || !u.hasSaved(job) || c.lacksInput(job) || c.hasUnknownInput(job) {
 		return
 	}
 	spec, err := submit.BuildRerunSpec(context.Background(), u, job.Id, submit.RerunOptions{Now: time.Now()})
@@ -327,6 +327,12 @@ func (u *users) continueTrainer() {
 		c.Failf("job %s has a checkpoint, but cannot be continued: %s", job.Id, result.Fault.Message)
 	}
 	c.Logf("continued %s as %s", job.Id, result.JobId)
+}
+
+// hasUnknownInput reports whether a restore has undone the choice of a job's input, and the producer has
+// expired since. The servers must not guess that input.
+func (c *cluster) hasUnknownInput(job *pb.Job) bool {
+	return job.Epoch == 0 && len(job.Spec.After) > 0 && c.State().Job(job.Spec.After[0].Job) == nil
 }
 
 func (u *users) GetJob(_ context.Context, req *pb.GetJobRequest, _ ...grpc.CallOption) (*pb.JobView, error) {
