@@ -91,7 +91,7 @@ command: |
 		}
 	}
 	for line := range strings.Lines(mustRun(t, c, "data", "du")) {
-		if f := strings.Fields(line); len(f) == 5 && (f[0] == "corpus" || f[0] == "model") && (f[2] != "0" || f[3] == "0") {
+		if f := strings.Fields(line); len(f) >= 5 && (f[0] == "corpus" || f[0] == "model") && (f[2] != "0" || f[3] == "0") {
 			t.Errorf("llmos data du printed %q, want only shared bytes for two artifacts with the same files", line)
 		}
 	}

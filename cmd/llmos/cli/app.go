@@ -36,6 +36,9 @@ type app struct {
 	location      *time.Location
 	logTimes      logview.TimeOptions // how to show timestamps in logs
 	clusterFlags  []clusterFlag       // the flags that suggested commands must repeat
+
+	downloads        *downloadResult // see reportDownloadsAs; nil prints each path at once
+	stopsOnInterrupt bool            // set by --stop-on-interrupt
 }
 
 func newApp() *app {

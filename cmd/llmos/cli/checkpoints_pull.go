@@ -25,7 +25,7 @@ type checkpointPullFlags struct {
 	store  storeFlags
 	force  bool
 	tree   bool
-	output outputFormat // only for the listing
+	output outputFormat
 }
 
 func (a *app) checkpointsPullCommand() *cobra.Command {
@@ -63,7 +63,7 @@ command reads from a store and needs no cluster.`,
 	o.conn.addFlags(cmd)
 	o.store.addFlags(cmd)
 	o.output.addFlag(cmd)
-	_ = cmd.Flags().MarkHidden("output")
+	a.reportDownloadsAs(cmd, &o.output)
 	cmd.Flags().BoolVar(&o.force, "force", false, "update an existing local copy by overwriting the files that differ")
 	cmd.Flags().BoolVar(&o.tree, "tree", false, "download the whole checkpoint directory, with earlier saves and pointer files")
 	return cmd

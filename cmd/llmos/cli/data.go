@@ -234,6 +234,7 @@ You cannot delete a version that is pinned or that is an input of an unfinished 
 func (a *app) dataUsageCommand() *cobra.Command {
 	var c connectionFlags
 	var as asQueueFlag
+	var format outputFormat
 	cmd := &cobra.Command{
 		Use: "du", Short: "Show the disk usage of artifacts", Args: requireArgCount(0, 0, "no arguments"),
 		Long: `Show the disk usage of the artifacts that you can access, by artifact and by node.
@@ -252,17 +253,22 @@ artifact's own usage. Files that several artifacts contain count as shared usage
 					return err
 				}
 				slices.SortFunc(nodes.Nodes, func(x, y *pb.NodeView) int { return strings.Compare(x.GetNode().GetName(), y.GetNode().GetName()) })
+				replaceUserIDs(ctx, s, list.Artifacts, func(v *pb.ArtifactView) *string { return &v.Artifact.Owner })
 				used := computeDiskUsage(ctx, list.Artifacts, func(ctx context.Context, v *pb.ArtifactVersion) ([]clienttransfer.FileFingerprint, error) {
 					exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
 					return clienttransfer.FetchFingerprints(ctx, chunk.Digest(v.ManifestSha256), func(ctx context.Context, manifest bool) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 						return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: as.queue, Index: list.Index, Manifest: manifest, Files: !manifest})
 					})
 				})
+				if format.json {
+					return a.printJSONValue(used)
+				}
 				a.showDataUsage(used, nodes)
 				return nil
 			})
 		},
 	}
+	format.addFlag(cmd)
 	c.addFlags(cmd)
 	as.addFlag(cmd)
 	return cmd

@@ -156,7 +156,7 @@ func (p *outputPull) download(ctx context.Context, dest string) error {
 	if err = cmp.Or(err, os.RemoveAll(stagingRoot)); err != nil {
 		return err
 	}
-	p.a.printData("%s\n", to)
+	p.a.reportDownload(to)
 	return nil
 }
 

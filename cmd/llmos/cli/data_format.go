@@ -70,9 +70,10 @@ func (a *app) artifactVersionTable(v *pb.ArtifactView, nodes map[string]string) 
 }
 
 func (a *app) showDataUsage(used *diskUsage, nodes *pb.ListNodesResponse) {
-	t := &table{header: []string{"ARTIFACT", "VERSIONS", "OWN", "SHARED", "ON DISKS"}, rightAligned: map[int]bool{1: true, 2: true, 3: true, 4: true}}
+	t := &table{header: []string{"ARTIFACT", "VERSIONS", "OWN", "SHARED", "ON DISKS", "OWNER"}, rightAligned: map[int]bool{1: true, 2: true, 3: true, 4: true}}
 	for _, v := range used.Artifacts {
-		t.addRow(plainCell(v.Name), plainCell(fmt.Sprint(v.Versions)), plainCell(humanize.CompactBytes(v.Own)), plainCell(humanize.CompactBytes(v.Shared)), plainCell(humanize.CompactBytes(v.Disks)))
+		t.addRow(plainCell(v.Name), plainCell(fmt.Sprint(v.Versions)), plainCell(humanize.CompactBytes(v.Own)), plainCell(humanize.CompactBytes(v.Shared)), plainCell(humanize.CompactBytes(v.Disks)),
+			plainCell(sanitizeLine(v.Owner)))
 	}
 	a.printTable(t)
 	a.printf("\nTotal: %s of unique files. Files that several versions or artifacts share are stored and counted once.\n", humanize.CompactBytes(used.Total))

@@ -181,6 +181,7 @@ func sendLocalFiles(ctx context.Context, s *session, path string, files *chunk.L
 func (a *app) dataPullCommand() *cobra.Command {
 	var c connectionFlags
 	var p dataPullFlags
+	var format outputFormat
 	cmd := &cobra.Command{
 		Use: "pull NAME[:TAG|@VERSION] [DIR]", Short: "Download an artifact to this machine", Args: requireArgCount(1, 2, "an artifact and an optional directory"),
 		Long: `Download an artifact into the directory DIR, or into the current directory if you omit DIR. The
@@ -224,6 +225,8 @@ indices. NAME@VERSION selects the files of one index.`,
 	cmd.Flags().StringVar(&p.store, "store", "", storeFlagUsage)
 	c.addFlags(cmd)
 	p.addFlag(cmd)
+	format.addFlag(cmd)
+	a.reportDownloadsAs(cmd, &format)
 	cmd.Flags().BoolVar(&p.force, "force", false, "update an existing local copy by overwriting the files that differ")
 	cmd.Flags().BoolVar(&p.delete, "delete", false, "with --force, delete local files that are not part of the artifact")
 	cmd.Flags().BoolVar(&p.byIndex, "by-index", false, "download the output of a job array with a directory for each index")
@@ -318,7 +321,7 @@ func (a *app) pullContent(ctx context.Context, digest []byte, source contentSour
 		return err
 	}
 	bar.clear()
-	a.printData("%s\n", to)
+	a.reportDownload(to)
 	return nil
 }
 

@@ -15,25 +15,26 @@ const maxConcurrentManifestFetches = 8
 
 // artifactUsage is the disk usage of all versions of an artifact. Identical files count once.
 type artifactUsage struct {
-	Name     string
-	Versions int
-	Own      int64 // bytes in files unique to this artifact
-	Shared   int64 // bytes in files that other artifacts also contain
-	Disks    int64 // bytes summed over all nodes
+	Name     string `json:"name"`
+	Owner    string `json:"owner"`
+	Versions int    `json:"versions"`
+	Own      int64  `json:"own_bytes"`    // bytes in files unique to this artifact
+	Shared   int64  `json:"shared_bytes"` // bytes in files that other artifacts also contain
+	Disks    int64  `json:"disk_bytes"`   // bytes summed over all nodes
 }
 
 // diskUsage is the disk usage of all artifacts.
 type diskUsage struct {
-	Artifacts []artifactUsage
-	Total     int64            // bytes in distinct files
-	Nodes     map[string]int64 // bytes by node ID
-	Unknown   int              // versions without a file list; each counts as one unique file
+	Artifacts []artifactUsage  `json:"artifacts"`
+	Total     int64            `json:"total_bytes"`       // bytes in distinct files
+	Nodes     map[string]int64 `json:"node_bytes"`        // bytes by node ID
+	Unknown   int              `json:"unlisted_versions"` // versions without a file list; each counts as one unique file
 }
 
 // computeDiskUsage sums the disk usage of the listed artifacts. The files function returns the file
 // list of a version.
 func computeDiskUsage(ctx context.Context, list []*pb.ArtifactView, files func(context.Context, *pb.ArtifactVersion) ([]clienttransfer.FileFingerprint, error)) *diskUsage {
-	u := &diskUsage{Nodes: map[string]int64{}}
+	u := &diskUsage{Artifacts: []artifactUsage{}, Nodes: map[string]int64{}}
 	known := u.fetchFileLists(ctx, list, files)
 	artifacts := map[clienttransfer.FileFingerprint]int{} // number of artifacts that contain each file
 	placed := map[string]map[clienttransfer.FileFingerprint]bool{}
@@ -50,7 +51,7 @@ func computeDiskUsage(ctx context.Context, list []*pb.ArtifactView, files func(c
 		}
 	}
 	for i, v := range list {
-		a := artifactUsage{Name: v.GetArtifact().GetName(), Versions: len(v.Versions)}
+		a := artifactUsage{Name: v.GetArtifact().GetName(), Owner: v.GetArtifact().GetOwner(), Versions: len(v.Versions)}
 		for f := range distinct[i] {
 			if artifacts[f] > 1 {
 				a.Shared += f.Size

@@ -33,7 +33,7 @@ func TestDiskUsageCountsSharedFilesOnce(t *testing.T) {
 		return files, nil
 	})
 	want := &diskUsage{Total: 140, Unknown: 1, Nodes: map[string]int64{"n1": 133, "n2": 120, "n3": 7}, Artifacts: []artifactUsage{
-		{"llama", 2, 110, 20, 250}, {"tuned", 2, 3, 20, 23}, {"away", 1, 7, 0, 7}}}
+		{"llama", "", 2, 110, 20, 250}, {"tuned", "", 2, 3, 20, 23}, {"away", "", 1, 7, 0, 7}}}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("the disk usage summary is\n%+v, want\n%+v", got, want)
 	}

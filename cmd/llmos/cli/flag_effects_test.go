@@ -45,7 +45,7 @@ var flagModes = []string{
 var flagValues = map[string]string{
 	"client-dir": "missing", "context": "missing", "server": "localhost:PORT", "timeout": "1ns", "output": "json", "request-id": "key", "again": "other", "continue": "other",
 	"name": "other", "tasks": "3", "gpus": "2", "gpu-model": "H100-80GB", "gpu-share": "0.5", "gpu-memory": "1Gi", "cpu": "3",
-	"memory": "2Gi", "disk": "3Gi", "image": "python:3", "mount": "/new:/data", "secret": "TOKEN=new", "env": "A=new",
+	"memory": "2Gi", "disk": "3Gi", "image": "python:3", "mount": "/new:/data", "secret": "TOKEN=new", "env": "A=new", "env-file": "job.env",
 	"input": "model=llama:v3", "save": "out=tuned:best", "data push --secret": "token", "code": "upload", "code-limit": "1", "requirements": "run.log", "extras": "gpu", "dependency-groups": "train", "setup": "true",
 	"workdir": "/work", "user": "daemon", "retries": "4", "framework": "jax", "grace": "7s", "stop-signal": "INT",
 	"queue": "vision", "priority": "high", "after": "first", "array": "5", "cron": "@daily", "time-zone": "Europe/Berlin",
@@ -104,6 +104,7 @@ var flagTestFiles = map[string]string{
 	"service.yaml": "kind: service\nname: web\ncommand: [sleep, '1']\n",
 	"queues.yaml":  "queues: [{name: vision}]\n",
 	"runs.csv":     "lr\n0.1\n",
+	"job.env":      "A=file\n",
 	"run.log":      "text",
 	"uv.lock":      "",
 	"access.yaml":  "{}\n",

@@ -14,6 +14,7 @@ import (
 
 func (a *app) pullCommand() *cobra.Command {
 	var c connectionFlags
+	var format outputFormat
 	var rank int32
 	var attempt uint64
 	var force bool
@@ -66,6 +67,8 @@ To keep a result permanently, declare it as an output of the job, and download i
 		},
 	}
 	c.addFlags(cmd)
+	format.addFlag(cmd)
+	a.reportDownloadsAs(cmd, &format)
 	cmd.Flags().Int32Var(&rank, "rank", 0, "download the files of rank `N` (default: 0)")
 	cmd.Flags().Uint64Var(&attempt, "attempt", 0, "download only the files of attempt `N` (default: all attempts)")
 	cmd.Flags().BoolVar(&force, "force", false, "download into a directory that is not empty, and overwrite the files that differ")

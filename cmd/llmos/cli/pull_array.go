@@ -37,7 +37,7 @@ func (p *arrayPull) run(ctx context.Context, array *pb.Job) error {
 	if err := os.WriteFile(path, formatRunsCSV(list), 0o644); err != nil {
 		return invalidInputf("cannot write the list of runs: %w", err).Hint("choose a directory that you can write to")
 	}
-	p.a.printData("%s\n", path)
+	p.a.reportDownload(path)
 	p.a.notePartialReruns(callCtx, p.s, []*pb.Job{array})
 	if dir := workdirWithoutUpload(array.Spec); dir != "" {
 		p.a.eprintf("note: the files of %s are in the shared directory %s, so llmos wrote only %s\n", array.Id, sanitizeLine(dir), runsFileName)

@@ -29,7 +29,7 @@ func (a *app) downloadWrittenFiles(ctx context.Context, s *session, timeout time
 		return err
 	}
 	_ = os.Remove(filepath.Join(dest, taskconventions.WrittenFilesLayout)) // exists only for a shell or notebook
-	a.printData("%s\n", dest)
+	a.reportDownload(dest)
 	a.printWarnings(files.Warnings)
 	if files.Incomplete {
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s lacks some files that %s wrote", dest, files.JobId).

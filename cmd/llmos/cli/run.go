@@ -31,12 +31,13 @@ type runFlags struct {
 const runLong = `Submit a job from a YAML job file, or from a command that follows "--". If you pass several job
 files, llmos submits the files in the order of their "after" dependencies.
 
-Flags override the fields of a job file. --env, --secret, --mount, --input and --save add entries, and
-replace an entry with the same name or path. If the job has several roles, choose the roles with --role.
+Flags override the fields of a job file. --env, --env-file, --label, --secret, --mount, --input and
+--save add entries, and replace an entry with the same name or path.
+If the job has several roles, choose the roles with --role.
 
 By default, "llmos run" exits as soon as the job is submitted. With --wait or --follow, "llmos run"
 waits for the job to end and exits with the job's exit code. Ctrl-C stops waiting but leaves the job
-running.
+running, unless you pass --stop-on-interrupt.
 
 --again resubmits an earlier job with the same settings. Flags that you pass with --again override
 the earlier job's settings. For a job array, --again resubmits only the indices that failed, were
@@ -111,6 +112,7 @@ func (a *app) runCommand() *cobra.Command {
 	cmd.SetUsageFunc(printJobCommandUsage)
 	flags.BoolVarP(&r.wait, "wait", "w", false, "wait for the job to end, and exit with the job's exit code")
 	flags.BoolVarP(&r.follow, "follow", "f", false, "stream the job's logs until the job ends, and exit with the job's exit code")
+	flags.BoolVar(&a.stopsOnInterrupt, "stop-on-interrupt", false, "with --wait or --follow, stop the job if this command receives SIGINT or SIGTERM")
 	flags.StringVar(&r.again, "again", "", "resubmit an earlier `JOB`; for a job array, resubmit only the indices that did not succeed")
 	flags.StringVar(&r.continued, "continue", "", "resubmit an earlier `JOB`, and start from that job's latest checkpoint")
 	flags.StringVar(&r.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not create a second job (default: a random key)")
@@ -142,6 +144,9 @@ func (a *app) validateRunArgs(cmd *cobra.Command, args []string) error {
 }
 
 func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
+	if a.stopsOnInterrupt && !r.wait && !r.follow {
+		return invalidInputf("--stop-on-interrupt needs --wait or --follow").Hint("add one of those flags")
+	}
 	if _, job := r.earlierJob(); job != "" {
 		return a.resubmitJob(cmd, r)
 	}
@@ -168,7 +173,7 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 	if s.taskSocket != "" {
 		clearPrivateWorkdirs(a.getenv("HOME"), b.specs)
 	}
-	if s.taskSocket != "" && !r.follow {
+	if s.taskSocket != "" && !r.follow && !a.stopsOnInterrupt {
 		code, err := submitViaTaskSocket(cmd.Context(), s.taskSocket, taskSubmitRequest{Specs: b.specs, Needs: b.dependencies, RequestID: cmp.Or(r.requestID, newRequestID()),
 			Digests: b.digests, Wait: r.wait, JSON: r.output.json, Timeout: r.conn.timeout, Out: a.out, Warn: a.printWarnings})
 		return cmp.Or(err, error(exitStatus(code)))

@@ -112,7 +112,7 @@ func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.Job
 			return nil, "", s.diagnoseError(err)
 		}
 	}
-	if cmd.Flags().Changed("env") {
+	if cmd.Flags().Changed("env") || cmd.Flags().Changed("env-file") {
 		a.printWarnings(submit.LiteralReferenceWarnings(spec))
 	}
 	a.warnIfCodeChanged(cmd.Context(), s, id, spec)

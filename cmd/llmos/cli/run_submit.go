@@ -101,8 +101,16 @@ func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submiss
 	r.requestID = cmp.Or(r.requestID, newRequestID())
 	jobs := &submit.Batcher{Specs: b.specs, Dependencies: b.dependencies, RequestID: r.requestID, InTask: s.taskSocket != "", Digests: b.digests}
 	var ids []string // "" for a rejected job
+	defer func() { a.stopIfInterrupted(ctx, s, ids) }()
+	submitCtx := ctx
+	if a.stopsOnInterrupt { // a canceled request could create a job whose ID stays unknown
+		submitCtx = context.WithoutCancel(ctx)
+	}
 	for len(ids) < len(b.specs) {
-		within, cancel := context.WithTimeout(ctx, r.conn.timeout)
+		if ctx.Err() != nil && a.stopsOnInterrupt {
+			return exitStatus(exitInterrupted)
+		}
+		within, cancel := context.WithTimeout(submitCtx, r.conn.timeout)
 		answers, failedIndex, err := jobs.SubmitNextBatch(within, s, ids)
 		cancel()
 		for _, answer := range answers {

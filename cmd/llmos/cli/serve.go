@@ -32,7 +32,7 @@ type serveFlags struct {
 }
 
 // jobFlagsForServices lists the `llmos run` flags that `llmos serve` also accepts.
-var jobFlagsForServices = []string{"secret", "input", "name", "role", "tasks", "gpus", "gpu-model", "gpu-share", "gpu-memory", "cpu", "memory", "disk", "image", "mount", "env", "workdir", "user",
+var jobFlagsForServices = []string{"secret", "input", "name", "role", "tasks", "gpus", "gpu-model", "gpu-share", "gpu-memory", "cpu", "memory", "disk", "image", "mount", "env", "env-file", "label", "workdir", "user",
 	"code", "code-limit", "requirements", "extras", "dependency-groups", "setup", "no-environment", "queue", "priority", "reservation", "where", "within"}
 
 const serveLong = `Deploy a model server or another HTTP server as a service. A service is a long-running job whose

@@ -11,6 +11,7 @@ import (
 
 // flagBySpecField maps each job spec field to the flag that sets the field.
 var flagBySpecField = map[string]string{
+	"roles[0].env_file": "--env-file", "labels": "--label",
 	"name": "--name", "priority": "--priority", "retries": "--retries", "queue": "--queue", "after": "--after", "framework": "--framework",
 	"array": "--array", "cron": "--cron", "cron.time_zone": "--time-zone", "cron.overlap": "--overlap", "time_limit": "--time-limit", "expected": "--expected", "deadline": "--deadline",
 	"sweep": "--param", "sweep.metric": "--metric", "sweep.goal": "--goal", "sweep.stored_model": "--stored-model", "sweep.parallel": "--parallel",

@@ -8,6 +8,7 @@ import (
 
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
+	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -31,6 +32,8 @@ type specFlags struct {
 	inputs     []string
 	outputs    []string
 	env        []string
+	envFiles   envFileFlag
+	labels     []string
 	workdir    string
 	user       string
 	retries    int32
@@ -69,6 +72,8 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&s.inputs, "input", nil, "provide `[PATH=]SOURCE` to the tasks in $LLMOS_INPUTS (repeatable); SOURCE is an artifact, hf://ORG/NAME[/PATH], s3://BUCKET/PREFIX or a checkpoint JOB@STEP; the prefix artifact:// or checkpoint:// selects the meaning of NAME@NUMBER")
 	f.StringArrayVar(&s.outputs, "save", nil, "when the job succeeds, store a file or directory as an artifact version, given as `PATH[=ARTIFACT[:TAG]]` (repeatable); in a sweep, the best run gets the tag (default artifact: the job's name and the last element of PATH, such as train-out)")
 	f.StringArrayVarP(&s.env, "env", "e", nil, "set an environment variable in the tasks, given as `NAME=VALUE`; pass only NAME to copy the value from your shell (repeatable)")
+	f.StringArrayVar(&s.envFiles.names, "env-file", nil, "set the environment variables that `FILE` lists as NAME=VALUE (repeatable); --env overrides them")
+	f.StringArrayVar(&s.labels, "label", nil, "add the label `NAME=VALUE` to the job (repeatable)")
 	f.StringVar(&s.workdir, "workdir", "", "run the tasks in the working directory `DIR` (default: your current directory, or the image's working directory with --image)")
 	s.project.addFlags(f)
 	f.StringVar(&s.user, "user", "", "run the tasks as this Unix `USER` (default: the node's default Unix user)")
@@ -160,6 +165,9 @@ func (s *specFlags) applyJobFlags(a *app, set changedFlags, spec *pb.JobSpec) jo
 	if hasValidParameters {
 		errs = append(errs, s.sweep.applySettings(set, spec)...)
 	}
+	if err := s.mergeLabels(spec); err != nil {
+		errs = append(errs, errorAtField(err, "labels"))
+	}
 	if set.Changed("framework") {
 		framework, err := jobspec.ParseFramework(s.framework)
 		if err != nil {
@@ -171,6 +179,20 @@ func (s *specFlags) applyJobFlags(a *app, set changedFlags, spec *pb.JobSpec) jo
 		errs = append(errs, s.service.applyToSpec(set, spec)...)
 	}
 	return errs
+}
+
+func (s *specFlags) mergeLabels(spec *pb.JobSpec) error {
+	for _, label := range s.labels {
+		if err := joblabels.Validate([]string{label}, ""); err != nil {
+			return err
+		}
+		if spec.Labels == nil {
+			spec.Labels = map[string]string{}
+		}
+		name, value, _ := strings.Cut(label, "=")
+		spec.Labels[name] = value
+	}
+	return nil
 }
 
 // specFromCommandLine builds a job spec from the flags and the command after "--".

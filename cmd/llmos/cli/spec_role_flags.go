@@ -75,6 +75,7 @@ var roleFlags = []struct {
 	}},
 	{name: "gpu-model", apply: (*roleEditor).setGPUModels},
 	{name: "gpu-share", apply: (*roleEditor).setGPUShare},
+	{name: "env-file", apply: (*roleEditor).mergeEnvFiles},
 	{name: "env", apply: (*roleEditor).mergeEnv},
 	{name: "mount", apply: (*roleEditor).mergeMounts},
 	{name: "secret", apply: (*roleEditor).mergeSecrets},

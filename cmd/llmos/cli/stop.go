@@ -22,6 +22,7 @@ type stopFlags struct {
 	reason, user  string
 	labels        []string
 	orphans, runs bool
+	all           bool
 }
 
 func (a *app) stopCommand() *cobra.Command {
@@ -30,6 +31,9 @@ func (a *app) stopCommand() *cobra.Command {
 		Use: "stop JOB...", Short: "Stop jobs or services", Args: func(cmd *cobra.Command, args []string) error {
 			if o.orphans {
 				return requireArgCount(0, 0, "no job arguments when --stray is set")(cmd, args)
+			}
+			if o.all {
+				return requireArgCount(0, 0, "no job arguments when --all is set")(cmd, args)
 			}
 			if len(o.labels) > 0 {
 				return requireArgCount(0, 0, "no job arguments when --label is set")(cmd, args)
@@ -43,8 +47,8 @@ receive SIGKILL.
 Stopping a cron job ends its schedule. The runs that have already been created continue, and the
 command lists them. Add --runs to stop them too.
 
-With --label, the command stops all of your unfinished jobs, services and cron runs that have the
-label. To select another user's jobs instead, add --user.
+With --all, the command stops all of your unfinished jobs, services and cron runs. With --label, it
+stops those that have the label. To select another user's jobs instead, add --user.
 
 Stopping a finished job has no effect.`,
 		Example: "  llmos stop train-1\n  llmos stop first second --reason 'wrong data'\n  llmos stop --label study=lr",
@@ -57,8 +61,8 @@ Stopping a finished job has no effect.`,
 					return a.stopOrphanTasks(ctx, s)
 				}
 				// The number of jobs is unlimited, so --timeout applies to each request.
-				if len(o.labels) > 0 {
-					return a.stopLabeledJobs(cmd.Context(), s, o)
+				if o.all || len(o.labels) > 0 {
+					return a.stopSelectedJobs(cmd.Context(), s, o)
 				}
 				return a.stopNamedJobs(cmd.Context(), s, o, args)
 			})
@@ -71,16 +75,19 @@ Stopping a finished job has no effect.`,
 	f.BoolVar(&o.orphans, "stray", false, "after a restore from backup, stop the running tasks that are not in the backup")
 	f.BoolVar(&o.runs, "runs", false, "also stop the unfinished runs of a cron job")
 	f.StringArrayVar(&o.labels, "label", nil, "stop your jobs that have the label `NAME=VALUE` (repeatable; a job must have every label)")
-	f.StringVar(&o.user, "user", "", "with --label, stop the jobs of `USER` instead of your own")
+	f.BoolVar(&o.all, "all", false, "stop all of your jobs and services")
+	f.StringVar(&o.user, "user", "", "with --all or --label, stop the jobs of `USER` instead of your own")
 	return cmd
 }
 
 func (f *stopFlags) validate(cmd *cobra.Command, args []string) error {
 	switch {
 	case f.orphans:
-		return cmdutil.RejectFlags(cmd.Flags(), "with --stray", "remove the flag", "reason", "output", "runs", "label", "user")
+		return cmdutil.RejectFlags(cmd.Flags(), "with --stray", "remove the flag", "reason", "output", "runs", "label", "user", "all")
 	case f.user == "" && cmd.Flags().Changed("user"):
 		return invalidInputf("--user is empty").Hint("specify a user, or omit --user to stop your own jobs")
+	case f.all:
+		return cmdutil.RejectFlags(cmd.Flags(), "with --all", "remove one of the flags", "label")
 	case len(f.labels) > 0:
 		return joblabels.Validate(f.labels, "--label")
 	case f.output.json && len(args) > 1:
@@ -104,14 +111,16 @@ func (a *app) stopNamedJobs(ctx context.Context, s *session, f *stopFlags, jobs 
 	return nil
 }
 
-// stopLabeledJobs stops the jobs that --label selects. It continues after a job that cannot be
+// stopSelectedJobs stops the jobs that --all or --label selects. It continues after a job that cannot be
 // stopped, because the user cannot exclude that job from the selection.
-func (a *app) stopLabeledJobs(ctx context.Context, s *session, f *stopFlags) error {
-	ids, err := a.selectLabeledJobs(ctx, s, f)
+func (a *app) stopSelectedJobs(ctx context.Context, s *session, f *stopFlags) error {
+	ids, err := a.selectJobsToStop(ctx, s, f)
 	if err != nil {
 		return err
 	}
-	if len(ids) == 0 && f.user == "" {
+	if len(ids) == 0 && f.all {
+		a.eprintf("there are no unfinished jobs to stop\n")
+	} else if len(ids) == 0 && f.user == "" {
 		a.eprintf("none of your unfinished jobs match the labels; to select another user's jobs, add --user\n")
 	} else if len(ids) == 0 {
 		a.eprintf("no unfinished jobs of %s match the labels\n", f.user)
@@ -145,8 +154,8 @@ func (a *app) stopLabeledJobs(ctx context.Context, s *session, f *stopFlags) err
 	return nil
 }
 
-// selectLabeledJobs returns the IDs of the jobs that --label and --user select.
-func (a *app) selectLabeledJobs(ctx context.Context, s *session, f *stopFlags) ([]string, error) {
+// selectJobsToStop returns the IDs of the jobs that --label and --user select.
+func (a *app) selectJobsToStop(ctx context.Context, s *session, f *stopFlags) ([]string, error) {
 	req := &pb.ListJobsRequest{Label: f.labels, User: f.user, StoredOnly: true, Brief: true}
 	jobs, err := client.AllJobs(ctx, s.listJobsWithin(f.conn.timeout), req)
 	if err != nil {

@@ -209,6 +209,9 @@ func (w *jobWaiter) reportDetached(job string) error {
 	if w.a.errTTY {
 		w.a.eprintf("\r\x1b[K")
 	}
+	if w.a.stopsOnInterrupt {
+		return exitStatus(exitInterrupted)
+	}
 	w.a.eprintf("detached; job %s was not stopped\n  llmos logs -f %s  # follow the output\n  llmos stop %s     # stop the job\n", job, job, job)
 	return exitStatus(exitInterrupted)
 }

@@ -1,0 +1,46 @@
+package cli
+
+import (
+	"encoding/json"
+
+	"github.com/spf13/cobra"
+)
+
+// downloadResult is the JSON output of the commands that download files.
+type downloadResult struct {
+	Paths []string `json:"paths"`
+}
+
+// reportDownloadsAs makes a successful command print one downloadResult if the user selects JSON.
+func (a *app) reportDownloadsAs(cmd *cobra.Command, format *outputFormat) {
+	download := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !format.json || len(args) == 0 { // without arguments, `checkpoints pull` downloads nothing
+			return download(cmd, args)
+		}
+		a.downloads = &downloadResult{Paths: []string{}}
+		if err := download(cmd, args); err != nil {
+			return err
+		}
+		return a.printJSONValue(a.downloads)
+	}
+}
+
+// reportDownload reports a file or a directory that is complete.
+func (a *app) reportDownload(path string) {
+	if a.downloads == nil {
+		a.printData("%s\n", path)
+		return
+	}
+	a.downloads.Paths = append(a.downloads.Paths, path)
+}
+
+// printJSONValue is like printJSON for a value that is no protobuf message.
+func (a *app) printJSONValue(value any) error {
+	text, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	a.printData("%s\n", text)
+	return nil
+}
