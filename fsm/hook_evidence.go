@@ -102,6 +102,9 @@ func (a *applier) recordPrologPass(task *pb.Task, report *pb.TaskReport) *pb.Fau
 	// The prolog of a task that was placed before a failure may have run before that failure.
 	placedMS := a.txn.Attempt(task.JobId, task.Epoch).GetPlacedMs()
 	if h := node.PrologHistory; h != nil && h.PassedMs <= h.FailedMs && placedMS > h.FailedMs {
+		if f := a.releaseJobsAfterOutage(node); f != nil {
+			return f
+		}
 		next := state.CopyNode(node)
 		next.PrologHistory = &pb.PrologHistory{FailedMs: h.FailedMs, PassedMs: a.txn.TimeMS()}
 		if f := a.txn.PutNode(next); f != nil {
