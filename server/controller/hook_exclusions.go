@@ -99,6 +99,7 @@ func (h *hookExclusions) build(st *state.State, root *pb.Job) (x hookExclusion) 
 	x.where = &scheduler.NodeExpr{
 		Not:         &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: "node", Values: names}},
 		Description: fmt.Sprintf("the job's hooks have not failed recently, which excludes %s (%s)", slurm.FoldHosts(names), root.HookEvidence.LastFailure),
+		Reason:      fmt.Sprintf("the job's prolog or epilog has failed, which excludes %s (%s)", slurm.FoldHosts(names), root.HookEvidence.LastFailure),
 		Remedy:      "fix the cause or contact an operator; the job tries the excluded nodes again after a delay",
 	}
 	return x

@@ -32,3 +32,20 @@ func TestReasonNamesOnlyConditionsThatExcludeNodes(t *testing.T) {
 		}
 	}
 }
+
+func TestDecisiveConditionGivesItsOwnReason(t *testing.T) {
+	var nodes []Node
+	for _, model := range []string{"A100", "H100"} {
+		nodes = append(nodes, Node{ID: model, Name: model, CPU: 4000, PortMin: 1, PortMax: 9, Devices: []Device{{ID: model, Model: model, Memory: 1 << 30}}})
+	}
+	pin := NodeExpr{Match: &LabelMatch{Key: "node", Values: []string{"H100"}}}
+	hook := NodeExpr{Not: &pin, Description: "the prolog works", Reason: "the prolog has failed"}
+	for _, where := range []NodeExpr{hook, {All: []NodeExpr{pin, hook}}} {
+		for model, isDecisive := range map[string]bool{"H100": true, "L4": false} {
+			job := Job{Where: &where, Roles: []Role{{Name: "main", Count: 1, Task: TaskRequest{GPUs: 1, Model: model}}}}
+			if got := CheckFeasible(job, nodes).Text; (got == hook.Reason) != isDecisive {
+				t.Errorf("the reason for %s where %s is %q, want the prolog: %t", model, job.Where, got, isDecisive)
+			}
+		}
+	}
+}

@@ -31,6 +31,33 @@ func checkFeasibleOnSorted(job *Job, nodes []Node) PendingReason {
 // checkFeasible returns a reason if the job provably cannot run on fc's nodes. fc must be in
 // modeRegistered.
 func (fc *freeCapacity) checkFeasible(job *Job) PendingReason {
+	reason := fc.findInfeasibility(job)
+	if reason.Cause == CauseNone || job.Where == nil {
+		return reason
+	}
+	relaxed := *job
+	var term *NodeExpr
+	term, relaxed.Where = cutTermWithReason(job.Where)
+	if term == nil || fc.findInfeasibility(&relaxed).Cause != CauseNone {
+		return reason
+	}
+	return PendingReason{Cause: CauseConstraint, Text: term.Reason, Remedy: term.Remedy}
+}
+
+// cutTermWithReason splits e into a conjunct that has a Reason and the rest. Either may be nil.
+func cutTermWithReason(e *NodeExpr) (term, rest *NodeExpr) {
+	if e.Reason != "" {
+		return e, nil
+	}
+	for i := range e.All {
+		if e.All[i].Reason != "" {
+			return &e.All[i], &NodeExpr{All: slices.Concat(e.All[:i], e.All[i+1:])}
+		}
+	}
+	return nil, e
+}
+
+func (fc *freeCapacity) findInfeasibility(job *Job) PendingReason {
 	if reason := fc.checkResourcesFeasible(job); reason.Cause != CauseNone {
 		return reason
 	}

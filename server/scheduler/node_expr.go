@@ -16,6 +16,8 @@ type NodeExpr struct {
 	Match       *LabelMatch
 	Description string
 	Remedy      string // what to do if no node satisfies a condition that has a Description
+	// Reason, if set, is the pending reason of a job that only this condition makes infeasible.
+	Reason string
 }
 
 // LabelMatch matches a node whose label Key has one of Values. If Values is empty, the label only
