@@ -15,7 +15,10 @@ const maxTakeoverSearches = 32
 // takeoverBudget bounds the work for takeovers in one pass.
 type takeoverBudget struct {
 	searches int
-	failed   map[searchKey]bool
+	failed   []failedPreemption
+	hasTaken bool
+	// continues is true if the next pass has takeovers left to do. The claims must last until then.
+	continues bool
 }
 
 // claimTakeover is the attempt of one job to take claims.
@@ -33,25 +36,26 @@ func (sp *schedulingPass) takeClaims(i int, reason blockReason) *preemptionSearc
 	if len(sp.yieldingClaims) == 0 || !sp.mayPreemptFor(job, reason) {
 		return nil
 	}
-	if sp.takeovers.searches >= maxTakeoverSearches {
-		sp.plan.PreemptionLimited = true
-		return nil
-	}
 	lowest := sp.yieldingClaims[len(sp.yieldingClaims)-1].owner
 	if lowest.Priority >= job.Priority && sp.guaranteedLevels(job) == 0 {
 		return nil
 	}
-	key := sp.searchKeyOf(job)
-	if sp.takeovers.failed[key] {
+	if sp.isPreemptionKnownToFail(i, sp.takeovers.failed) {
+		return nil
+	}
+	if sp.takeovers.searches >= maxTakeoverSearches {
+		sp.plan.PreemptionLimited = true
+		sp.takeovers.continues = sp.takeovers.hasTaken
 		return nil
 	}
 	t := &claimTakeover{schedulingPass: sp, job: job, ranks: map[*activeClaim]claimRank{}}
 	s := t.findPlacement()
 	if s == nil {
-		if sp.takeovers.failed == nil {
-			sp.takeovers.failed = map[searchKey]bool{}
-		}
-		sp.takeovers.failed[key] = true
+		failure := sp.newPreemptor(job).newFailure(job)
+		failure.reclaimed = sp.guaranteedLevels(job) != 0
+		sp.takeovers.failed = append(sp.takeovers.failed, failure)
+	} else {
+		sp.takeovers.hasTaken = true
 	}
 	for _, c := range t.taken {
 		sp.restoreClaim(c)
@@ -60,6 +64,11 @@ func (sp *schedulingPass) takeClaims(i int, reason blockReason) *preemptionSearc
 		}
 	}
 	return s
+}
+
+// awaitsTakeovers reports whether the owner of c must wait for the next pass. c may be nil.
+func (sp *schedulingPass) awaitsTakeovers(c *activeClaim) bool {
+	return sp.takeovers.continues && c != nil && c.owner != nil
 }
 
 // findPlacement returns the search to carry out, or nil. t.taken then has the claims that it needs.

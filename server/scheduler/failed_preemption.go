@@ -26,9 +26,13 @@ func (p *preemptor) recordFailure(job *Job) {
 	if len(p.failedPreemptions) == maxFailedPreemptions {
 		return
 	}
+	p.failedPreemptions = append(p.failedPreemptions, p.newFailure(job))
+}
+
+func (p *preemptor) newFailure(job *Job) failedPreemption {
 	small := job.fixedAtSizeStep(0)
-	p.failedPreemptions = append(p.failedPreemptions, failedPreemption{job: job, leaf: p.leaf, reclaimed: p.reclaimed,
-		demand: small.Demand(nil), groups: p.current.free.taskGroups(small)})
+	return failedPreemption{job: job, leaf: p.leaf, reclaimed: p.reclaimed,
+		demand: small.Demand(nil), groups: p.current.free.taskGroups(small)}
 }
 
 // hasConstraintsOf reports whether j has every placement constraint of other.
@@ -47,7 +51,7 @@ func (j *Job) hasNoConstraints() bool {
 // isPreemptionKnownToFail reports whether an earlier failed search implies that a search for job i
 // would fail too. The inference holds because the free capacity and the set of eligible victims
 // only shrink during a pass.
-func (sp *schedulingPass) isPreemptionKnownToFail(i int) bool {
+func (sp *schedulingPass) isPreemptionKnownToFail(i int, failed []failedPreemption) bool {
 	if sp.policy.thorough {
 		return false
 	}
@@ -61,8 +65,8 @@ func (sp *schedulingPass) isPreemptionKnownToFail(i int) bool {
 		leaf = sp.order.leaf[i]
 	}
 	sp.scratchGroups = sp.current.free.appendTaskGroups(sp.scratchGroups[:0], job, nil)
-	for k := range sp.failedPreemptions {
-		if b := &sp.failedPreemptions[k]; sp.hasNoMoreVictimsThan(job, leaf, b) && requestsAtLeast(sp.scratchGroups, b.groups) {
+	for k := range failed {
+		if b := &failed[k]; sp.hasNoMoreVictimsThan(job, leaf, b) && requestsAtLeast(sp.scratchGroups, b.groups) {
 			return true
 		}
 	}

@@ -25,7 +25,7 @@ func (sp *schedulingPass) tryPreempt(i int, reason blockReason) int {
 		return 0
 	}
 	hasOwnVictims := sp.isStarved(job) || sp.backfilledFor[job.ID]
-	if !hasOwnVictims && len(sp.failedPreemptions) > 0 && sp.isPreemptionKnownToFail(i) {
+	if !hasOwnVictims && len(sp.failedPreemptions) > 0 && sp.isPreemptionKnownToFail(i, sp.failedPreemptions) {
 		return 0
 	}
 	var s *preemptionSearch

@@ -202,6 +202,11 @@ func (sp *schedulingPass) visit(i int) {
 func (sp *schedulingPass) scheduleJob(i int) {
 	job := &sp.jobs[i]
 	claim := sp.claims[job.ID]
+	if sp.awaitsTakeovers(claim) {
+		sp.plan.blocks[i] = blockReason{kind: blockedByVictims, count: sp.countStoppingOnClaim(claim), atMS: claim.UntilMS}
+		sp.plan.Pending = append(sp.plan.Pending, UnplacedJob{JobID: job.ID})
+		return
+	}
 	if claim != nil {
 		sp.releaseClaim(claim)
 		sp.setClaimCharged(claim, false)
