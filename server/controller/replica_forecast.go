@@ -40,6 +40,9 @@ func (c *Controller) newReplicaForecast(services ...forecastService) *replicaFor
 	c.syncView()
 	pending, _, _ := c.schedulableJobs()
 	pending = slices.Clone(pending)
+	for i := range pending {
+		pending[i].More = false // the pass must reach the replacements behind a long backlog
+	}
 	for i := range services {
 		s := &services[i]
 		pending = slices.DeleteFunc(pending, func(j scheduler.Job) bool { return j.Group == s.id })
@@ -86,10 +89,56 @@ func (f *replicaForecast) endReplicas() {
 	f.snapshot = f.snapshot.WithoutJobs(ending)
 }
 
-// run returns the shortfalls by service ID.
+// minRunPatienceMS is how long an update can wait for the minimum run time of a victim. It is
+// shorter than the time after which a blocked rollout fails.
+const minRunPatienceMS = 90_000
+
+// ageOtherJobs ends the minimum run times for which the update of a service can wait.
+func (f *replicaForecast) ageOtherJobs(serviceID string) {
+	f.snapshot.Running = slices.Clone(f.snapshot.Running)
+	for i := range f.snapshot.Running {
+		if run := &f.snapshot.Running[i]; run.Group != serviceID {
+			run.StartedMS -= minRunPatienceMS
+		}
+	}
+}
+
+// maxForecastPasses limits the scheduling passes of one forecast.
+const maxForecastPasses = 4
+
+// run returns the shortfalls by service ID. One victim can free the capacity for several replicas,
+// so run repeats the pass without the victims.
 func (f *replicaForecast) run(getsHosts PoolCheck) map[string]*serving.Shortfall {
+	next := *f
+	for pass := 1; ; pass++ {
+		plan := scheduler.Schedule(next.snapshot, next.policy)
+		shortfalls := next.findShortfalls(plan, getsHosts)
+		victims := next.findVictims(plan)
+		if len(shortfalls) == 0 || len(victims) == 0 || pass == maxForecastPasses {
+			return shortfalls
+		}
+		next.snapshot = next.snapshot.WithoutJobs(victims)
+	}
+}
+
+// findVictims returns the IDs of the other jobs that a plan stops for the replacements.
+func (f *replicaForecast) findVictims(plan *scheduler.Plan) (ids []string) {
+	shrinks := map[string]bool{} // an elastic victim claims the capacity that it keeps
+	for _, update := range plan.Claims {
+		shrinks[update.JobID] = update.Claim != nil
+	}
+	for _, s := range f.services {
+		for _, e := range plan.Evictions {
+			if !shrinks[e.JobID] && f.st.Job(e.JobID).GetParent() != s.id && slices.Contains(s.jobIDs, e.For) {
+				ids = append(ids, e.JobID)
+			}
+		}
+	}
+	return ids
+}
+
+func (f *replicaForecast) findShortfalls(plan *scheduler.Plan, getsHosts PoolCheck) map[string]*serving.Shortfall {
 	shortfalls := map[string]*serving.Shortfall{}
-	plan := scheduler.Schedule(f.snapshot, f.policy)
 	starting := plan.Starting()
 	for _, s := range f.services {
 		for _, e := range plan.Evictions {
@@ -132,6 +181,7 @@ func (c *Controller) PrepareUpdateForecast(serviceID string, spec *pb.JobSpec, k
 	f.keep(newKeptCapacity(service, spec), replacement.Ending)
 	return func() *serving.Shortfall {
 		f.endReplicas()
+		f.ageOtherJobs(serviceID)
 		shortfall := f.run(getsHosts)[serviceID]
 		if node := findDrainedNode(f.st, replacement.Ending); shortfall != nil && node != nil {
 			shortfall.Cause = fmt.Sprintf("node %s is drained; %s", node.Name, shortfall.Cause)

@@ -122,3 +122,45 @@ func TestUpdateForecastCountsOnlyCapacityThatTheServiceGets(t *testing.T) {
 		}
 	}
 }
+
+func TestUpdateWaitsForShortMinimumRunTime(t *testing.T) {
+	for minRunMS, fits := range map[int]bool{0: true, 3_600_000: false} {
+		m := newServingCluster(t, 4)
+		id := m.deployShape(2, 1, "")
+		m.runCommand(fmt.Sprintf(`log submit_job{user:"bob" spec{name:"train" kind:JOB_KIND_BATCH min_run_ms:%d priority:10
+			roles{name:"main" count:1 command:"x" resources{cpu_milli:1000 gpus:2}}}}`, minRunMS))
+		m.simulateFor(5 * time.Second)
+		spec := proto.CloneOf(m.log.State().Job(id).Spec)
+		spec.Roles[0].Resources.Gpus = 2
+		if got := m.loop.PrepareUpdateForecast(id, spec, 0, controller.NoPools)(); (got == nil) != fits {
+			t.Errorf("with min_run_ms %d, the shortfall is %v, want all replicas to fit: %t", minRunMS, got, fits)
+		}
+		if fits {
+			m.deployShape(2, 2, "")
+			m.simulateWithMinimum(3*time.Minute, 1)
+			m.checkOutcome(id, 2, 2, 0)
+		}
+	}
+}
+
+func TestUpdateForecastLooksBehindLongBacklog(t *testing.T) {
+	m := newServingCluster(t, 4)
+	id := m.deployShape(2, 1, "")
+	m.runCommand(`log submit_job{user:"bob" spec{name:"sweep" kind:JOB_KIND_BATCH priority:50 array{count:6000}
+		roles{name:"main" count:1 command:"x" resources{cpu_milli:1}}}}`)
+	if got := m.loop.PrepareUpdateForecast(id, m.log.State().Job(id).Spec, 0, controller.NoPools)(); got != nil {
+		t.Errorf("the shortfall is %v, want none", got)
+	}
+}
+
+func TestUpdateForecastUsesAllCapacityOfVictim(t *testing.T) {
+	m := newServingCluster(t, 4, 4)
+	id := m.deployShape(4, 1, "")
+	m.runCommand(`log drain_node{node_id:"n-0" drain{reason:"fan"}}`)
+	m.runCommand(`log submit_job{user:"bob" spec{name:"train" kind:JOB_KIND_BATCH priority:10
+		roles{name:"main" count:1 command:"x" resources{cpu_milli:1000 gpus:2}}}}`)
+	m.simulateFor(2 * time.Minute)
+	if got := m.loop.PrepareUpdateForecast(id, m.log.State().Job(id).Spec, 0, controller.NoPools)(); got != nil {
+		t.Errorf("the shortfall is %v, want none", got)
+	}
+}
