@@ -1,6 +1,7 @@
 package taskenv
 
 import (
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,16 +22,15 @@ func (s Site) CanOmitJobDir(a *pb.Assignment) bool {
 	if a.GetService() == nil || s.SharedDir == "" {
 		return false
 	}
-	refers := func(text string) bool {
-		return strings.Contains(text, "LLMOS_JOB_DIR") || strings.Contains(text, s.SharedDir)
-	}
+	return !s.specMentions(a, "LLMOS_JOB_DIR") && !s.specMentions(a, s.SharedDir)
+}
+
+// specMentions reports whether a task's command, environment variables or paths contain text.
+func (s Site) specMentions(a *pb.Assignment, text string) bool {
 	role := a.GetRole()
-	for _, value := range role.GetEnv() {
-		if refers(value) {
-			return false
-		}
-	}
-	return !slices.ContainsFunc(slices.Concat(role.GetCommand(), role.GetArgs(), s.OwnStartPaths(a)), refers)
+	values := slices.Concat(role.GetCommand(), role.GetArgs(), s.OwnStartPaths(a))
+	values = slices.AppendSeq(values, maps.Values(role.GetEnv()))
+	return slices.ContainsFunc(values, func(value string) bool { return strings.Contains(value, text) })
 }
 
 // OmitJobDir makes a task start without its job directory. It returns false if the task needs the
@@ -51,6 +51,10 @@ func (s Site) OmitJobDir(a *pb.Assignment) (omitted bool, err error) {
 		return isMountedAbove || isWithinDir(path, mountPoint)
 	}
 	if slices.ContainsFunc(append(s.OwnStartPaths(a), s.TasksDir), needsMount) {
+		return false, nil
+	}
+	// The sandbox would show an empty directory in place of the mount, even after the outage.
+	if !RunsInContainer(a) && s.specMentions(a, mountPoint+"/") {
 		return false, nil
 	}
 	if err := s.MakeTaskDir(a.GetTask().GetId()); err != nil {
