@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 	"llmos/server/schedulerinput"
@@ -182,6 +183,52 @@ func (c *Controller) keptCapacity(nowMS int64) (kept []scheduler.KeptCapacity) {
 		}
 	}
 	return kept
+}
+
+// replacesStoppedReplica reports whether a rollout has stopped an old replica for a pending replica. The
+// rollout has done so only because the replica would have started in its usual turn. A later job must
+// not take that turn, unless the user has accepted fewer replicas.
+func (c *Controller) replacesStoppedReplica(service, pending *pb.Job) bool {
+	status := service.Serving
+	tracked := c.services.byID[service.Id]
+	if tracked == nil || status.Rollout == pb.RolloutState_ROLLOUT_STATE_DONE {
+		return false
+	}
+	if status.AllowFewerReplicas || pending.Replica.Revision != status.Revision || !c.st.Supports(stateversion.FewerReplicas) {
+		return false
+	}
+	for r := range c.st.Replicas(service.Id) { // only the first pending replica counts
+		if r.State == pb.JobState_JOB_STATE_PENDING && r.Replica.Revision == status.Revision && state.IsActiveReplica(r) && r.ArrayIndex < pending.ArrayIndex {
+			return false
+		}
+	}
+	tracked.history.update(c.st, service, c.wallClockMS())
+	return tracked.history.isBelowPeak()
+}
+
+// isBelowPeak reports whether fewer replicas have resources than at an earlier time of the rollout.
+func (h *rolloutHistory) isBelowPeak() bool {
+	type step struct {
+		atMS  int64
+		delta int
+	}
+	var steps []step
+	for _, a := range h.attempts { // unordered: the result is sorted
+		if a.evicted {
+			continue
+		}
+		steps = append(steps, step{a.placedMS, 1})
+		if a.endedMS > 0 {
+			steps = append(steps, step{a.endedMS, -1})
+		}
+	}
+	slices.SortFunc(steps, func(a, b step) int { return cmp.Or(cmp.Compare(a.atMS, b.atMS), cmp.Compare(a.delta, b.delta)) })
+	var count, peak int
+	for _, s := range steps {
+		count += s.delta
+		peak = max(peak, count)
+	}
+	return count < peak
 }
 
 // newKeptCapacity returns an empty KeptCapacity for the replicas of a service that have spec.

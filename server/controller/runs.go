@@ -63,7 +63,8 @@ func (c *Controller) buildPendingRun(e *jobEntry, nowMS int64) (scheduler.Job, b
 }
 
 // isReplacement reports whether a pending job is a replica that must not queue behind other jobs. That
-// applies to a running job's service up to its minimum, and to a restart with new weights.
+// applies to a running job's service up to its minimum, to a restart with new weights, and to a replica
+// for which an update has stopped another replica.
 func (c *Controller) isReplacement(j *pb.Job) bool {
 	if !state.IsReplica(j) {
 		return false
@@ -74,7 +75,7 @@ func (c *Controller) isReplacement(j *pb.Job) bool {
 	case service.Serving.Weights.GetNextRevision() == j.Replica.Revision:
 		wanted = service.Serving.Replicas
 	case state.RunOwnerID(j) == "":
-		return false
+		return c.replacesStoppedReplica(service, j)
 	}
 	for r := range c.st.Replicas(service.Id) {
 		if state.IsActiveReplica(r) && (r.State == pb.JobState_JOB_STATE_RUNNING || r.ArrayIndex < j.ArrayIndex) {
