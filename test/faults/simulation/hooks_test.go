@@ -153,7 +153,7 @@ func (h *hookLimits) checkEntry(before *state.State) {
 			h.c.Failf("the held job %s has started an attempt", job.Id)
 		}
 		if job.GetHookHold() != "" && change.Old.GetHookHold() == "" && state.HookRoot(st.Job, job) == job {
-			h.checkHold(job)
+			h.checkHold(before, job)
 		}
 		if failsProlog(job) && job.Epoch > change.Old.GetEpoch() {
 			h.checkPlacement(job)
@@ -165,7 +165,7 @@ func (h *hookLimits) checkEntry(before *state.State) {
 }
 
 // checkHold requires that a held job has failed on every node, or three times on one node.
-func (h *hookLimits) checkHold(job *pb.Job) {
+func (h *hookLimits) checkHold(before *state.State, job *pb.Job) {
 	key := state.HookJobKey(job)
 	var untried []string
 	for _, n := range h.c.nodes {
@@ -178,7 +178,7 @@ func (h *hookLimits) checkHold(job *pb.Job) {
 		if failures >= 3 && (failsProlog(job) || n.prolog.outages >= 3) {
 			return
 		}
-		if failures == 0 && h.c.State().Node(n.id) != nil {
+		if failures == 0 && before.Node(n.id) != nil && h.c.State().Node(n.id) != nil {
 			untried = append(untried, n.id)
 		}
 	}

@@ -114,6 +114,7 @@ func (p *promises) checkJobChange(old, job *pb.Job) {
 		p.checkQueueLimits(old, job)
 	}
 	p.checkPriority(old, job)
+	p.excuseInterruptedOwner(job)
 	if job == nil || job.Replica != nil {
 		return
 	}

@@ -60,6 +60,20 @@ func (p *promises) checkQuota() {
 	}
 }
 
+// excuseInterruptedOwner restarts the timeout if a user or a drain has ended an attempt of the owner.
+// An elastic job can miss its turn to grow that way.
+func (p *promises) excuseInterruptedOwner(job *pb.Job) {
+	if job == nil || !isOwnerJob(job) || job.State != pb.JobState_JOB_STATE_PENDING {
+		return
+	}
+	attempt := p.c.State().Attempt(job.Id, job.Epoch)
+	kind := attempt.GetEndReason().GetKind()
+	hasJustEnded := attempt.GetEndedMs() == p.c.State().TimeMS()
+	if hasJustEnded && (kind == pb.EndKind_END_KIND_REQUEUED || kind == pb.EndKind_END_KIND_DRAINED) {
+		p.belowQuotaSince = 0
+	}
+}
+
 // ownerCanReclaim reports whether the owner wants more of its quota, and enough GPUs are free or
 // used by preemptible borrowers. It does not use the scheduler.
 func (c *cluster) ownerCanReclaim() bool {

@@ -97,7 +97,7 @@ func (l *updateLosses) checkEntry(c *cluster, before *state.State, commands []*p
 	switch ready := countServing(c.State(), service); {
 	case ready >= l.promised:
 		l.promised = 0
-	case isDone || c.Now() > l.deadline:
+	case isDone && countPlaced(c.State(), service) < l.promised || c.Now() > l.deadline:
 		c.Failf("an update left service %s with %d instead of %d ready replicas, and the user did not accept that\n%s", service.Id, ready, l.promised, c.DescribeJobs())
 	}
 }
@@ -120,6 +120,16 @@ func changesCapacity(st *state.State, command *pb.Command, serviceID string) boo
 	}
 	evictsReplica := func(e *pb.Eviction) bool { return st.Job(e.JobId).GetParent() == serviceID }
 	return slices.ContainsFunc(command.GetApplyPlan().GetEvictions(), evictsReplica)
+}
+
+// countPlaced counts the replicas that are ready or starting.
+func countPlaced(st *state.State, service *pb.Job) (count int) {
+	for r := range st.Replicas(service.Id) {
+		if state.IsActiveReplica(r) && r.State == pb.JobState_JOB_STATE_RUNNING {
+			count++
+		}
+	}
+	return count
 }
 
 func countServing(st *state.State, service *pb.Job) (count int) {
