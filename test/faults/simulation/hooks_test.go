@@ -241,7 +241,9 @@ func (h *hookLimits) checkJob(before *state.State, label string, f *failingJob) 
 		c.Failf("job %s has drained the nodes %q, but its limit is %d", f.id, slices.Sorted(maps.Keys(f.drained)), f.limit)
 	}
 	hasUntriedNode := slices.ContainsFunc(nodes, func(n *pb.Node) bool { return f.failed[n.Id] == 0 })
-	if hasNewFailure && !hasUntriedNode && len(f.failed) > f.limit && !job.Held && !job.StopRequested {
+	// The first success after an outage releases the job, even in the entry of its hold.
+	endsOutage := slices.ContainsFunc(nodes, func(n *pb.Node) bool { return n.PrologHistory.GetPassedMs() == st.TimeMS() })
+	if hasNewFailure && !hasUntriedNode && !endsOutage && len(f.failed) > f.limit && !job.Held && !job.StopRequested {
 		c.Failf("the prolog of job %s has failed on %q, but the job is not held", f.id, slices.Sorted(maps.Keys(f.failed)))
 	}
 	if job.Held && !before.Job(f.id).GetHeld() {
