@@ -74,6 +74,8 @@ var overrideCases = []overrideCase{
 	{"--save=out=new:best", "command: [train]\noutputs: [{path: out, size: 1Gi, @}]", "artifact: old", "artifact: new, tag: best"},
 	{"--save=runs/out", "name: tune\ncommand: [train]\n@", "", "outputs: [{path: runs/out, artifact: tune-out}]"},
 	{"--env=A=new -e C=3", plainJobFile, "env: {A: old, B: 2}", "env: {A: new, B: 2, C: 3}"},
+	{"--env-file=job.env", plainJobFile, "env: {A: old, B: 2}", "env: {A: new, B: 2}"},
+	{"--label=a=new", plainJobFile, "labels: {a: old, b: kept}", "labels: {a: new, b: kept}"},
 	{"--workdir=/new", evaluatedJobFile, "workdir: .", "workdir: /new"},
 	{"--workdir=.", evaluatedJobFile, "workdir: /old", "workdir: ."},
 	{"--workdir=src", "command: [train]\ncode: upload\n@", "", "workdir: src"},
@@ -128,7 +130,7 @@ var overrideCases = []overrideCase{
 }
 
 // runFlagsWithoutField lists the flags of `llmos run` that set no field of a job file.
-var runFlagsWithoutField = []string{"client-dir", "context", "server", "timeout", "output", "wait", "follow",
+var runFlagsWithoutField = []string{"stop-on-interrupt", "client-dir", "context", "server", "timeout", "output", "wait", "follow",
 	"again", "continue", "request-id", "code-limit", "no-environment"}
 
 func TestEveryRunFlagHasOverrideCase(t *testing.T) {
@@ -148,7 +150,7 @@ func TestEveryRunFlagHasOverrideCase(t *testing.T) {
 // the CLI adds to the spec later.
 func loadFileWithFlags(t *testing.T, text, args string) (spec *pb.JobSpec, local string, err error) {
 	t.Helper()
-	for name, content := range map[string]string{"job.yaml": text, "runs.csv": "lr\n0.1\n"} {
+	for name, content := range map[string]string{"job.yaml": text, "job.env": "A=new\n", "runs.csv": "lr\n0.1\n"} {
 		if err := os.WriteFile(name, []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
