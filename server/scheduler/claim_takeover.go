@@ -24,9 +24,11 @@ type takeoverBudget struct {
 // claimTakeover is the attempt of one job to take claims.
 type claimTakeover struct {
 	*schedulingPass
-	job   *Job
-	ranks map[*activeClaim]claimRank
-	taken []*activeClaim // currently lifted, with the highest priority last
+	job *Job
+	// growing has the index of the job's attempt if the job is running. Only a quota justifies a growth.
+	growing []int
+	ranks   map[*activeClaim]claimRank
+	taken   []*activeClaim // currently lifted, with the highest priority last
 }
 
 // takeClaims removes the claims that job i needs and outranks. It returns the search that places the
@@ -57,13 +59,37 @@ func (sp *schedulingPass) takeClaims(i int, reason blockReason) *preemptionSearc
 	} else {
 		sp.takeovers.hasTaken = true
 	}
+	t.finish(s != nil)
+	return s
+}
+
+// takeClaimsForGrowth is like takeClaims for attempt at, which would grow to the fixed size of job.
+func (sp *schedulingPass) takeClaimsForGrowth(at int, job *Job) *preemptionSearch {
+	if sp.policy.NoPreempt || sp.takeovers.searches >= maxTakeoverSearches {
+		return nil
+	}
+	t := &claimTakeover{schedulingPass: sp, job: job, growing: []int{at}, ranks: map[*activeClaim]claimRank{}}
+	s := t.findPlacement()
+	t.finish(s != nil)
+	return s
+}
+
+// finish cancels the lifted claims, or restores them.
+func (t *claimTakeover) finish(succeeded bool) {
 	for _, c := range t.taken {
-		sp.restoreClaim(c)
-		if s != nil {
-			sp.cancelClaim(c)
+		t.restoreClaim(c)
+		if succeeded {
+			t.cancelClaim(c)
 		}
 	}
-	return s
+}
+
+func (t *claimTakeover) preemptorFor(job *Job) *preemptor {
+	p := t.newPreemptor(job)
+	p.inheritsVictims = true
+	p.leaving = slices.Clone(t.growing)
+	p.reclaimOnly = t.growing != nil
+	return p
 }
 
 // awaitsTakeovers reports whether the owner of c must wait for the next pass. c may be nil.
@@ -109,7 +135,7 @@ func (t *claimTakeover) findPlacement() *preemptionSearch {
 // liftOutrankedClaims lifts every claim that yields to the job on some device models, starting with the
 // lowest priority.
 func (t *claimTakeover) liftOutrankedClaims() {
-	p := t.newPreemptor(t.job)
+	p := t.preemptorFor(t.job)
 	p.beginSearches()
 	defer p.endSearches()
 	var ownedAt fairshare.Levels
@@ -153,7 +179,7 @@ type claimRank struct {
 
 // rankOf returns the rank of a job whose claim is not charged.
 func (p *preemptor) rankOf(owner *Job) claimRank {
-	rank := claimRank{hasLowerPriority: owner.Priority < p.request.Priority}
+	rank := claimRank{hasLowerPriority: owner.Priority < p.request.Priority && !p.reclaimOnly}
 	if p.hasQuotas() && !p.uncontended {
 		rank.guaranteedAt = p.guaranteedLevels(owner)
 		rank.branch = p.order.tree.ReclaimLevel(p.leaf, p.order.tree.LeafIndex(owner.Queue))
@@ -210,8 +236,7 @@ func (t *claimTakeover) search() *preemptionSearch {
 	if !ok {
 		return nil
 	}
-	p := t.newPreemptor(inside)
-	p.inheritsVictims = true
+	p := t.preemptorFor(inside)
 	p.beginSearches()
 	defer p.endSearches()
 	return p.findVictims(inside.fixedAtSizeStep(0))

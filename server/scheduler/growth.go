@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"slices"
 	"sort"
 
@@ -78,16 +79,20 @@ func (sp *schedulingPass) reclaimForGrowth(at, low, high int, rotation *searchRo
 		return nil
 	}
 	sp.adjustCharge(at, run.Demand(), -1)
-	covered := sp.guaranteedLevels(job.fixedAtSizeStep(low)) != 0
+	coveredSteps := sort.Search(high-low+1, func(i int) bool { return sp.guaranteedLevels(job.fixedAtSizeStep(low+i)) == 0 })
 	sp.adjustCharge(at, run.Demand(), 1)
-	if !covered {
+	if coveredSteps == 0 {
 		return nil
 	}
 	p := sp.newPreemptor(job)
 	p.leaving = []int{at}
 	p.beginSearches()
-	defer p.endSearches()
 	s := p.reclaimLargestSize(low, high)
+	p.endSearches()
+	largest := job.fixedAtSizeStep(low + coveredSteps - 1)
+	if len(sp.yieldingClaims) > 0 && (s == nil || len(s.placement) < largest.minTaskCount()) {
+		s = cmp.Or(sp.takeClaimsForGrowth(at, largest), s)
+	}
 	rotation.record(key, s != nil)
 	return s
 }

@@ -81,6 +81,11 @@ func (c *cluster) ownerCanReclaim() bool {
 	if len(c.users.unfinishedJobs(func(j *pb.Job) bool { return isOwnerJob(j) && keepsRunning(j) })) == 0 {
 		return false
 	}
+	for job := range st.ClaimedJobs() { // the job has its GPUs, and is stopping in order to use them
+		if isOwnerJob(job) && job.State == pb.JobState_JOB_STATE_RUNNING && len(job.Claim.Slots) >= ownerQuota {
+			return false
+		}
+	}
 	var used, available, mostOnNode int
 	for _, n := range c.nodes {
 		gpus := removal.CountWorkingGPUs(n.Inventory())
