@@ -326,12 +326,16 @@ func (c *cluster) newestWeights(service *pb.Job) (model content, ok bool) {
 	return c.labels[string(status.Current.GetContent().GetManifestSha256())], !c.isGone(status.Current.GetContent())
 }
 
-// waitsForNodeOfService reports whether a job needs an idle node that a service will never leave.
+// waitsForNodeOfService reports whether a job needs an idle node that a service will never leave. A
+// blocked update that must not roll back keeps its released capacity for longer than recoveryTimeout.
 func (c *cluster) waitsForNodeOfService(job *pb.Job) bool {
 	if c.Leader == nil || !job.Spec.Placement.GetWholeNode() {
 		return false
 	}
-	return strings.Contains(c.Leader.Explain(job.Id).GetReason(), " indefinitely")
+	reason := c.Leader.Explain(job.Id).GetReason()
+	service := c.State().UnfinishedJobByName(servingQueue, updatedService)
+	staysBlocked := service.GetSpec().GetService().GetRollout().GetKeep()
+	return strings.Contains(reason, " indefinitely") || staysBlocked && strings.Contains(reason, "reserved for "+service.Id)
 }
 
 // findUnfinishedWork returns something that must still happen, or "".
