@@ -62,6 +62,8 @@ func (c *cluster) startMeters(before *state.State) {
 			milliGPUs := int64(want.GetGpus()) * cmp.Or(int64(want.GetGpuShareMilli()), 1000)
 			if job.Spec.Placement.GetWholeNode() {
 				milliGPUs = 1000 * int64(len(st.Allocation(task.Id).GetDevices()))
+				// A GPU can become available between the plan and its commit. The task then blocks that GPU.
+				milliGPUs += int64(st.Allocation(task.Id).GetGpusBlockedMilli())
 			}
 			if milliGPUs > 0 {
 				c.bill.running[task.Id] = meter{jobID: job.Id, milliGPUs: milliGPUs, placedAt: c.Now()}

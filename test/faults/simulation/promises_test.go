@@ -294,6 +294,9 @@ func (p *promises) checkPeriodically() {
 		if c.givesUpOnProlog(job) && !job.StopRequested && c.OneIn(4) {
 			c.commitText(`stop_job {job_id: %q, reason: "the prolog fails"}`, job.Id)
 		}
+		if c.Now() > usersUntil+restDuration && c.waitsForNodeOfService(job) {
+			c.commitText(`stop_job {job_id: %q, reason: "services keep every node busy"}`, job.Id)
+		}
 		if isMixedJob(job) {
 			c.users.tendMixedJob(job)
 		}
@@ -344,9 +347,6 @@ func (p *promises) findUnfinishedWork() string {
 	for job := range c.State().UnfinishedJobs() {
 		if job.Replica != nil {
 			continue
-		}
-		if c.Now() > usersUntil+restDuration && c.waitsForNodeOfService(job) {
-			c.commitText(`stop_job {job_id: %q, reason: "services keep every node busy"}`, job.Id)
 		}
 		if !state.IsService(job) || state.RunOwnerID(job) != "" || job.StopRequested {
 			return "job " + job.Id + " has not finished"
