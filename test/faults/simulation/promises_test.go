@@ -247,7 +247,9 @@ func (c *cluster) lacksInput(job *pb.Job) bool {
 }
 
 func (c *cluster) isGone(ref *pb.ArtifactRef) bool {
-	return c.countCopies(ref.GetManifestSha256()) == 0 || len(c.State().ArtifactVersion(ref.GetName(), ref.GetVersion()).GetNodeIds()) == 0
+	v := c.State().ArtifactVersion(ref.GetName(), ref.GetVersion())
+	isRecreated := !slices.Equal(v.GetManifestSha256(), ref.GetManifestSha256()) // a new artifact reuses the numbers
+	return isRecreated || len(v.GetNodeIds()) == 0 || c.countCopies(ref.GetManifestSha256()) == 0
 }
 
 // checkContentInUse requires copies of all inputs and current weights that no fault has destroyed.

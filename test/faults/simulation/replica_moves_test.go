@@ -46,6 +46,11 @@ func (m *replicaMoves) checkEntry(before *state.State, commands []*pb.Command) {
 		if command.GetCreateReservation() != nil { // a reservation stops replicas without moving them
 			m.excuse()
 		}
+		for _, report := range command.GetReportTasks().GetReports() { // the report of a crash can be late
+			if report.State == pb.TaskState_TASK_STATE_FAILED {
+				delete(m.watched, before.Job(before.Task(report.TaskId).GetJobId()).GetParent())
+			}
+		}
 		for _, eviction := range command.GetApplyPlan().GetEvictions() {
 			if eviction.Kind != pb.EvictionKind_EVICTION_KIND_DRAIN {
 				delete(m.watched, before.Job(eviction.JobId).GetParent())
