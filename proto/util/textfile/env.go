@@ -2,18 +2,19 @@ package textfile
 
 import (
 	"fmt"
-	"regexp"
 	"strings"
+
+	"llmos/proto/util/lazyregexp"
 )
 
 // This file parses the common syntax of Docker's and dotenv's environment files. It does not use a
 // dotenv library, because those expand the "$" in a value, and Docker does not.
 
 var (
-	envName         = regexp.MustCompile(`^[ \t]*(?:export[ \t]+)?([A-Za-z_][A-Za-z0-9_.-]*)[ \t]*(=|$)`)
-	envComment      = regexp.MustCompile(`[ \t]#.*`)
-	envSingleQuoted = regexp.MustCompile(`^'([^']*)'[ \t]*(?:#.*)?(?:\n|$)`)
-	envDoubleQuoted = regexp.MustCompile(`^"((?:[^"\\]|\\(?s:.))*)"[ \t]*(?:#.*)?(?:\n|$)`)
+	envName         = lazyregexp.New(`^[ \t]*(?:export[ \t]+)?([A-Za-z_][A-Za-z0-9_.-]*)[ \t]*(=|$)`)
+	envComment      = lazyregexp.New(`[ \t]#.*`)
+	envSingleQuoted = lazyregexp.New(`^'([^']*)'[ \t]*(?:#.*)?(?:\n|$)`)
+	envDoubleQuoted = lazyregexp.New(`^"((?:[^"\\]|\\(?s:.))*)"[ \t]*(?:#.*)?(?:\n|$)`)
 	envEscapes      = strings.NewReplacer(`\n`, "\n", `\r`, "\r", `\t`, "\t", `\"`, `"`, `\\`, `\`)
 )
 
@@ -38,7 +39,7 @@ func parseEnvEntry(text string, variables map[string]string, lookup func(string)
 	if trimmed := strings.TrimSpace(line); trimmed == "" || trimmed[0] == '#' {
 		return rest, ""
 	}
-	head := envName.FindStringSubmatch(line)
+	head := envName().FindStringSubmatch(line)
 	if head == nil {
 		return "", "expected NAME=VALUE"
 	}
@@ -50,18 +51,18 @@ func parseEnvEntry(text string, variables map[string]string, lookup func(string)
 		return rest, ""
 	}
 	quoted := strings.TrimLeft(text[len(head[0]):], " \t")
-	if match := envSingleQuoted.FindStringSubmatch(quoted); match != nil {
+	if match := envSingleQuoted().FindStringSubmatch(quoted); match != nil {
 		variables[name] = match[1]
 		return quoted[len(match[0]):], ""
 	}
-	if match := envDoubleQuoted.FindStringSubmatch(quoted); match != nil {
+	if match := envDoubleQuoted().FindStringSubmatch(quoted); match != nil {
 		variables[name] = envEscapes.Replace(match[1])
 		return quoted[len(match[0]):], ""
 	}
 	if strings.HasPrefix(quoted, `"`) || strings.HasPrefix(quoted, "'") {
 		return "", "the value of " + name + " starts with a quote, but does not end with the matching quote"
 	}
-	value := envComment.ReplaceAllString(line[len(head[0]):], "")
+	value := envComment().ReplaceAllString(line[len(head[0]):], "")
 	variables[name] = strings.TrimSpace(value)
 	return rest, ""
 }
