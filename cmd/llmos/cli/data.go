@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
 	"strings"
 
@@ -261,7 +262,7 @@ artifact's own usage. Files that several artifacts contain count as shared usage
 					})
 				})
 				if format.json {
-					return a.printJSONValue(used)
+					return json.NewEncoder(a.out).Encode(used)
 				}
 				a.showDataUsage(used, nodes)
 				return nil
