@@ -334,7 +334,7 @@ func (s *outputScan) describe(name string, isTop bool) (file fingerprint, isDir 
 	return file, info.IsDir(), nil
 }
 
-// hashPath gives the same result for every path that leads to the output.
+// hashPath returns the same result for every path that leads to the output.
 func (s *outputScan) hashPath(name string) pathHash {
 	sum := sha256.Sum256([]byte(strings.TrimPrefix(name+"/", s.top+"/")))
 	return pathHash(sum[:])
