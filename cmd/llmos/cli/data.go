@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 	"strings"
 
@@ -262,7 +261,7 @@ artifact's own usage. Files that several artifacts contain count as shared usage
 					})
 				})
 				if format.json {
-					return json.NewEncoder(a.out).Encode(used)
+					return a.printJSONValue(used)
 				}
 				a.showDataUsage(used, nodes)
 				return nil

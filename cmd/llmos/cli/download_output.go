@@ -22,7 +22,7 @@ func (a *app) reportDownloadsAs(cmd *cobra.Command, format *outputFormat) {
 		if err := download(cmd, args); err != nil {
 			return err
 		}
-		return json.NewEncoder(a.out).Encode(a.downloads)
+		return a.printJSONValue(a.downloads)
 	}
 }
 
@@ -33,4 +33,14 @@ func (a *app) reportDownload(path string) {
 		return
 	}
 	a.downloads.Paths = append(a.downloads.Paths, path)
+}
+
+// printJSONValue is like printJSON for a value that is no protobuf message.
+func (a *app) printJSONValue(value any) error {
+	text, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	a.printData("%s\n", text)
+	return nil
 }
