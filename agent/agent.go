@@ -189,6 +189,7 @@ func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
 	})
 	work.Go(func() { c.departure.run(ctx) })
 	work.Go(func() { c.localData.run(ctx) })
+	work.Go(func() { c.supervisor.volumes.Run(ctx) })
 	work.Go(func() { c.supervisor.runner.hooks.Run(ctx) })
 	work.Go(func() { c.content.Run(ctx) })
 	work.Go(func() { c.supervisor.runner.results.Run(ctx) })

@@ -34,6 +34,7 @@ import (
 	"llmos/agent/taskenv"
 	"llmos/agent/taskfs"
 	"llmos/agent/tasknet"
+	"llmos/agent/volume"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -107,6 +108,8 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	}
 	restorer := restore.New(contentManager, restore.Options{ProbeDir: data.Path(checkpointsDirName)})
 	results := save.NewResults(contentManager)
+	journaled, _ := j.Assignments()
+	volumes := volume.New(contentManager, journaled)
 	endedTasks := logstore.NewTaskDirRetention(site, cfg.Log)
 	logs, err := newLogReplicator(cfg, data, site, endedTasks)
 	if err != nil {
@@ -131,6 +134,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	network.Config.Servers = addrBook.candidates
 	sup := newSupervisor(supervisorOptions{
 		eventQueue: events, site: site, driver: driver, journal: j, outbox: outbox, content: contentManager, restorer: restorer, results: results,
+		volumes:    volumes,
 		endedTasks: endedTasks, logs: logs, idleTracker: idleTracker, devices: devices,
 		readDeviceUsage: func(ctx context.Context) (device.Usage, error) { return device.CollectUsage(ctx, probers) },
 		overrunPolicy:   cfg.OverrunPolicy, probes: newTaskProbeScheduler(site, host, events.post, cfg.Log), taskAPI: newTaskAPIServer(site, data, addrBook, events, cfg.Log), log: cfg.Log,
@@ -173,7 +177,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	p.departure = newDepartureMonitor(departure.OpenDir(data.Path(), procfs.BootID(), cfg.Log), devices.Record, sup, cfg.Log)
 	sessionManager.onDeparture = p.departure.progress.Store
 	p.localData = &localDataMonitor{node: devices.Record, content: contentManager, endedTasks: endedTasks, logs: logs, isIdle: sup.isIdle,
-		log: cfg.Log, orders: make(chan *pb.LogHandover, 1)}
+		volumes: volumes, log: cfg.Log, orders: make(chan *pb.LogHandover, 1)}
 	sessionManager.onLogHandover = p.localData.setOrder
 	p.localData.refresh()
 	p.taskNetwork = newTaskNetworkReporter(cfg, devices.Record, network)

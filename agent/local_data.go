@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"llmos/agent/content"
 	"llmos/agent/logstore"
 	"llmos/agent/nodestatus"
+	"llmos/agent/volume"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/backoff"
 	"llmos/proto/util/ctxtime"
@@ -33,6 +35,7 @@ type localDataMonitor struct {
 	content    *content.Manager
 	endedTasks *logstore.TaskDirRetention
 	logs       *logstore.Replicator
+	volumes    *volume.Manager
 	isIdle     func() bool // reports whether all tasks have ended and were retired
 	log        *slog.Logger
 	orders     chan *pb.LogHandover // holds the latest order
@@ -119,7 +122,7 @@ func (m *localDataMonitor) update(change func(*pb.LocalData)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	old := m.node.Current().GetLocalData()
-	unstored := m.endedTasks.TasksWithUnstoredFiles()
+	unstored := slices.Concat(m.endedTasks.TasksWithUnstoredFiles(), m.volumes.UnstoredTasks())
 	data := &pb.LocalData{
 		Quarantined:      m.content.QuarantineSummary(),
 		UnstoredTasks:    int32(len(unstored)),

@@ -433,6 +433,8 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 		l.onDeparture(m.Departure)
 	case *pb.ServerMessage_LogHandover:
 		l.onLogHandover(m.LogHandover)
+	case *pb.ServerMessage_Volumes:
+		l.supervisor.volumes.SetOrders(m.Volumes)
 	case *pb.ServerMessage_GangList:
 		return l.supervisor.gangLists.add(m.GangList)
 	case *pb.ServerMessage_Route:

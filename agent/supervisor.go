@@ -25,6 +25,7 @@ import (
 	"llmos/agent/serverconn"
 	"llmos/agent/taskapi"
 	"llmos/agent/taskenv"
+	"llmos/agent/volume"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -41,6 +42,7 @@ type supervisorOptions struct {
 	content         *content.Manager
 	restorer        *restore.Restorer
 	results         *save.Results
+	volumes         *volume.Manager
 	endedTasks      *logstore.TaskDirRetention
 	logs            *logstore.Replicator // nil disables log replication
 	idleTracker     *interactive.IdleTracker
@@ -99,7 +101,7 @@ func newSupervisor(o supervisorOptions) *supervisor {
 	v.gangLists = newGangLists(o.fetchGangList, o.log)
 	start := v.now()
 	v.lastServerContact.Store(&start)
-	v.runner = taskRunner{site: o.site, driver: o.driver, content: o.content, restorer: o.restorer, results: o.results,
+	v.runner = taskRunner{site: o.site, driver: o.driver, content: o.content, restorer: o.restorer, results: o.results, volumes: o.volumes,
 		now: time.Now, post: o.post, warn: o.log.Warn, devices: o.devices, taskAPI: o.taskAPI, paths: o.paths}
 	if o.site.Node != nil {
 		v.runner.leases = newLeaseRelay(o.site.Node)
@@ -348,6 +350,7 @@ func (sup *supervisor) forgetUnstartedTask(id string) {
 		sup.log.Warn("failed to remove an unstarted task from the journal before starting it again", "task", id, "error", err)
 	}
 	sup.devices.TaskEnded(t.assignment, exec.Exit{})
+	sup.volumes.EndTask(t.assignment)
 	delete(sup.tasks, id)
 	sup.markAdoptionsDone(1)
 }
@@ -368,6 +371,7 @@ func (sup *supervisor) finalizeTaskExit(t *task, e exec.Exit) {
 	sup.setPhaseAndStopProbes(t, reconcile.Ended)
 	sup.setPhase(t, reconcile.Ended)
 	sup.logs.FlushTaskLogs(id)
+	sup.volumes.EndTask(t.assignment)
 	sup.devices.TaskEnded(cmp.Or(sup.desired[id], t.assignment), e)
 	sup.log.Info("task finished", "task", id, "state", string(e.State), "exit_code", e.Code, "reason", e.Reason)
 }
@@ -476,6 +480,7 @@ func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []recon
 		id, assignment := a.TaskID, a.Assignment
 		t := &task{assignment: assignment, phase: reconcile.Starting, peerHosts: initialPeerHosts(assignment)}
 		sup.tasks[id] = t
+		sup.volumes.TrackTask(assignment)
 		switch {
 		case err != nil:
 			// A task must not start unless it is journaled, or a restarted agent could start it

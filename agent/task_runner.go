@@ -19,6 +19,7 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/agent/taskapi"
 	"llmos/agent/taskenv"
+	"llmos/agent/volume"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/ctxtime"
 )
@@ -38,6 +39,7 @@ type taskRunner struct {
 	content  *content.Manager
 	restorer *restore.Restorer
 	results  *save.Results
+	volumes  *volume.Manager
 	secrets  *secretProvider
 	leases   *leaseRelay
 	paths    *pathGuard

@@ -28,6 +28,7 @@ var startStages = []startStage{
 	unlessSharedDirHangs(abandonable(
 		(*taskStart).leaseOutputs,
 		(*taskStart).recordEarlierFiles,
+		(*taskStart).openVolumes,
 		(*taskStart).stageContent,
 		(*taskStart).injectSecrets,
 		(*taskStart).checkPorts,
@@ -137,13 +138,25 @@ func (s *taskStart) recordEarlierFiles(ctx context.Context) error {
 // unpackNoticeDelay is how long staging can take before users see that an environment is being unpacked.
 const unpackNoticeDelay = 3 * time.Second
 
+func (s *taskStart) openVolumes(ctx context.Context) error {
+	if len(s.assignment.GetVolumes()) == 0 {
+		return nil
+	}
+	defer s.reportIfSlow(s.taskID(), unpackNoticeDelay, "preparing the volumes on node "+s.site.NodeName)()
+	return s.volumes.Open(ctx, s.assignment, s.reportWaiting)
+}
+
 // stageContent stages a task's inputs and checkpoint, and reports a long wait for an environment.
 func (s *taskStart) stageContent(ctx context.Context) error {
 	isEnvironment := func(in *pb.AssignedInput) bool { return in.GetUse() == pb.InputUse_INPUT_USE_ENVIRONMENT }
 	if slices.ContainsFunc(s.assignment.GetInputs(), isEnvironment) {
 		defer s.reportIfSlow(s.taskID(), unpackNoticeDelay, "preparing the environment and the inputs on node "+s.site.NodeName)()
 	}
-	err := s.restorer.StageTaskContent(ctx, s.assignment, &s.spec)
+	remaining, err := s.volumes.PrepareHome(ctx, s.assignment, &s.spec)
+	if err != nil {
+		return err
+	}
+	err = s.restorer.StageTaskContent(ctx, remaining, &s.spec)
 	s.restored = s.restorer.ServeMount(s.assignment)
 	s.spec.InputWarnings = append(s.spec.InputWarnings, s.warnings...)
 	if len(s.spec.InputWarnings) > 0 {

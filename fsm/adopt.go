@@ -70,6 +70,9 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 	artifact.Made, artifact.Newest = max(artifact.Made, next.Version), max(artifact.Newest, next.Version)
 	a.txn.PutArtifactVersion(next)
 	a.txn.PutArtifact(artifact)
+	if a.isVolumeArtifact(c.Artifact) {
+		return a.adoptVolumeVersion(next)
+	}
 	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.adopted",
 		Message: fmt.Sprintf("version %d of artifact %s was missing from the restored state and was adopted from node %s", next.Version, next.Artifact, a.nodeName(c.NodeId))})
 	return nil
@@ -81,6 +84,8 @@ func (a *applier) adoptionObstacle(c *pb.HoldArtifact, artifact *pb.Artifact) st
 	switch from := c.Provenance; {
 	case from == nil || len(from.Owner) > state.MaxIDBytes:
 		return "the node has no record of the owner"
+	case a.isVolumeArtifact(c.Artifact) && a.txn.Volume(taskconventions.VolumeOfArtifact(c.Artifact)) == nil:
+		return "the cluster has no record of the volume"
 	case c.Version == 0 || a.txn.ArtifactVersion(c.Artifact, c.Version) != nil:
 		return "the version number is not available"
 	case artifact == nil && a.txn.ArtifactCount() >= maxArtifacts, len(a.txn.ArtifactVersions(c.Artifact)) >= maxArtifactVersions+maxArrayVersions:

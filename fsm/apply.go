@@ -146,7 +146,7 @@ func (a *applier) dispatch(c *pb.Command, r *pb.Result) *pb.Fault {
 }
 
 // dispatchServing handles the commands for services, API keys, token usage, job changes, remarks,
-// notifications and node pools.
+// notifications, node pools and volumes.
 func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 	switch op := c.GetOp().(type) {
 	case *pb.Command_ChangeReplicas:
@@ -175,6 +175,10 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 		return a.recordDeliveries(op.RecordDeliveries)
 	case *pb.Command_ChangePool:
 		return a.changePool(op.ChangePool)
+	case *pb.Command_ChangeVolume:
+		return a.changeVolume(op.ChangeVolume, r)
+	case *pb.Command_ReportVolume:
+		return a.reportVolume(op.ReportVolume)
 	case *pb.Command_ChargeTokens:
 		return a.chargeTokens(op.ChargeTokens)
 	case *pb.Command_ChargeGpuMeters:

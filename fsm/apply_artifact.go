@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -123,7 +124,7 @@ func queueOrDefault(name string) string {
 // artifact. If no such artifact exists, artifactForWrite returns a new record that is not yet
 // stored.
 func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact, *pb.Fault) {
-	if f := a.checkNotWeightsName(name); f != nil {
+	if f := cmp.Or(a.checkNotWeightsName(name), a.checkNotVolumeArtifact(name)); f != nil {
 		return nil, f
 	}
 	if existing := a.txn.Artifact(name); existing != nil {
@@ -257,6 +258,7 @@ func (a *applier) updateArtifactHolder(c *pb.HoldArtifact) *pb.Fault {
 	}
 	if !c.Lost {
 		a.addArtifactHolder(existing, c.NodeId)
+		a.dropPreviousVolumeVersion(c.Artifact)
 		return nil
 	}
 	if slices.Contains(existing.NodeIds, c.NodeId) {

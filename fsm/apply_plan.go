@@ -103,6 +103,9 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	if f := a.placeTasks(job, g, counts, world); f != nil {
 		return f
 	}
+	if f := a.leaseVolumes(job, g); f != nil {
+		return f
+	}
 	next := state.CopyJob(job)
 	next.State, next.Epoch, next.Reason, next.Claim = pb.JobState_JOB_STATE_RUNNING, g.Epoch, "placed", nil
 	if a.takesAnyNodeSize(job) {

@@ -78,6 +78,11 @@ func (a *applier) checkQueueRemovable(tree *queueTree, i int, name string) *pb.F
 			return withField(conflictError("remove the API key first", "API key %s still refers to queue %s", k.Id, name), field)
 		}
 	}
+	for v := range a.txn.Volumes() {
+		if v.Definition.Queue == name {
+			return withField(conflictError("remove the volume first", "queue %s still has the volume %s", name, v.Definition.Name), field)
+		}
+	}
 	if f := access.CheckQueueHasNoSecrets(a.txn, name); f != nil {
 		return withField(f, field)
 	}

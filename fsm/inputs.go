@@ -33,6 +33,9 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 	if f != nil {
 		return nil, f
 	}
+	if spec, f = a.resolveVolumes(spec, who); f != nil {
+		return nil, f
+	}
 	if !slices.ContainsFunc(a.rolesWithInputs(spec), func(r *pb.RoleSpec) bool { return len(r.Inputs)+len(r.Outputs) > 0 }) {
 		return spec, nil
 	}

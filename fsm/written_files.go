@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"cmp"
+
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
@@ -82,7 +84,7 @@ func (a *applier) checkNotReservedName(name string) *pb.Fault {
 	if a.isWrittenFilesArtifact(name) {
 		return state.WrittenFilesNameError(name)
 	}
-	return a.checkNotWeightsName(name)
+	return cmp.Or(a.checkNotWeightsName(name), a.checkNotVolumeArtifact(name))
 }
 
 // continuesWrittenFiles reports whether a job starts with the written files of another job.

@@ -68,6 +68,13 @@ func (t *ackTracker) markUnknown(key checkpoint.Key) {
 	}
 }
 
+// isUnknown reports whether the servers have rejected the report with the outcome a.
+func (t *ackTracker) isUnknown(a *reportAck) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return a.unknown
+}
+
 // evidence returns what the servers have answered about key.
 func (t *ackTracker) evidence(key checkpoint.Key) Evidence {
 	t.mu.Lock()

@@ -124,6 +124,9 @@ func (mgr *Manager) retryInput(ctx context.Context, in *pb.AssignedInput, read f
 		if errors.Is(err, checkpoint.ErrNoSpace) && mgr.EvictIdleEnvironments() {
 			continue
 		}
+		if final, isFinal := errors.AsType[finalError](err); isFinal {
+			return final.error
+		}
 		if damaged = damaged || errors.Is(err, errTryAnotherReplica); damaged && isPermanentFetchError(err) {
 			return fmt.Errorf("input %s is corrupt on this node, and no other node has an intact copy; push the same files again with llmos data push: %w", in.GetName(), err)
 		}

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"llmos/proto/util/removeall"
 )
 
 // This file gives a build its own pip and uv caches, which share only downloads with the node's caches.
@@ -89,7 +91,7 @@ func (c privateCache) close() {
 			_ = os.Rename(filepath.Join(c.dir, name), to)
 		}
 	}
-	_ = removeAllWritable(c.dir)
+	_ = removeall.Writable(c.dir)
 }
 
 // removeUnpackedWheels deletes the unpacked copies of built wheels, which uv keeps among its downloads. A

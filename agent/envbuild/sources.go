@@ -19,6 +19,7 @@ import (
 	"llmos/agent/envspec"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
+	"llmos/proto/util/removeall"
 )
 
 // This file manages the copy of the project from which a build installs.
@@ -175,7 +176,7 @@ func (s *sources) finish(a envspec.Accesses, prefix string, log *buildLog) (envs
 	if err != nil {
 		return nil, err
 	}
-	return inputs, errors.Join(s.keepGeneratedFiles(editable, log), removeAllWritable(s.dir))
+	return inputs, errors.Join(s.keepGeneratedFiles(editable, log), removeall.Writable(s.dir))
 }
 
 // editableDirs returns the directories of the packages that are installed in editable mode. onPath has
@@ -251,18 +252,4 @@ func (s *sources) keepGeneratedFiles(packages []string, log *buildLog) error {
 		}
 	}
 	return nil
-}
-
-// removeAllWritable is like os.RemoveAll, and also removes read-only directories, such as Go's module cache.
-func removeAllWritable(dir string) error {
-	if os.RemoveAll(dir) == nil {
-		return nil
-	}
-	_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() {
-			_ = os.Chmod(path, 0o700)
-		}
-		return nil
-	})
-	return os.RemoveAll(dir)
 }

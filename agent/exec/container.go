@@ -89,6 +89,7 @@ func (s *shim) executeContainer() Exit {
 		}
 		go s.enforceDiskLimit(k.exited, dirs, func() []int { return nil })
 	}
+	s.enforceVolumeLimits(k.exited)
 	go k.awaitExit()
 	o = k.supervise(o)
 	k.copyOutResults(o)

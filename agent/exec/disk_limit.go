@@ -24,14 +24,7 @@ const (
 // runs in the shim so that the limit holds while the agent is down.
 func (s *shim) enforceDiskLimit(done <-chan struct{}, dirs []string, members func() []int) {
 	limit := s.spec.DiskBytes
-	delay, before := minDiskScanInterval, time.Duration(0)
-	for {
-		select {
-		case <-done:
-			return
-		case <-time.After(delay):
-		}
-		start := time.Now()
+	scanDiskUntil(done, func() (left int64) {
 		used, err := diskusage.AllocatedBytes(dirs, members())
 		if s.spec.AttemptTempDir != "" && err == nil {
 			var shared int64
@@ -45,8 +38,24 @@ func (s *shim) enforceDiskLimit(done <-chan struct{}, dirs []string, members fun
 		case used > limit:
 			s.handleRequest(controlRequest{Op: opFail, Reason: fmt.Sprintf("exceeded its disk limit of %s", humanize.LimitBytes(limit))})
 		}
+		return limit - used
+	})
+}
+
+// scanDiskUntil calls scan repeatedly until done is closed. scan returns the bytes that the task may
+// still write.
+func scanDiskUntil(done <-chan struct{}, scan func() (left int64)) {
+	delay, before := minDiskScanInterval, time.Duration(0)
+	for {
+		select {
+		case <-done:
+			return
+		case <-time.After(delay):
+		}
+		start := time.Now()
+		left := scan()
 		took := time.Since(start)
-		delay = diskScanInterval(limit-used, min(took, before)) // a single slow scan may be due to a host stall
+		delay = diskScanInterval(left, min(took, before)) // a single slow scan may be due to a host stall
 		before = took
 	}
 }

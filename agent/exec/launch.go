@@ -72,7 +72,7 @@ func prepareLaunch(dir string, spec Spec) (launchConfig, *startError) {
 		return launchConfig{}, startErr
 	}
 	access := taskFileAccess(dir, spec)
-	l, startErr := newLaunchConfig(dir, spec, access, spec.Environment.Dir != "")
+	l, startErr := newLaunchConfig(dir, spec, access, spec.Environment.Dir != "" || spec.mountsVolumes())
 	l.access = access
 	return l, startErr
 }
@@ -102,8 +102,10 @@ func newLaunchConfig(dir string, spec Spec, access *taskfs.Access, needsSandbox 
 	l.credential = spec.Account.Credential()
 	if l.workdir == "" {
 		l.workdir = HomeDir(dir)
-	} else if startErr := checkWorkdir(files, dir, l.sandbox.view, spec); startErr != nil {
-		return l, startErr
+	} else if !needsSandbox || !spec.mountsVolumes() { // a mounted volume exists only in the sandbox
+		if startErr := checkWorkdir(files, dir, l.sandbox.view, spec); startErr != nil {
+			return l, startErr
+		}
 	}
 	if needsSandbox {
 		l.findProgram = func(l *launchConfig) *startError {
@@ -149,7 +151,7 @@ func checkpointPathDirs(workdir, path string) (dirs []string) {
 }
 
 // createPrivateDirs creates dirs. If credential is not nil, it makes the task's user the owner of
-// dirs, spec.OwnedPaths and spec.MemoryTierDir.
+// dirs, spec.OwnedPaths, spec.MemoryTierDir and the files of spec.Volumes.
 func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential) *startError {
 	for _, p := range dirs {
 		err := mkdirPrivate(dirs, p)
@@ -172,7 +174,7 @@ func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential)
 			return newStartError(ExitCannotStart, "cannot change the owner of %s to user %s on node %s: %v", p, spec.User, spec.NodeName, err)
 		}
 	}
-	return nil
+	return chownVolumes(spec, credential)
 }
 
 // checkWorkdir returns an error unless spec.Workdir is a directory that the task can reach. It also
@@ -182,7 +184,7 @@ func checkWorkdir(files *taskfs.Dir, dir string, view sandbox.View, spec Spec) *
 	real, info, err := files.Resolve(workdir)
 	isHidden := errors.Is(err, taskfs.ErrHidden)
 	isOwn := func() bool { // can block on the shared directory
-		return !isHidden && (isWithinDir(real, dir) || spec.JobDir != "" && isWithinDir(real, spec.JobDir))
+		return !isHidden && (isWithinDir(real, dir) || spec.isInVolume(real) || spec.JobDir != "" && isWithinDir(real, spec.JobDir))
 	}
 	switch {
 	case spec.HiddenDir != "" && isWithinDir(real, spec.HiddenDir) && !isOwn():

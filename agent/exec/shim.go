@@ -262,6 +262,11 @@ func (s *shim) executeTask() Exit {
 		}
 		go s.enforceDiskLimit(done, dirs, s.tree.group.PIDs)
 	}
+	if len(s.spec.Volumes) > 0 {
+		done := make(chan struct{})
+		defer close(done)
+		s.enforceVolumeLimits(done)
+	}
 	if s.spec.MemoryBytes == 0 && s.spec.FallbackMemoryLimit > 0 {
 		done := make(chan struct{})
 		defer close(done)

@@ -167,6 +167,8 @@ type Spec struct {
 	// Directories with links to stored files. An overlay on each directory receives the task's changes.
 	ProtectedDirs []ProtectedDir `json:"protected_dirs,omitempty"`
 
+	Volumes []Volume `json:"volumes,omitempty"`
+
 	UnchargedBytes int64 `json:"uncharged_bytes,omitempty"` // size of other ranks' restored files, which DiskBytes does not limit
 
 	OtherHiddenDirs []string `json:"hidden_dirs,omitempty"`    // hidden like HiddenDir, because they hold other jobs' files

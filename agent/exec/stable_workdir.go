@@ -27,7 +27,9 @@ const (
 func NCCLConf(dir string) string { return filepath.Join(dir, filepath.Base(StableNCCLConf)) }
 
 // hasStablePaths reports whether the task finds some of its files below StableTaskDir.
-func (spec Spec) hasStablePaths() bool { return spec.HasStableWorkdir || spec.HasStableNCCLConf }
+func (spec Spec) hasStablePaths() bool {
+	return spec.HasStableWorkdir || spec.HasStableNCCLConf || spec.mountsVolumes()
+}
 
 // CanMountStableWorkdir reports whether this host can give StableWorkdir to a task that runs without
 // a container. The parent of StableTaskDir must exist, and only root may be able to write to it.

@@ -46,7 +46,7 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 		b.view.Alias = sandbox.Alias{Source: dir, Target: StableTaskDir}
 	}
 	b.view.User = spec.Account.Credential()
-	b.view.Overlays = spec.overlays()
+	b.view.Overlays = append(spec.overlays(), spec.volumeOverlays(dir)...)
 	if b.view.Restricts() {
 		b.view.Visible = append([]string{dir, spec.JobDir, spec.CacheDir, spec.Secrets.Dir, spec.AttemptTempDir}, spec.VisiblePaths...)
 	}

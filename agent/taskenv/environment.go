@@ -122,6 +122,7 @@ func (s Site) buildEnvOnNetwork(a *pb.Assignment, network taskNetwork, localWorl
 		set("LLMOS_JOB_DIR", jobDir)
 	}
 	s.setCheckpointEnv(a, set)
+	s.setVolumeEnv(a, set)
 	setPortEnv(a, set)
 	setRoleEnv(a, set)
 	setServiceEnv(a, set)

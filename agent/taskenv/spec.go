@@ -164,6 +164,9 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	if err := s.configureSandbox(a, localWorld, &spec); err != nil {
 		return spec, err
 	}
+	if err := s.configureVolumes(a, &spec); err != nil {
+		return spec, err
+	}
 	s.configureStepContainers(a, &spec)
 	s.configureStableWorkdir(a, &spec)
 	s.configureForwards(a, &spec)

@@ -86,6 +86,9 @@ func (s Site) OwnerIDs(a *pb.Assignment) (uid, gid int, err error) {
 // task, or the user's real home if the assignment allows that. The real home must exist and be
 // owned by the user, because many accounts have no home directory on a node.
 func (s Site) homeDir(a *pb.Assignment) string {
+	if ProjectInVolume(a) != "" {
+		return s.Volume(a, 0).Path()
+	}
 	private := exec.HomeDir(s.shortPathIfLinked(s.TaskDir(a.GetTask().GetId())))
 	if stable := s.StableWorkdir(a); stable != "" {
 		private = stable // a rename between two mounts of one directory would fail

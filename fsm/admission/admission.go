@@ -25,6 +25,8 @@ type Reader interface {
 	state.TaskReader
 	Destination(user, name string) *pb.Destination
 	Reservation(name string) *pb.Reservation
+	Volume(id string) *pb.Volume
+	FindVolume(name, queue, user string) *pb.Volume
 	IsInnerQueue(name string) bool
 	LeafQueuesBelow(name string, limit int) []string
 	QueueCount(queue string) state.QueueCount

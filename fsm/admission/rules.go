@@ -59,6 +59,7 @@ const (
 	reservationRule
 	ownOutputsRule
 	otherOutputsRule
+	volumesRule
 )
 
 const (
@@ -80,20 +81,20 @@ const (
 // earlier state versions. Never change the released rules. docs/reference/permissions.md has the
 // same table.
 var rulesByOrigin = [...]struct{ current, released ruleSet }{
-	Submission: {rightsRules | deadlineRule | submitRules | outputRules, submitRules},
+	Submission: {rightsRules | deadlineRule | submitRules | outputRules | volumesRule, submitRules},
 	// A run with a missing secret starts and fails, which notifies the owner.
-	CronRun:      {rightsRules | queueRule | replicaRules | otherOutputsRule, queueRule | replicaRules},
-	OwnedService: {rightsRules | secretsRule | newJobRules, secretsRule | newJobRules},
-	Evaluation:   {rightsRules | secretsRule | newJobRules, secretsRule | newJobRules},
+	CronRun:      {rightsRules | queueRule | replicaRules | otherOutputsRule | volumesRule, queueRule | replicaRules},
+	OwnedService: {rightsRules | secretsRule | newJobRules | volumesRule, secretsRule | newJobRules},
+	Evaluation:   {rightsRules | secretsRule | newJobRules | volumesRule, secretsRule | newJobRules},
 	Spare:        {rightsRules | secretsRule | newJobRules, newJobRules},
 	// An admitted service keeps its replicas after its owner has lost access.
 	Replica:       {replicaRules, replicaRules},
-	ServiceUpdate: {rightsRules | updateRules, updateRules},
-	Move:          {rightsRules | moveRules, moveRules},
-	Transfer:      {rightsRules | queueRule, 0},
+	ServiceUpdate: {rightsRules | updateRules | volumesRule, updateRules},
+	Move:          {rightsRules | moveRules | volumesRule, moveRules},
+	Transfer:      {rightsRules | queueRule | volumesRule, 0},
 	PriorityRaise: {rightsRules | secretsRule | queueRule, secretsRule | queueRule},
 	PriorityCut:   {secretsRule | queueRule, secretsRule | queueRule},
-	Extension:     {rightsRules, 0},
+	Extension:     {rightsRules | volumesRule, 0},
 	Adjustment:    {},
 }
 
@@ -157,6 +158,8 @@ func (c *check) runRule(rule ruleSet) *pb.Fault {
 		return c.checkOwnOutputs()
 	case otherOutputsRule:
 		return c.checkOtherOutputs()
+	case volumesRule:
+		return c.checkVolumes()
 	}
 	return nil
 }

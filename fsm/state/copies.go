@@ -18,17 +18,22 @@ import (
 // maxSummaryNames is the maximum number of names in a ContentSummary.
 const maxSummaryNames = 10
 
-// storedContent is an artifact version or one rank's checkpoint. Either version or part is set.
+// storedContent is an artifact version, one rank's checkpoint, or the changes that the writer of a volume
+// has not stored yet. One of version, part and volume is set.
 type storedContent struct {
 	version *pb.ArtifactVersion
 	part    *pb.Checkpoint
+	volume  *pb.Volume
 	// isStored is true if a store has a verified copy of the content, or a newer checkpoint of its job.
 	isStored bool
 }
 
 func (c storedContent) holders() []string {
-	if c.version != nil {
+	switch {
+	case c.version != nil:
 		return c.version.NodeIds
+	case c.volume != nil:
+		return []string{c.volume.NodeId}
 	}
 	return c.part.NodeIds
 }
@@ -43,14 +48,22 @@ func (c storedContent) addTo(s *pb.ContentSummary) *pb.ContentSummary {
 	if s == nil {
 		s = &pb.ContentSummary{}
 	}
-	if c.version != nil {
+	isVolumeVersion := taskconventions.IsVolumeArtifact(c.version.GetArtifact())
+	switch {
+	case c.volume != nil || isVolumeVersion:
+		s.Volumes++
+	case c.version != nil:
 		s.ArtifactVersions++
-	} else {
+	default:
 		s.Checkpoints++
 	}
-	s.SizeBytes += c.version.GetSizeBytes() + c.part.GetSizeBytes()
+	s.SizeBytes += c.version.GetSizeBytes() + c.part.GetSizeBytes() + c.volume.GetUsedBytes()
 	switch {
 	case len(s.Names) == maxSummaryNames:
+	case c.volume != nil:
+		s.Names = append(s.Names, "the changes to volume "+c.volume.Definition.Name)
+	case isVolumeVersion:
+		s.Names = append(s.Names, c.version.Source)
 	case taskconventions.IsWrittenFilesArtifact(c.version.GetArtifact()) && c.version.Origin == nil: // a push has an origin
 		s.Names = append(s.Names, "written files of "+c.version.Source)
 	case c.version != nil:
@@ -83,13 +96,23 @@ func jobsOfParts(parts iter.Seq[*pb.Checkpoint]) (ids []string) {
 	return ids
 }
 
-// neededContent returns a node's artifact versions, followed by its checkpoints that jobs need.
+// neededContent returns a node's artifact versions, its changes to volumes, and its checkpoints that jobs need.
 func (x *ContentIndex) neededContent(nodeID string) (all []storedContent) {
 	for v := range x.st.NodeArtifacts(nodeID) {
 		all = append(all, versionContent(x.st, v))
 	}
+	all = appendVolumeChanges(all, x.st.NodeVolumes(nodeID))
 	for _, id := range jobsOfParts(x.st.NodeCheckpoints(nodeID)) {
 		all = append(all, x.job(id).neededPartsOn(nodeID)...)
+	}
+	return all
+}
+
+func appendVolumeChanges(all []storedContent, volumes iter.Seq[*pb.Volume]) []storedContent {
+	for v := range volumes {
+		if v.Writer != nil {
+			all = append(all, storedContent{volume: v})
+		}
 	}
 	return all
 }
@@ -155,6 +178,7 @@ func (t *Txn) LastCopies(nodeID string) *pb.ContentSummary {
 	for _, v := range t.NodeArtifacts(nodeID) {
 		all = append(all, versionContent(t, v))
 	}
+	all = appendVolumeChanges(all, slices.Values(t.NodeVolumes(nodeID)))
 	for _, id := range jobsOfParts(slices.Values(t.NodeCheckpoints(nodeID))) {
 		all = append(all, newJobContent(t, id).neededParts()...)
 	}

@@ -693,3 +693,24 @@ func CopyUsageDay(m *pb.UsageDay) *pb.UsageDay {
 		WaitMs:             m.WaitMs,
 	}
 }
+
+// CopyVolume returns a shallow copy of m, or an empty record if m is nil.
+// Lists, maps and nested messages are shared, and must be replaced rather than modified.
+func CopyVolume(m *pb.Volume) *pb.Volume {
+	if m == nil {
+		return &pb.Volume{}
+	}
+	return &pb.Volume{
+		Definition:      m.Definition,
+		CreatedMs:       m.CreatedMs,
+		Lease:           m.Lease,
+		Writer:          m.Writer,
+		Version:         m.Version,
+		PreviousVersion: m.PreviousVersion,
+		StoredMs:        m.StoredMs,
+		UsedBytes:       m.UsedBytes,
+		NodeId:          m.NodeId,
+		Generation:      m.Generation,
+		Workspace:       m.Workspace,
+	}
+}

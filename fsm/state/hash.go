@@ -42,6 +42,7 @@ const (
 	tableNotifySettings
 	tablePools
 	tablePoolHosts
+	tableVolumes
 )
 
 // hashSum is an incremental hash of a set of records: the sum of the records' SHA-256 digests

@@ -132,6 +132,7 @@ func (t *Txn) indexJob(old, j *pb.Job) {
 	}
 	t.updateQueueCounts(old, j)
 	t.indexInputs(old, j)
+	t.indexVolumeMounts(old, j)
 	t.indexSharedOutputs(old, j)
 	updateSetMembership(&t.claims, j.Id, old.GetClaim() != nil, j.Claim != nil)
 	updateSetMembership(&t.cronJobs, j.Id, old.GetState() == pb.JobState_JOB_STATE_SCHEDULED, j.State == pb.JobState_JOB_STATE_SCHEDULED)

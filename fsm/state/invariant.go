@@ -60,6 +60,8 @@ var invariants = []struct {
 	{"I30", "an enrollment is marked as absent exactly while its node is not registered, and a node has the queue limit of its enrollment", checkEnrollments},
 	{"I31", "a notification belongs to a destination, whose count matches the outbox; the outbox is within its limits", checkOutbox},
 	{"I32", "a pool host belongs to a pool, and has a registered node exactly while it is in the state JOINED", checkPoolHosts},
+	{"I33", "a volume belongs to an existing queue and has its versions; the volumes of unfinished jobs exist; " +
+		"a live task without a stop request is the writer of its volumes", checkVolumes},
 }
 
 // invariantChecker collects the invariant violations of one state.

@@ -68,6 +68,8 @@ func (s *State) SnapshotRecords() iter.Seq[*pb.SnapshotRecord] {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Pool{Pool: r}}
 		}) && yieldRecords(s.poolHosts.recordsWithPrefix(nil), yield, func(r *pb.PoolHost) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_PoolHost{PoolHost: r}}
+		}) && yieldRecords(s.volumes.recordsWithPrefix(nil), yield, func(r *pb.Volume) *pb.SnapshotRecord {
+			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Volume{Volume: r}}
 		})
 	}
 }
@@ -168,6 +170,8 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 		return loadRecord(r, &t.pools, []byte(rec.Pool.GetSpec().GetName()), rec.Pool)
 	case *pb.SnapshotRecord_PoolHost:
 		return loadRecord(r, &t.poolHosts, []byte(rec.PoolHost.GetName()), rec.PoolHost)
+	case *pb.SnapshotRecord_Volume:
+		return r.addVolume(rec.Volume)
 	}
 	return fmt.Errorf("the snapshot contains a record type that is unknown to this llmos version")
 }

@@ -60,6 +60,8 @@ type State struct {
 	pools     rowTree[*pb.Pool]     // by name
 	poolHosts rowTree[*pb.PoolHost] // by name
 
+	volumes rowTree[*pb.Volume] // by ID
+
 	indexes
 }
 
@@ -105,6 +107,10 @@ type indexes struct {
 	replicas         *btree.Tree[*pb.Job]  // service ID, submission order -> unfinished replica
 	finishedReplicas *btree.Tree[string]   // service ID, finish time, submission order -> replica ID
 	nodeAddrs        *btree.Tree[nodeAddr] // node ID -> node address
+
+	volumeNames *btree.Tree[string]     // name, queue, owner of a personal volume -> volume ID
+	nodeVolumes *btree.Tree[*pb.Volume] // node ID, volume ID -> volume whose latest lease the node has
+	volumeJobs  *btree.Tree[string]     // volume ID, job ID -> ID of an unfinished job that mounts the volume
 }
 
 // New returns an empty state at log index 0.
@@ -125,6 +131,7 @@ func New() *State {
 		destinations: newRowTree[*pb.Destination](), outbox: newRowTree[*pb.Notification](),
 		notifySettings: newRowTree[*pb.NotifySettings](),
 		pools:          newRowTree[*pb.Pool](), poolHosts: newRowTree[*pb.PoolHost](),
+		volumes: newRowTree[*pb.Volume](),
 		indexes: indexes{
 			finishedByOrder: btree.New[*pb.Job](), active: btree.New[*pb.Job](), unfinished: btree.New[*pb.Job](), finishedByTime: btree.New[string](),
 			jobNames: btree.New[string](), takenNames: btree.New[string](), taskCounts: btree.New[taskCounts](),
@@ -141,6 +148,9 @@ func New() *State {
 			coveredRanks:     btree.New[int32](),
 			matchProgress:    btree.New[*MatchProgress](),
 			services:         btree.New[*pb.Job](), replicas: btree.New[*pb.Job](), finishedReplicas: btree.New[string](), nodeAddrs: btree.New[nodeAddr](),
+			volumeNames: btree.New[string](),
+			nodeVolumes: btree.New[*pb.Volume](),
+			volumeJobs:  btree.New[string](),
 		},
 	}
 }

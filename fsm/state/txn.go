@@ -96,6 +96,11 @@ type Txn struct {
 	replicas         btree.Editor[*pb.Job]
 	finishedReplicas btree.Editor[string]
 	nodeAddrs        btree.Editor[nodeAddr]
+
+	volumes     tableEditor[*pb.Volume]
+	volumeNames btree.Editor[string]
+	nodeVolumes btree.Editor[*pb.Volume]
+	volumeJobs  btree.Editor[string]
 }
 
 // Begin starts the transaction for the log entry at index. The new state's time is timeMS, but
@@ -136,6 +141,10 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.notifySettings = newTableEditor(tableNotifySettings, s.notifySettings, j)
 	t.pools = newTableEditor(tablePools, s.pools, j)
 	t.poolHosts = newTableEditor(tablePoolHosts, s.poolHosts, j)
+	t.volumes = newTableEditor(tableVolumes, s.volumes, j)
+	t.volumeNames = btree.NewEditor(s.volumeNames, j)
+	t.nodeVolumes = btree.NewEditor(s.nodeVolumes, j)
+	t.volumeJobs = btree.NewEditor(s.volumeJobs, j)
 	t.finishedByOrder, t.unfinished, t.finishedByTime = btree.NewEditor(s.finishedByOrder, j), btree.NewEditor(s.unfinished, j), btree.NewEditor(s.finishedByTime, j)
 	t.jobNames, t.takenNames, t.taskCounts = btree.NewEditor(s.jobNames, j), btree.NewEditor(s.takenNames, j), btree.NewEditor(s.taskCounts, j)
 	t.outputWriters = btree.NewEditor(s.outputWriters, j)
@@ -218,6 +227,7 @@ func (t *Txn) Commit() *State {
 	n.notifySettings = t.notifySettings.commitAndHash(&t.hash, &t.hasher)
 	n.pools = t.pools.commitAndHash(&t.hash, &t.hasher)
 	n.poolHosts = t.poolHosts.commitAndHash(&t.hash, &t.hasher)
+	n.volumes = t.volumes.commitAndHash(&t.hash, &t.hasher)
 	n.hash = t.hash
 	n.indexes = indexes{
 		finishedByOrder: t.finishedByOrder.Commit(), active: t.active.Commit(), unfinished: t.unfinished.Commit(), finishedByTime: t.finishedByTime.Commit(),
@@ -235,6 +245,9 @@ func (t *Txn) Commit() *State {
 		coveredRanks:     t.coveredRanks.Commit(),
 		matchProgress:    t.matchProgress.Commit(),
 		services:         t.services.Commit(), replicas: t.replicas.Commit(), finishedReplicas: t.finishedReplicas.Commit(), nodeAddrs: t.nodeAddrs.Commit(),
+		volumeNames: t.volumeNames.Commit(),
+		nodeVolumes: t.nodeVolumes.Commit(),
+		volumeJobs:  t.volumeJobs.Commit(),
 	}
 	n.watches, t.notify = t.watches.advance(t.changedJobs, func(id string) bool { return base == nil || base.Job(id) == nil })
 	return n

@@ -31,6 +31,9 @@ func Needs(a *pb.Assignment) []Ref {
 			add(arrayoutput.Holding(output, part), ArtifactVersion)
 		}
 	}
+	for _, v := range a.GetVolumes() {
+		add(v.Content, ArtifactVersion)
+	}
 	add(a.GetWeights().GetTarget().GetContent(), Weights)
 	add(a.GetWeights().GetNext().GetContent(), Weights)
 	return refs

@@ -97,6 +97,9 @@ func FromWire(c *pb.Checkpoint) Ref {
 
 // String describes the content for users.
 func (r Ref) String() string {
+	if taskconventions.IsVolumeArtifact(r.Artifact) {
+		return fmt.Sprintf("version %d of a volume", r.Version)
+	}
 	switch r.Kind {
 	case CheckpointPart:
 		return fmt.Sprintf("the checkpoint of step %d", r.Step)

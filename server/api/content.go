@@ -11,6 +11,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 	"llmos/server/auth"
 )
 
@@ -99,6 +100,8 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	find := s.findReadableVersion
 	if req.GetCheckpointJob() != "" {
 		find = findReadableCheckpoint
+	} else if taskconventions.IsVolumeArtifact(req.GetArtifact().GetName()) {
+		find = findReadableVolumeVersion
 	}
 	content, err := find(ctx, st, req)
 	if err != nil {

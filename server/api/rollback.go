@@ -40,7 +40,7 @@ func (s *clusterService) RollbackService(ctx context.Context, req *pb.RollbackSe
 	if err != nil {
 		return nil, err
 	}
-	if downtime != nil && !req.StopFirst {
+	if downtime.NeedsConsent() && !req.StopFirst {
 		return nil, downtimeError(downtime)
 	}
 	update := &pb.SubmitJobRequest{RequestId: key, Spec: spec, Update: true, StopFirst: req.StopFirst, AllowFewerReplicas: req.AllowFewerReplicas}

@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/serviceupdate"
 )
 
 // updateCheckTimeout limits how long a drain or a committed update waits for a dry run.
@@ -29,6 +30,8 @@ func (s *clusterService) reportBlockedUpdate(ctx context.Context, resp *pb.Submi
 	}
 	var warning string
 	switch blocked := plan.GetBlockedAfterStop(); {
+	case plan.GetRequiresDowntime() && serviceupdate.SharedVolume(service.Serving.Previous, service.Spec) != "":
+		return // the old replica stops first anyway
 	case plan.GetRequiresDowntime():
 		warning = fmt.Sprintf("the update of %s cannot proceed without downtime, because the new replica fits only after all current replicas stop; "+
 			"free more capacity, or to accept the downtime, run: llmos serve --stop-first FILE", service.Id)

@@ -43,6 +43,7 @@ type bucketKey struct {
 func belongsInBacklog(j *pb.Job) bool {
 	return j.GetState() == pb.JobState_JOB_STATE_PENDING && j.Epoch == 0 && j.Claim == nil && j.FirstIndex == 0 && j.SavedMs == 0 && j.Spec.GetResume() == nil &&
 		j.RetryMs == 0 && len(j.Avoid) == 0 && !state.IsReplica(j) && len(j.Spec.GetServices()) == 0 && len(j.Spec.GetPlacement().GetNear()) == 0 &&
+		len(state.VolumeMounts(j.Spec)) == 0 &&
 		!slices.ContainsFunc(j.Spec.GetRoles(), func(r *pb.RoleSpec) bool { return r.CountMin > 0 && r.CountMin < r.Count })
 }
 

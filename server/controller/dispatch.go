@@ -42,6 +42,8 @@ type session struct {
 	departure   *pb.DepartureProgress // progress last sent to the agent
 	logHandover *pb.LogHandover       // instruction last sent to the agent
 
+	volumeOrders *pb.VolumeOrders // orders last sent to the agent
+
 	mayRunStaleTasks bool        // the agent may run tasks without allocations; see hasStaleTasks
 	orphans          []string    // IDs of orphan tasks that the agent was instructed to keep running
 	unlistedOrphans  []*pb.Stray // orphans that the controller added to the latest registration
@@ -220,6 +222,7 @@ func (c *Controller) sendFullDesiredState(s *session) {
 		c.nodesWithOrphans[s.node] = true
 	}
 	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: d}})
+	c.sendVolumeOrders(s)
 }
 
 // releaseOrphans resends the desired state to agents whose set of orphan tasks has changed, so that
@@ -295,6 +298,7 @@ func (c *Controller) syncDirtySessions() {
 		s.dirty = false
 		c.enableSchedulingIfClean(s)
 		sent += c.sendChangedAssignments(s)
+		c.sendVolumeOrders(s)
 		return true
 	})
 }
@@ -387,6 +391,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			a.SpareOf = owner.JobID
 			a.Outputs = nil // a spare never publishes the gang's outputs
 		}
+		a.Volumes = c.assignedVolumes(t, a.Role)
 		c.assignWrittenFiles(a, j)
 		a.AutoMetrics = autoMetricsMode(c.st, j.GetSpec())
 		a.NestsJobDir = c.jobDirs.canNest(c.st)

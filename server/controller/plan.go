@@ -26,6 +26,7 @@ type schedulingLoop struct {
 	cutoffs            bucketCutoffs[*jobEntry] // backlog buckets that the last pass saw only in part
 	blockedKinds       blockedKindCache         // job kinds that the last pass could not place
 	runGangs           runGangs
+	volumeTurns        volumeTurns
 	backoffs           map[string]*placementBackoff
 	evictionRejections int                         // consecutive plans that had a rejected eviction
 	passCost           usageforecast.PassCostModel // linear model of pass duration by number of gangs placed
@@ -307,6 +308,7 @@ func grantsToProto(grants []scheduler.DeviceGrant) []*pb.DeviceGrant {
 func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCutoffs[*jobEntry], resumes time.Duration) {
 	nowMS := c.wallClockMS()
 	jobs = make([]scheduler.Job, 0, len(c.view.pending))
+	var withVolumes []*jobEntry
 	for _, e := range c.view.pending {
 		if len(e.job.BlockedBy) > 0 || state.IsJobHeld(c.st, e.job) {
 			continue
@@ -315,7 +317,7 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 			resumes = earlierNonZero(resumes, c.now+time.Duration(e.job.RetryMs-nowMS)*time.Millisecond)
 			continue
 		}
-		if c.explainUnreachableResume(e.job) != nil || c.explainWaitForFiles(e.job) != nil {
+		if c.explainUnreachableResume(e.job) != nil || c.explainWaitForFiles(e.job) != nil || c.explainWaitForVolume(e.job) != nil {
 			resumes = earlierNonZero(resumes, c.now+c.cfg.PlanInterval)
 			continue
 		}
@@ -326,6 +328,13 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 		if c.isInBackoff(e.job) {
 			continue
 		}
+		if len(state.VolumeMounts(e.job.Spec)) > 0 {
+			withVolumes = append(withVolumes, e)
+		} else if job, ok := c.buildPendingRun(e, nowMS); ok {
+			jobs = append(jobs, job)
+		}
+	}
+	for _, e := range c.planning.volumeTurns.admit(withVolumes) {
 		if job, ok := c.buildPendingRun(e, nowMS); ok {
 			jobs = append(jobs, job)
 		}
@@ -356,6 +365,7 @@ func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 	}
 	job.Avoid = avoidedNodeIDs(e.job, nowMS)
 	c.hookExclusions.constrain(c.st, e.job, &job, nowMS)
+	c.placeNearVolumes(e.job, &job)
 	job.WaitedMS = max(0, nowMS-max(e.job.SubmittedMs, e.job.ReadyMs))
 	c.setPredictedRuntime(e, &job)
 	return job
@@ -364,7 +374,7 @@ func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 // arrivalNeedsPass reports whether a newly submitted job requires a scheduling pass. No pass is
 // needed if an identical job ahead of the new job is blocked.
 func (c *Controller) arrivalNeedsPass(a jobArrival) bool {
-	if len(a.job.Spec.GetServices()) > 0 || state.RunOwnerID(a.job) != "" {
+	if len(a.job.Spec.GetServices()) > 0 || state.RunOwnerID(a.job) != "" || len(state.VolumeMounts(a.job.Spec)) > 0 {
 		return true
 	}
 	if a.job.State != pb.JobState_JOB_STATE_PENDING || c.view.backlog.representativeJob(c.planning.cutoffs, a.job) != nil {

@@ -38,6 +38,10 @@ func (s *schedulerView) syncFromState(st *state.State) stateChanges {
 	if found.hasChangedTotals {
 		found.dirtyNodes = slices.AppendSeq(found.dirtyNodes, st.NodesWithChangedTasks(older))
 	}
+	if !st.SameVolumes(older) {
+		found.needsPass = true
+		found.dirtyNodes = slices.AppendSeq(found.dirtyNodes, st.NodesWithChangedVolumes(older))
+	}
 	if held {
 		s.syncNodeArtifacts(st)
 	}

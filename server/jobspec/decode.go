@@ -265,6 +265,7 @@ func (d *decoder) roleRules(r *pb.RoleSpec) []fieldRule {
 		{"driver", d.stringReader(&r.Driver)},
 		{"args", d.stringListReader(&r.Args)},
 		{"mounts", func(n *yamlNode, field string) { d.decodeMounts(n, field, r) }},
+		{"volumes", func(n *yamlNode, field string) { d.decodeVolumes(n, field, r) }},
 		{"secrets", func(n *yamlNode, field string) { d.decodeSecrets(n, field, r) }},
 	}, d.projectRules(r)...)
 }

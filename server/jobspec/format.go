@@ -268,6 +268,11 @@ func roleFields(r *pb.RoleSpec, ownerHasCode bool) (m yamlMapping) {
 		mounts = append(mounts, formatMount(mount))
 	}
 	m.list("mounts", mounts)
+	var volumes []string
+	for _, volume := range r.Volumes {
+		volumes = append(volumes, formatVolume(volume))
+	}
+	m.list("volumes", volumes)
 	var secrets yamlMapping
 	for _, use := range r.Secrets {
 		var s yamlMapping

@@ -63,6 +63,7 @@ func (vl *validator) checkJob(s *pb.JobSpec) {
 	vl.checkCheckpointAndResume(s)
 	vl.checkPlacement(s.Placement)
 	vl.checkRoles(s.Roles)
+	vl.checkVolumes(s)
 	vl.checkService(s)
 	vl.checkOwnedServices(s)
 	vl.checkEachCheckpoint(s)

@@ -31,6 +31,11 @@ func (p *Planner) SetState(st *state.State) {
 			}
 		}
 	}
+	if len(p.nodes.departing) > 0 && !st.SameVolumes(old) {
+		for id := range st.NodesWithChangedVolumes(old) {
+			p.nodes.markDeparture(id)
+		}
+	}
 	for _, c := range changes.Parts {
 		key := stored.PartKey(cmp.Or(c.New, c.Old))
 		p.markHolders(key, c.Old.GetNodeIds())

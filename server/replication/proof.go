@@ -43,6 +43,20 @@ func (p *Prover) TaskProof(jobID string, epoch uint64, rank int32, nodeID string
 	return p.sum()
 }
 
+// VolumeProof returns the proof that a node has a lease of a volume.
+func (p *Prover) VolumeProof(d *pb.VolumeDefinition, lease uint64, nodeID string) []byte {
+	p.message = fmt.Appendf(p.message[:0], "volume %q %q %q %q %t %d %d %q",
+		d.GetId(), d.GetName(), d.GetQueue(), d.GetOwner(), d.GetPersonal(), d.GetLimitBytes(), lease, nodeID)
+	return p.sum()
+}
+
+// hadLease reports whether the state or a proof shows that a node has or had the lease in a report.
+func (p *Prover) hadLease(st *state.State, nodeID string, r *pb.CheckpointReport) bool {
+	d, lease := r.Volume.Definition, r.Volume.Lease
+	v := st.Volume(d.GetId())
+	return v.GetNodeId() == nodeID && v.Lease == lease || hmac.Equal(r.Checkpoint.Proof, p.VolumeProof(d, lease, nodeID))
+}
+
 // contentProof covers the fields that a node stores with a copy.
 func (p *Prover) contentProof(k *pb.Checkpoint) []byte {
 	covered := &pb.Checkpoint{Artifact: k.Artifact, JobId: k.JobId, Epoch: k.Epoch, Step: k.Step, Rank: k.Rank, Revision: k.Revision, Name: k.Name,
@@ -62,7 +76,7 @@ func (p *Prover) contentProof(k *pb.Checkpoint) []byte {
 func (p *Prover) CheckProofs(st *state.State, nodeID string, reports []*pb.CheckpointReport) (accepted []*pb.CheckpointReport, unproven []*pb.Checkpoint) {
 	for _, r := range reports {
 		k := r.Checkpoint
-		if !r.Lost && wouldAdopt(st, nodeID, k) && !p.isProven(nodeID, k) {
+		if r.Volume != nil && !p.hadLease(st, nodeID, r) || !r.Lost && wouldAdopt(st, nodeID, k) && !p.isProven(nodeID, k) {
 			unproven = append(unproven, k)
 			continue
 		}

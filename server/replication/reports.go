@@ -28,15 +28,19 @@ func SupportedReports(st *state.State, reports []*pb.CheckpointReport) []*pb.Che
 			reports[i].BuildInputs = nil
 		}
 	}
-	return slices.DeleteFunc(reports, func(r *pb.CheckpointReport) bool { return r.GetCheckpoint() == nil })
+	return slices.DeleteFunc(reports, func(r *pb.CheckpointReport) bool {
+		return r.GetCheckpoint() == nil || r.Volume != nil && !st.Supports(stateversion.Volumes)
+	})
 }
 
-// ReportCommand converts a report to a command. A report either publishes a task's output, or records
-// that the node has stored or lost a copy.
+// ReportCommand converts a report to a command. A report publishes a task's output or the files of a volume,
+// or records that the node has stored or lost a copy.
 func ReportCommand(node string, r *pb.CheckpointReport) *pb.Command {
 	k := r.Checkpoint
 	key := stored.KeyFromWire(k)
 	switch {
+	case r.Volume != nil:
+		return volumeCommand(node, r)
 	case key.IsPart() && r.Lost:
 		lose := &pb.LoseCheckpoint{NodeId: node, Checkpoint: k, Reason: r.Reason}
 		return &pb.Command{Op: &pb.Command_LoseCheckpoint{LoseCheckpoint: lose}}
@@ -64,6 +68,14 @@ func ReportCommand(node string, r *pb.CheckpointReport) *pb.Command {
 		hold.Content = &pb.ArtifactVersion{ContentName: k.Name, SizeBytes: k.SizeBytes, Files: k.Files, CreatedMs: k.SavedMs}
 	}
 	return &pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: hold}}
+}
+
+func volumeCommand(node string, r *pb.CheckpointReport) *pb.Command {
+	report := &pb.ReportVolume{NodeId: node, Report: r.Volume}
+	if k := r.Checkpoint; len(k.ManifestSha256) > 0 {
+		report.Content = &pb.ArtifactVersion{ManifestSha256: k.ManifestSha256, ContentName: k.Name, SizeBytes: k.SizeBytes, Files: k.Files}
+	}
+	return &pb.Command{Op: &pb.Command_ReportVolume{ReportVolume: report}}
 }
 
 // FindUnknownContent returns the reported content that the node must quarantine instead of deleting.

@@ -9,6 +9,7 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
+	"llmos/proto/taskconventions"
 )
 
 // versionsPerPeer is the number of consecutive versions from different jobs that share their second node.
@@ -100,6 +101,9 @@ func (p *Planner) preferredHolders(v *pb.ArtifactVersion) []string {
 	}
 	// A node with the previous version receives only the differences.
 	previous := p.st.ArtifactVersion(v.Artifact, v.Version-1)
+	if volume := p.st.Volume(taskconventions.VolumeOfArtifact(v.Artifact)); volume != nil {
+		previous = p.st.ArtifactVersion(v.Artifact, volume.PreviousVersion)
+	}
 	if previous != nil && (previous.JobId == v.JobId || peerSeed(previous) == peerSeed(v)) {
 		ids = append(ids, previous.NodeIds...)
 		ids = append(ids, p.nodes.fetchers[stored.VersionKey(previous)]...)

@@ -16,11 +16,11 @@ const labelOldAgent = "runs an old agent"
 // Node.sandbox, which every agent sets, were added in the same release.
 func hasOldAgent(n *pb.Node) bool { return n.GetSandbox() == nil }
 
-// labelNoArrayInputs marks nodes whose agents cannot stage the output of a whole array. Operator-defined
-// labels cannot have this key.
+// labelNoArrayInputs marks nodes whose agents can neither stage the output of a whole array nor mount
+// volumes. Operator-defined labels cannot have this key.
 const labelNoArrayInputs = "stages only single versions"
 
-// stagesArrayInputs reports whether the node's agent has that feature. The feature and Node.task_network,
+// stagesArrayInputs reports whether the node's agent has those features. They and Node.task_network,
 // which every agent sets, were added in the same release.
 func stagesArrayInputs(n *pb.Node) bool { return n.GetTaskNetwork() != nil }
 
@@ -39,7 +39,10 @@ func withAgentRequirement(where *scheduler.NodeExpr, spec *pb.JobSpec) *schedule
 	var description string
 	label := labelOldAgent
 	switch {
-	case hasArrayInput(spec): // the newest feature comes first
+	case len(state.VolumeMounts(spec)) > 0: // the newest features come first
+		description = "the agent is new enough to mount volumes"
+		label = labelNoArrayInputs
+	case hasArrayInput(spec):
 		description = "the agent is new enough to read the output of a job array"
 		label = labelNoArrayInputs
 	case UsesRay(spec):

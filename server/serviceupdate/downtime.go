@@ -40,6 +40,9 @@ type Downtime struct {
 	// Blocked is the reason why the new replica would not start even after the old replica has
 	// stopped. It is nil if stopping the old replica helps.
 	Blocked *pb.Explanation
+	// Volume is set if both revisions mount that volume. The servers then stop the old replica by themselves,
+	// so the user does not have to accept the downtime.
+	Volume string
 }
 
 // A downtime estimate is shown only within these bounds. A shorter time is not worth mentioning. A
@@ -83,15 +86,32 @@ func PredictDowntime(ctx context.Context, c Querier, service string, spec *pb.Jo
 		return nil, nil // a rollback keeps the replica
 	}
 	plan, err := c.PlanJob(ctx, &pb.PlanJobRequest{Spec: proto.CloneOf(spec)})
-	if err != nil || plan.GetStartsNow() || plan.GetUsesNewHosts() {
+	gap := &Downtime{Service: job.Id, Revision: only.Status.Revision, Volume: SharedVolume(job.Spec, spec)}
+	fitsNow := plan.GetStartsNow() || plan.GetUsesNewHosts()
+	if err != nil || fitsNow && gap.Volume == "" {
 		return nil, nil
 	}
-	gap := &Downtime{Service: job.Id, Revision: only.Status.Revision, Blocked: plan.GetBlockedAfterStop()}
+	if !fitsNow {
+		gap.Blocked = plan.GetBlockedAfterStop()
+	}
 	if replica, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: only.JobId}); err == nil && replica.GetAttempt().GetPlacedMs() > 0 {
 		gap.Duration = time.Duration(only.Status.ReadyMs-replica.Attempt.PlacedMs) * time.Millisecond
 	}
 	return gap, nil
 }
+
+// SharedVolume returns the name of a volume that both specs mount, or "".
+func SharedVolume(was, next *pb.JobSpec) string {
+	for _, m := range state.VolumeMounts(next) {
+		if slices.ContainsFunc(state.VolumeMounts(was), func(old *pb.VolumeMount) bool { return old.Name == m.Name }) {
+			return m.Name
+		}
+	}
+	return ""
+}
+
+// NeedsConsent reports whether the update can proceed only if the user accepts the downtime. d may be nil.
+func (d *Downtime) NeedsConsent() bool { return d != nil && (d.Volume == "" || d.Blocked != nil) }
 
 // Cluster is a Querier that can also stop replicas.
 type Cluster interface {
@@ -103,7 +123,7 @@ type Cluster interface {
 // removes the warning about the downtime from resp. predicted may be nil.
 func AcceptDowntime(ctx context.Context, c Cluster, resp *pb.SubmitJobResponse, predicted *Downtime) error {
 	// A server of an earlier release does not set RequiresDowntime.
-	required := resp.RequiresDowntime || predicted != nil && predicted.Blocked == nil
+	required := resp.RequiresDowntime || predicted.NeedsConsent() && predicted.Blocked == nil
 	if !required {
 		return nil
 	}
@@ -150,6 +170,9 @@ func replicaTemplate(spec *pb.JobSpec) *pb.JobSpec {
 		w.Follow, w.Job, w.Artifact = "", "", nil
 	}
 	for _, r := range spec.Roles {
+		for _, m := range r.Volumes {
+			m.Id = ""
+		}
 		for _, in := range r.Inputs { // ignore the versions and the default layout, which the server resolves
 			in.Artifact = &pb.ArtifactRef{Name: in.GetArtifact().GetName(), Tag: in.GetArtifact().GetTag()}
 			in.Layout = max(in.Layout, pb.InputLayout_INPUT_LAYOUT_MERGED)
@@ -161,6 +184,9 @@ func replicaTemplate(spec *pb.JobSpec) *pb.JobSpec {
 // Warning describes the downtime in one sentence.
 func (d *Downtime) Warning() string {
 	text := fmt.Sprintf("the cluster has no capacity for a second replica of %s, so the only replica must stop first, and the service will be unavailable until the new replica is ready", d.Service)
+	if d.Volume != "" {
+		text = fmt.Sprintf("volume %s has one writer, so %s will be unavailable until its new replica is ready", d.Volume, d.Service)
+	}
 	if d.Duration >= minDowntimeEstimate && d.Duration <= maxDowntimeEstimate {
 		text += fmt.Sprintf(" (about %s)", d.Duration.Round(time.Second))
 	}

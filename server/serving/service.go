@@ -102,8 +102,10 @@ func (rc *Reconciler) Decide(snapshot *ServiceSnapshot) (*pb.ChangeReplicas, tim
 	}
 	d.autoscale()
 	d.advanceRollout()
-	d.reconcileReplicas()
-	d.retireOldToFreeCapacity()
+	if !d.stopWriterFirst() {
+		d.reconcileReplicas()
+		d.retireOldToFreeCapacity()
+	}
 	if !d.hasChanges() {
 		return nil, d.requeueDelay
 	}

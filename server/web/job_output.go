@@ -43,12 +43,8 @@ func (ah *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 	}
 	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
 	started := false
-	err = clienttransfer.StreamFile(digest, func(manifest bool, chunks *pb.ContentRanges, take func(*pb.ContentPart) error) error {
-		return ah.services.CallServerStream(ctx, pb.ClusterService_ReadContent_FullMethodName, func(m proto.Message) error {
-			proto.Merge(m, &pb.ReadContentRequest{Artifact: ref, AsQueue: queue, Manifest: manifest, Chunks: chunks})
-			return nil
-		}, func(m proto.Message) error { return take(m.(*pb.ContentPart)) })
-	}, func(name string, size int64) io.Writer {
+	readParts := ah.contentReader(ctx, &pb.ReadContentRequest{Artifact: ref, AsQueue: queue})
+	err = clienttransfer.StreamFile(digest, readParts, func(name string, size int64) io.Writer {
 		started = true
 		w.Header().Set("ETag", `"`+jobspec.FormatArtifact(ref)+`"`)
 		w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": name}))
@@ -59,6 +55,17 @@ func (ah *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 	if err != nil && !started {
 		writeError(w, err)
 	} // otherwise the client detects a body shorter than Content-Length
+}
+
+// contentReader returns a function that reads parts of the content that base names, with the caller's rights.
+func (ah *apiHandler) contentReader(ctx context.Context, base *pb.ReadContentRequest) clienttransfer.ReadPartsFunc {
+	return func(manifest bool, chunks *pb.ContentRanges, take func(*pb.ContentPart) error) error {
+		return ah.services.CallServerStream(ctx, pb.ClusterService_ReadContent_FullMethodName, func(m proto.Message) error {
+			proto.Merge(m, base)
+			proto.Merge(m, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks})
+			return nil
+		}, func(m proto.Message) error { return take(m.(*pb.ContentPart)) })
+	}
 }
 
 // findJobOutput returns the latest version of the artifact that rank 0 of the job published, and

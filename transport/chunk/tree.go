@@ -17,7 +17,7 @@ import (
 // This file stores trees. A tree is one version of a directory that changes a little at a time. The
 // files that a version shares with an earlier version are linked, and are neither read nor sent again.
 
-// TreeName is the name of all tree content.
+// TreeName is the name of the tree of a checkpoint directory.
 const TreeName = ".llmos-tree"
 
 // IsTree reports whether the manifest describes a tree.
@@ -40,6 +40,7 @@ type TreeFile struct {
 
 // TreeSource lists the files of a tree to add to a Store.
 type TreeSource struct {
+	Name     string // of the content; empty means TreeName
 	Root     Root
 	OwnerUID int // see Source.OwnerUID
 	Files    []TreeFile
@@ -60,11 +61,12 @@ func (e *TreeFileError) Unwrap() error { return e.Err }
 // AddTree is like Add for a tree. The error wraps ErrNotFound if a file has no intact base and no
 // source.
 func (s *Store) AddTree(ctx context.Context, src TreeSource) (*Manifest, error) {
-	m := &Manifest{Entries: []Entry{{Path: TreeName, Dir: true, Mode: 0o755}}}
+	top := cmp.Or(src.Name, TreeName)
+	m := &Manifest{Entries: []Entry{{Path: top, Dir: true, Mode: 0o755}}}
 	byPath := map[string]TreeFile{}
-	dirs := map[string]bool{TreeName: true}
+	dirs := map[string]bool{top: true}
 	for _, f := range src.Files {
-		name := path.Join(TreeName, f.Path)
+		name := path.Join(top, f.Path)
 		byPath[name] = f
 		m.Entries = append(m.Entries, Entry{Path: name, Mode: f.Mode.Perm(), Size: f.Size, diskBytes: f.Size})
 		for dir := path.Dir(name); !dirs[dir] && dir != "."; dir = path.Dir(dir) {

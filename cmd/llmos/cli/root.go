@@ -49,7 +49,8 @@ func (a *app) commandsByGroup() map[string][]commandFactory {
 			{"key", a.keyCommand},
 		},
 		"data": {
-			{"data", a.dataCommand}, {"checkpoints", a.checkpointsCommand}, {"secret", a.secretCommand}, {"transfers", a.transfersCommand},
+			{"data", a.dataCommand}, {"volume", a.volumeCommand},
+			{"checkpoints", a.checkpointsCommand}, {"secret", a.secretCommand}, {"transfers", a.transfersCommand},
 		},
 		"admin": {
 			{"status", a.statusCommand}, {"nodes", a.nodesCommand}, {"devices", a.devicesCommand}, {"links", a.linksCommand},

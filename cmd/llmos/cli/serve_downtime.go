@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"io"
 
 	"llmos/proto/fault"
@@ -16,6 +17,10 @@ import (
 func confirmDowntime(d *serviceupdate.Downtime, in io.Reader, out io.Writer, terminal bool) error {
 	if err := d.BlockedError(); err != nil {
 		return err
+	}
+	if !d.NeedsConsent() {
+		_, _ = fmt.Fprintf(out, "note: %s\n", d.Warning())
+		return nil
 	}
 	if !canPrompt(in, terminal) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", d.Warning()).Hint("no changes were made; to accept the downtime, add --stop-first")

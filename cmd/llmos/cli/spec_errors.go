@@ -20,6 +20,7 @@ var flagBySpecField = map[string]string{
 	"roles[0].code": "--code", "roles[0].code_limit": "--code-limit", "roles[0].requirements": "--requirements", "roles[0].setup": "--setup",
 	"roles[0].inputs": "--input", "roles[0].outputs": "--save", "roles[0].extras": "--extras", "roles[0].dependency_groups": "--dependency-groups",
 	"roles[0].grace": "--grace", "roles[0].stop_signal": "--stop-signal", "roles[0].command": "the command", "roles[0].resources.cpu": "--cpu", "roles[0].resources.memory": "--memory",
+	"roles[0].volumes":        "--volume",
 	"roles[0].resources.disk": "--disk", "roles[0].image": "--image", "roles[0].mounts": "--mount", "roles[0].secrets": "--secret", "roles[0].args": "the command", "roles[0].driver": "--image",
 	"roles[0].resources.gpus": "--gpus", "roles[0].resources.gpu_share": "--gpu-share",
 	"service": "--replicas", "service.models": "--model", "service.engine": "--engine", "service.health": "--health",

@@ -28,6 +28,7 @@ type specFlags struct {
 	disk       string
 	image      string
 	mounts     []string
+	volumes    []string
 	secrets    []string
 	inputs     []string
 	outputs    []string
@@ -68,6 +69,8 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.disk, "disk", "", "limit each task's scratch directories to `SIZE`, such as 10Gi (default: no limit)")
 	addImageFlag(f, &s.image, "run the tasks in a container `IMAGE`: a registry reference such as python:3.12, or an Apptainer file such as train.sif")
 	f.StringArrayVar(&s.mounts, "mount", nil, "mount a directory of the node into the container, given as `SOURCE[:TARGET][:ro]`, such as /datasets:/data:ro (repeatable)")
+	f.StringArrayVar(&s.volumes, "volume", nil,
+		"mount a volume at $LLMOS_VOLUME_NAME, given as `NAME[:PATH]` (repeatable); PATH is a second mount point in a container")
 	f.StringArrayVar(&s.secrets, "secret", nil, "provide a secret to the tasks as a file (repeatable); `NAME=SECRET` writes the secret SECRET to $LLMOS_SECRETS/NAME; to also set the environment variable NAME, use NAME=SECRET:env")
 	f.StringArrayVar(&s.inputs, "input", nil, "provide `[PATH=]SOURCE` to the tasks in $LLMOS_INPUTS (repeatable); SOURCE is an artifact, hf://ORG/NAME[/PATH], s3://BUCKET/PREFIX or a checkpoint JOB@STEP; the prefix artifact:// or checkpoint:// selects the meaning of NAME@NUMBER")
 	f.StringArrayVar(&s.outputs, "save", nil, "when the job succeeds, store a file or directory as an artifact version, given as `PATH[=ARTIFACT[:TAG]]` (repeatable); in a sweep, the best run gets the tag (default artifact: the job's name and the last element of PATH, such as train-out)")

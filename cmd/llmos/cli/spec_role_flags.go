@@ -84,6 +84,7 @@ var roleFlags = []struct {
 	{name: "image", apply: func(e *roleEditor) { e.role.Image = e.flags.image }},
 	{name: "user", apply: func(e *roleEditor) { e.role.User = e.flags.user }},
 	{name: "workdir", apply: (*roleEditor).setWorkdir},
+	{name: "volume", apply: (*roleEditor).mergeVolumes},
 	{name: "grace", apply: (*roleEditor).setGrace, defaultsToAllRoles: true},
 	{name: "stop-signal", apply: (*roleEditor).setStopSignal, defaultsToAllRoles: true},
 }
@@ -220,6 +221,22 @@ func (e *roleEditor) mergeMounts() {
 	e.record("mounts", err)
 	target := func(m *pb.MountSpec) string { return path.Clean(cmp.Or(m.Target, m.Source)) }
 	e.role.Mounts = mergeByKey(e.role.Mounts, mounts, target)
+}
+
+func (e *roleEditor) mergeVolumes() {
+	var volumes []*pb.VolumeMount
+	for _, text := range e.flags.volumes {
+		m, err := jobspec.ParseVolume(text)
+		if err != nil {
+			e.record("volumes", err)
+			continue
+		}
+		if m.Project != "" && !e.set.Changed("workdir") { // the default is the current directory
+			e.role.Workdir = ""
+		}
+		volumes = append(volumes, m)
+	}
+	e.role.Volumes = mergeByKey(e.role.Volumes, volumes, (*pb.VolumeMount).GetName)
 }
 
 func (e *roleEditor) mergeSecrets() {

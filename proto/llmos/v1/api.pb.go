@@ -7413,7 +7413,7 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\xa7\x02\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/hooks.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x15llmos/v1/volume.proto\x1a\x16llmos/v1/workdir.proto\"\xa7\x02\n" +
 	"\x10SubmitJobRequest\x12$\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\trequestId\x12%\n" +
@@ -8036,7 +8036,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xd7;\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xae@\n" +
 	"\x0eClusterService\x12i\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"#\xe2\x92\x19\x04\b\x01\x10\f\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12s\n" +
 	"\n" +
@@ -8098,7 +8098,12 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\vReadContent\x12\x1c.llmos.v1.ReadContentRequest\x1a\x15.llmos.v1.ContentPart\"\x12\xe2\x92\x19\x06\b\x01\x10\r\x18\x01\xea\x92\x19\x04\b\x01\x10\x010\x01\x12z\n" +
 	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress\"0\xe2\x92\x19\x06\b\x01\x10\r\x18\x01\xea\x92\x19\x04\b\x01\x10\x03\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/artifacts:fetch0\x01\x12}\n" +
 	"\x0eChangeArtifact\x12\x1f.llmos.v1.ChangeArtifactRequest\x1a .llmos.v1.ChangeArtifactResponse\"(\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x12:\x01*2\r/v1/artifacts\x12\x84\x01\n" +
-	"\x0eRemoveArtifact\x12\x1f.llmos.v1.RemoveArtifactRequest\x1a .llmos.v1.RemoveArtifactResponse\"/\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/artifacts:remove\x12s\n" +
+	"\x0eRemoveArtifact\x12\x1f.llmos.v1.RemoveArtifactRequest\x1a .llmos.v1.RemoveArtifactResponse\"/\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/artifacts:remove\x12k\n" +
+	"\fCreateVolume\x12\x1d.llmos.v1.CreateVolumeRequest\x1a\x14.llmos.v1.VolumeView\"&\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/volumes\x12o\n" +
+	"\vListVolumes\x12\x1c.llmos.v1.ListVolumesRequest\x1a\x1d.llmos.v1.ListVolumesResponse\"#\xe2\x92\x19\x04\b\x01\x10\x0f\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02\r\x12\v/v1/volumes\x12r\n" +
+	"\fResizeVolume\x12\x1d.llmos.v1.ResizeVolumeRequest\x1a\x14.llmos.v1.VolumeView\"-\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x17:\x01*2\x12/v1/volumes/{name}\x12\x87\x01\n" +
+	"\rRecoverVolume\x12\x1e.llmos.v1.RecoverVolumeRequest\x1a\x1f.llmos.v1.RecoverVolumeResponse\"5\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/volumes/{name}:recover\x12y\n" +
+	"\fRemoveVolume\x12\x1d.llmos.v1.RemoveVolumeRequest\x1a\x1e.llmos.v1.RemoveVolumeResponse\"*\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x14*\x12/v1/volumes/{name}\x12s\n" +
 	"\vGetForecast\x12\x1c.llmos.v1.GetForecastRequest\x1a\x12.llmos.v1.Forecast\"2\xe2\x92\x19\x04\b\x01\x10\x10\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02\x1c\x12\x1a/v1/jobs/{job_id}:forecast\x12}\n" +
 	"\tDivideGPU\x12\x1a.llmos.v1.DivideGPURequest\x1a\x1b.llmos.v1.DivideGPUResponse\"7\xe2\x92\x19\x04\b\x01\x10\a\xea\x92\x19\x06\b\x02\x10\x03\x18\x01\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/nodes/{node_id}:divide\x12~\n" +
 	"\n" +
@@ -8283,45 +8288,54 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*FetchContentRequest)(nil),        // 144: llmos.v1.FetchContentRequest
 	(*ChangeArtifactRequest)(nil),      // 145: llmos.v1.ChangeArtifactRequest
 	(*RemoveArtifactRequest)(nil),      // 146: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 147: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 148: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 149: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 150: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 151: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 152: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 153: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 154: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 155: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 156: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 157: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 158: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 159: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 160: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 161: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 162: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 163: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 164: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 165: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 166: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 167: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 168: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 169: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 170: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 171: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 172: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 173: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 174: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 175: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 176: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 177: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 178: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 179: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 180: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 181: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 182: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 183: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 184: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 185: llmos.v1.ReportTrafficResponse
+	(*CreateVolumeRequest)(nil),        // 147: llmos.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),         // 148: llmos.v1.ListVolumesRequest
+	(*ResizeVolumeRequest)(nil),        // 149: llmos.v1.ResizeVolumeRequest
+	(*RecoverVolumeRequest)(nil),       // 150: llmos.v1.RecoverVolumeRequest
+	(*RemoveVolumeRequest)(nil),        // 151: llmos.v1.RemoveVolumeRequest
+	(*DivideGPURequest)(nil),           // 152: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 153: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 154: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 155: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 156: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 157: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 158: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 159: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 160: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 161: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 162: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 163: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 164: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 165: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 166: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 167: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 168: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 169: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 170: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 171: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 172: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 173: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 174: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 175: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 176: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 177: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 178: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 179: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 180: llmos.v1.RemoveArtifactResponse
+	(*VolumeView)(nil),                 // 181: llmos.v1.VolumeView
+	(*ListVolumesResponse)(nil),        // 182: llmos.v1.ListVolumesResponse
+	(*RecoverVolumeResponse)(nil),      // 183: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeResponse)(nil),       // 184: llmos.v1.RemoveVolumeResponse
+	(*DivideGPUResponse)(nil),          // 185: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 186: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 187: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 188: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 189: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 190: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 191: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 192: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 193: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 194: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
 	95,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
@@ -8471,89 +8485,99 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	144, // 144: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
 	145, // 145: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
 	146, // 146: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	57,  // 147: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	147, // 148: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	148, // 149: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	149, // 150: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	150, // 151: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	151, // 152: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	4,   // 153: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	152, // 154: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	153, // 155: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	154, // 156: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	87,  // 157: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	90,  // 158: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	88,  // 159: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	155, // 160: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	131, // 161: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	156, // 162: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	5,   // 163: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	7,   // 164: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	10,  // 165: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	16,  // 166: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	18,  // 167: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	20,  // 168: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	157, // 169: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	64,  // 170: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	22,  // 171: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	10,  // 172: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	62,  // 173: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	158, // 174: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	66,  // 175: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	69,  // 176: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	72,  // 177: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	159, // 178: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	160, // 179: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	79,  // 180: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	81,  // 181: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	85,  // 182: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	92,  // 183: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	25,  // 184: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	28,  // 185: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	31,  // 186: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	33,  // 187: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	37,  // 188: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	35,  // 189: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	39,  // 190: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	41,  // 191: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	161, // 192: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	162, // 193: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	163, // 194: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	112, // 195: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	49,  // 196: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	45,  // 197: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	51,  // 198: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	164, // 199: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	53,  // 200: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	165, // 201: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	166, // 202: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	167, // 203: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	168, // 204: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	169, // 205: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	170, // 206: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	171, // 207: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	172, // 208: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	173, // 209: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	174, // 210: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	175, // 211: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	58,  // 212: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	176, // 213: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	177, // 214: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	178, // 215: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	179, // 216: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	180, // 217: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	5,   // 218: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	181, // 219: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	182, // 220: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	183, // 221: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	86,  // 222: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	86,  // 223: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	89,  // 224: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	184, // 225: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	160, // 226: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	185, // 227: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	163, // [163:228] is the sub-list for method output_type
-	98,  // [98:163] is the sub-list for method input_type
+	147, // 147: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
+	148, // 148: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
+	149, // 149: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
+	150, // 150: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
+	151, // 151: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
+	57,  // 152: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	152, // 153: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	153, // 154: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	154, // 155: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	155, // 156: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	156, // 157: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	4,   // 158: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	157, // 159: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	158, // 160: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	159, // 161: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	87,  // 162: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	90,  // 163: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	88,  // 164: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	160, // 165: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	131, // 166: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	161, // 167: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	5,   // 168: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	7,   // 169: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	10,  // 170: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	16,  // 171: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	18,  // 172: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	20,  // 173: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	162, // 174: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	64,  // 175: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	22,  // 176: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	10,  // 177: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	62,  // 178: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	163, // 179: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	66,  // 180: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	69,  // 181: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	72,  // 182: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	164, // 183: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	165, // 184: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	79,  // 185: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	81,  // 186: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	85,  // 187: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	92,  // 188: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	25,  // 189: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	28,  // 190: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	31,  // 191: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	33,  // 192: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	37,  // 193: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	35,  // 194: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	39,  // 195: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	41,  // 196: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	166, // 197: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	167, // 198: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	168, // 199: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	112, // 200: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	49,  // 201: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	45,  // 202: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	51,  // 203: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	169, // 204: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	53,  // 205: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	170, // 206: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	171, // 207: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	172, // 208: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	173, // 209: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	174, // 210: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	175, // 211: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	176, // 212: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	177, // 213: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	178, // 214: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	179, // 215: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	180, // 216: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	181, // 217: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
+	182, // 218: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
+	181, // 219: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
+	183, // 220: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
+	184, // 221: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
+	58,  // 222: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	185, // 223: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	186, // 224: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	187, // 225: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	188, // 226: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	189, // 227: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	5,   // 228: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	190, // 229: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	191, // 230: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	192, // 231: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	86,  // 232: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	86,  // 233: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	89,  // 234: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	193, // 235: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	165, // 236: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	194, // 237: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	168, // [168:238] is the sub-list for method output_type
+	98,  // [98:168] is the sub-list for method input_type
 	98,  // [98:98] is the sub-list for extension type_name
 	98,  // [98:98] is the sub-list for extension extendee
 	0,   // [0:98] is the sub-list for field type_name
@@ -8580,6 +8604,7 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_session_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
+	file_llmos_v1_volume_proto_init()
 	file_llmos_v1_workdir_proto_init()
 	file_llmos_v1_api_proto_msgTypes[62].OneofWrappers = []any{}
 	type x struct{}

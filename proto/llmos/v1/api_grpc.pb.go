@@ -71,6 +71,11 @@ const (
 	ClusterService_FetchContent_FullMethodName       = "/llmos.v1.ClusterService/FetchContent"
 	ClusterService_ChangeArtifact_FullMethodName     = "/llmos.v1.ClusterService/ChangeArtifact"
 	ClusterService_RemoveArtifact_FullMethodName     = "/llmos.v1.ClusterService/RemoveArtifact"
+	ClusterService_CreateVolume_FullMethodName       = "/llmos.v1.ClusterService/CreateVolume"
+	ClusterService_ListVolumes_FullMethodName        = "/llmos.v1.ClusterService/ListVolumes"
+	ClusterService_ResizeVolume_FullMethodName       = "/llmos.v1.ClusterService/ResizeVolume"
+	ClusterService_RecoverVolume_FullMethodName      = "/llmos.v1.ClusterService/RecoverVolume"
+	ClusterService_RemoveVolume_FullMethodName       = "/llmos.v1.ClusterService/RemoveVolume"
 	ClusterService_GetForecast_FullMethodName        = "/llmos.v1.ClusterService/GetForecast"
 	ClusterService_DivideGPU_FullMethodName          = "/llmos.v1.ClusterService/DivideGPU"
 	ClusterService_RepairNode_FullMethodName         = "/llmos.v1.ClusterService/RepairNode"
@@ -200,6 +205,16 @@ type ClusterServiceClient interface {
 	ChangeArtifact(ctx context.Context, in *ChangeArtifactRequest, opts ...grpc.CallOption) (*ChangeArtifactResponse, error)
 	// RemoveArtifact removes an artifact or a single version.
 	RemoveArtifact(ctx context.Context, in *RemoveArtifactRequest, opts ...grpc.CallOption) (*RemoveArtifactResponse, error)
+	// CreateVolume creates a volume.
+	CreateVolume(ctx context.Context, in *CreateVolumeRequest, opts ...grpc.CallOption) (*VolumeView, error)
+	// ListVolumes returns volumes and their stored versions.
+	ListVolumes(ctx context.Context, in *ListVolumesRequest, opts ...grpc.CallOption) (*ListVolumesResponse, error)
+	// ResizeVolume changes the size limit of a volume.
+	ResizeVolume(ctx context.Context, in *ResizeVolumeRequest, opts ...grpc.CallOption) (*VolumeView, error)
+	// RecoverVolume makes a volume usable again after the loss of its node, or after a restore.
+	RecoverVolume(ctx context.Context, in *RecoverVolumeRequest, opts ...grpc.CallOption) (*RecoverVolumeResponse, error)
+	// RemoveVolume deletes a volume, or one of its other versions.
+	RemoveVolume(ctx context.Context, in *RemoveVolumeRequest, opts ...grpc.CallOption) (*RemoveVolumeResponse, error)
 	// GetForecast returns a forecast of a job's resource usage.
 	GetForecast(ctx context.Context, in *GetForecastRequest, opts ...grpc.CallOption) (*Forecast, error)
 	// DivideGPU partitions a GPU into MIG slices, or disables MIG on the GPU.
@@ -787,6 +802,56 @@ func (c *clusterServiceClient) RemoveArtifact(ctx context.Context, in *RemoveArt
 	return out, nil
 }
 
+func (c *clusterServiceClient) CreateVolume(ctx context.Context, in *CreateVolumeRequest, opts ...grpc.CallOption) (*VolumeView, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VolumeView)
+	err := c.cc.Invoke(ctx, ClusterService_CreateVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) ListVolumes(ctx context.Context, in *ListVolumesRequest, opts ...grpc.CallOption) (*ListVolumesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListVolumesResponse)
+	err := c.cc.Invoke(ctx, ClusterService_ListVolumes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) ResizeVolume(ctx context.Context, in *ResizeVolumeRequest, opts ...grpc.CallOption) (*VolumeView, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VolumeView)
+	err := c.cc.Invoke(ctx, ClusterService_ResizeVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) RecoverVolume(ctx context.Context, in *RecoverVolumeRequest, opts ...grpc.CallOption) (*RecoverVolumeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RecoverVolumeResponse)
+	err := c.cc.Invoke(ctx, ClusterService_RecoverVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) RemoveVolume(ctx context.Context, in *RemoveVolumeRequest, opts ...grpc.CallOption) (*RemoveVolumeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveVolumeResponse)
+	err := c.cc.Invoke(ctx, ClusterService_RemoveVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) GetForecast(ctx context.Context, in *GetForecastRequest, opts ...grpc.CallOption) (*Forecast, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Forecast)
@@ -1070,6 +1135,16 @@ type ClusterServiceServer interface {
 	ChangeArtifact(context.Context, *ChangeArtifactRequest) (*ChangeArtifactResponse, error)
 	// RemoveArtifact removes an artifact or a single version.
 	RemoveArtifact(context.Context, *RemoveArtifactRequest) (*RemoveArtifactResponse, error)
+	// CreateVolume creates a volume.
+	CreateVolume(context.Context, *CreateVolumeRequest) (*VolumeView, error)
+	// ListVolumes returns volumes and their stored versions.
+	ListVolumes(context.Context, *ListVolumesRequest) (*ListVolumesResponse, error)
+	// ResizeVolume changes the size limit of a volume.
+	ResizeVolume(context.Context, *ResizeVolumeRequest) (*VolumeView, error)
+	// RecoverVolume makes a volume usable again after the loss of its node, or after a restore.
+	RecoverVolume(context.Context, *RecoverVolumeRequest) (*RecoverVolumeResponse, error)
+	// RemoveVolume deletes a volume, or one of its other versions.
+	RemoveVolume(context.Context, *RemoveVolumeRequest) (*RemoveVolumeResponse, error)
 	// GetForecast returns a forecast of a job's resource usage.
 	GetForecast(context.Context, *GetForecastRequest) (*Forecast, error)
 	// DivideGPU partitions a GPU into MIG slices, or disables MIG on the GPU.
@@ -1259,6 +1334,21 @@ func (UnimplementedClusterServiceServer) ChangeArtifact(context.Context, *Change
 }
 func (UnimplementedClusterServiceServer) RemoveArtifact(context.Context, *RemoveArtifactRequest) (*RemoveArtifactResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveArtifact not implemented")
+}
+func (UnimplementedClusterServiceServer) CreateVolume(context.Context, *CreateVolumeRequest) (*VolumeView, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateVolume not implemented")
+}
+func (UnimplementedClusterServiceServer) ListVolumes(context.Context, *ListVolumesRequest) (*ListVolumesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListVolumes not implemented")
+}
+func (UnimplementedClusterServiceServer) ResizeVolume(context.Context, *ResizeVolumeRequest) (*VolumeView, error) {
+	return nil, status.Error(codes.Unimplemented, "method ResizeVolume not implemented")
+}
+func (UnimplementedClusterServiceServer) RecoverVolume(context.Context, *RecoverVolumeRequest) (*RecoverVolumeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RecoverVolume not implemented")
+}
+func (UnimplementedClusterServiceServer) RemoveVolume(context.Context, *RemoveVolumeRequest) (*RemoveVolumeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveVolume not implemented")
 }
 func (UnimplementedClusterServiceServer) GetForecast(context.Context, *GetForecastRequest) (*Forecast, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetForecast not implemented")
@@ -2143,6 +2233,96 @@ func _ClusterService_RemoveArtifact_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_CreateVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).CreateVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_CreateVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).CreateVolume(ctx, req.(*CreateVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_ListVolumes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListVolumesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).ListVolumes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_ListVolumes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).ListVolumes(ctx, req.(*ListVolumesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_ResizeVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResizeVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).ResizeVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_ResizeVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).ResizeVolume(ctx, req.(*ResizeVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_RecoverVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecoverVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).RecoverVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_RecoverVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).RecoverVolume(ctx, req.(*RecoverVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_RemoveVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).RemoveVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_RemoveVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).RemoveVolume(ctx, req.(*RemoveVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_GetForecast_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetForecastRequest)
 	if err := dec(in); err != nil {
@@ -2583,6 +2763,26 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveArtifact",
 			Handler:    _ClusterService_RemoveArtifact_Handler,
+		},
+		{
+			MethodName: "CreateVolume",
+			Handler:    _ClusterService_CreateVolume_Handler,
+		},
+		{
+			MethodName: "ListVolumes",
+			Handler:    _ClusterService_ListVolumes_Handler,
+		},
+		{
+			MethodName: "ResizeVolume",
+			Handler:    _ClusterService_ResizeVolume_Handler,
+		},
+		{
+			MethodName: "RecoverVolume",
+			Handler:    _ClusterService_RecoverVolume_Handler,
+		},
+		{
+			MethodName: "RemoveVolume",
+			Handler:    _ClusterService_RemoveVolume_Handler,
 		},
 		{
 			MethodName: "GetForecast",

@@ -141,6 +141,8 @@ type Command struct {
 	//	*Command_ChangePool
 	//	*Command_ChargeGpuMeters
 	//	*Command_ReportIdleGpus
+	//	*Command_ChangeVolume
+	//	*Command_ReportVolume
 	Op isCommand_Op `protobuf_oneof:"op"`
 	// The client that requested the command. Unset if the leader issued the command automatically or
 	// in response to a member's report. The state machine ignores this field.
@@ -627,6 +629,24 @@ func (x *Command) GetReportIdleGpus() *ReportIdleGpus {
 	return nil
 }
 
+func (x *Command) GetChangeVolume() *ChangeVolume {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ChangeVolume); ok {
+			return x.ChangeVolume
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportVolume() *ReportVolume {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ReportVolume); ok {
+			return x.ReportVolume
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCaller() *Caller {
 	if x != nil {
 		return x.Caller
@@ -834,6 +854,14 @@ type Command_ReportIdleGpus struct {
 	ReportIdleGpus *ReportIdleGpus `protobuf:"bytes,1951,opt,name=report_idle_gpus,json=reportIdleGpus,proto3,oneof"`
 }
 
+type Command_ChangeVolume struct {
+	ChangeVolume *ChangeVolume `protobuf:"bytes,3300,opt,name=change_volume,json=changeVolume,proto3,oneof"`
+}
+
+type Command_ReportVolume struct {
+	ReportVolume *ReportVolume `protobuf:"bytes,3301,opt,name=report_volume,json=reportVolume,proto3,oneof"`
+}
+
 func (*Command_InitCluster) isCommand_Op() {}
 
 func (*Command_SubmitJob) isCommand_Op() {}
@@ -931,6 +959,10 @@ func (*Command_ChangePool) isCommand_Op() {}
 func (*Command_ChargeGpuMeters) isCommand_Op() {}
 
 func (*Command_ReportIdleGpus) isCommand_Op() {}
+
+func (*Command_ChangeVolume) isCommand_Op() {}
+
+func (*Command_ReportVolume) isCommand_Op() {}
 
 // ChangeJob updates a submitted job. For an array job, the update also applies to the unfinished
 // elements.
@@ -3246,6 +3278,7 @@ type Result struct {
 	Evictions     []*Fault `protobuf:"bytes,8,rep,name=evictions,proto3" json:"evictions,omitempty"`
 	Revision      uint64   `protobuf:"varint,60,opt,name=revision,proto3" json:"revision,omitempty"`                      // For SubmitJob of a service: the service's revision.
 	JobNumber     uint64   `protobuf:"varint,1800,opt,name=job_number,json=jobNumber,proto3" json:"job_number,omitempty"` // For SubmitJob: the job's number.
+	VolumeId      string   `protobuf:"bytes,3300,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`     // Set for ChangeVolume.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3355,6 +3388,13 @@ func (x *Result) GetJobNumber() uint64 {
 		return x.JobNumber
 	}
 	return 0
+}
+
+func (x *Result) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
 }
 
 // GangResult is the outcome of a gang placement in ApplyPlan.
@@ -3520,6 +3560,7 @@ type SnapshotRecord struct {
 	//	*SnapshotRecord_NotifySettings
 	//	*SnapshotRecord_Pool
 	//	*SnapshotRecord_PoolHost
+	//	*SnapshotRecord_Volume
 	Record        isSnapshotRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3814,6 +3855,15 @@ func (x *SnapshotRecord) GetPoolHost() *PoolHost {
 	return nil
 }
 
+func (x *SnapshotRecord) GetVolume() *Volume {
+	if x != nil {
+		if x, ok := x.Record.(*SnapshotRecord_Volume); ok {
+			return x.Volume
+		}
+	}
+	return nil
+}
+
 type isSnapshotRecord_Record interface {
 	isSnapshotRecord_Record()
 }
@@ -3930,6 +3980,10 @@ type SnapshotRecord_PoolHost struct {
 	PoolHost *PoolHost `protobuf:"bytes,2001,opt,name=pool_host,json=poolHost,proto3,oneof"`
 }
 
+type SnapshotRecord_Volume struct {
+	Volume *Volume `protobuf:"bytes,3300,opt,name=volume,proto3,oneof"`
+}
+
 func (*SnapshotRecord_Cluster) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Job) isSnapshotRecord_Record() {}
@@ -3985,6 +4039,8 @@ func (*SnapshotRecord_NotifySettings) isSnapshotRecord_Record() {}
 func (*SnapshotRecord_Pool) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_PoolHost) isSnapshotRecord_Record() {}
+
+func (*SnapshotRecord_Volume) isSnapshotRecord_Record() {}
 
 // NameSequence stores the next sequence number for the IDs of jobs with a given name.
 type NameSequence struct {
@@ -4098,11 +4154,11 @@ var File_llmos_v1_command_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/notify.proto\x1a\x13llmos/v1/pool.proto\x1a\x15llmos/v1/rights.proto\x1a\x15llmos/v1/secret.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"k\n" +
+	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/notify.proto\x1a\x13llmos/v1/pool.proto\x1a\x15llmos/v1/rights.proto\x1a\x15llmos/v1/secret.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/volume.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"k\n" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
-	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xf7\x19\n" +
+	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\x83\x1b\n" +
 	"\aCommand\x12:\n" +
 	"\finit_cluster\x18\x01 \x01(\v2\x15.llmos.v1.InitClusterH\x00R\vinitCluster\x124\n" +
 	"\n" +
@@ -4163,7 +4219,11 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\vchange_pool\x18\xd0\x0f \x01(\v2\x14.llmos.v1.ChangePoolB\x04\xc0\xf3\x18\bH\x00R\n" +
 	"changePool\x12N\n" +
 	"\x11charge_gpu_meters\x18\x9e\x0f \x01(\v2\x19.llmos.v1.ChargeGpuMetersB\x04\xc0\xf3\x18\bH\x00R\x0fchargeGpuMeters\x12K\n" +
-	"\x10report_idle_gpus\x18\x9f\x0f \x01(\v2\x18.llmos.v1.ReportIdleGpusB\x04\xc0\xf3\x18\bH\x00R\x0ereportIdleGpus\x12/\n" +
+	"\x10report_idle_gpus\x18\x9f\x0f \x01(\v2\x18.llmos.v1.ReportIdleGpusB\x04\xc0\xf3\x18\bH\x00R\x0ereportIdleGpus\x12D\n" +
+	"\rchange_volume\x18\xe4\x19 \x01(\v2\x16.llmos.v1.ChangeVolumeB\x04\xc0\xf3\x18\n" +
+	"H\x00R\fchangeVolume\x12D\n" +
+	"\rreport_volume\x18\xe5\x19 \x01(\v2\x16.llmos.v1.ReportVolumeB\x04\xc0\xf3\x18\n" +
+	"H\x00R\freportVolume\x12/\n" +
 	"\x06caller\x18\x90\x03 \x01(\v2\x10.llmos.v1.CallerB\x04\xc0\xf3\x18\x06R\x06callerB\x04\n" +
 	"\x02op\"f\n" +
 	"\tChangeJob\x12\x16\n" +
@@ -4345,7 +4405,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"VerifyHash\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xf1\x02\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"\x8f\x03\n" +
 	"\x06Result\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12%\n" +
 	"\x05fault\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\x05fault\x12\x15\n" +
@@ -4359,7 +4419,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\tevictions\x18\b \x03(\v2\x0f.llmos.v1.FaultR\tevictions\x12\x1a\n" +
 	"\brevision\x18< \x01(\x04R\brevision\x12\x1e\n" +
 	"\n" +
-	"job_number\x18\x88\x0e \x01(\x04R\tjobNumber\"J\n" +
+	"job_number\x18\x88\x0e \x01(\x04R\tjobNumber\x12\x1c\n" +
+	"\tvolume_id\x18\xe4\x19 \x01(\tR\bvolumeId\"J\n" +
 	"\n" +
 	"GangResult\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12%\n" +
@@ -4370,7 +4431,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
-	"state_hash\x18\x05 \x01(\fR\tstateHash\"\x8c\f\n" +
+	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xbf\f\n" +
 	"\x0eSnapshotRecord\x121\n" +
 	"\acluster\x18\x01 \x01(\v2\x15.llmos.v1.ClusterMetaH\x00R\acluster\x12!\n" +
 	"\x03job\x18\x02 \x01(\v2\r.llmos.v1.JobH\x00R\x03job\x12-\n" +
@@ -4407,7 +4468,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\fnotification\x18\xdd\v \x01(\v2\x16.llmos.v1.NotificationB\x04\xc0\xf3\x18\bH\x00R\fnotification\x12J\n" +
 	"\x0fnotify_settings\x18\xde\v \x01(\v2\x18.llmos.v1.NotifySettingsB\x04\xc0\xf3\x18\bH\x00R\x0enotifySettings\x12+\n" +
 	"\x04pool\x18\xd0\x0f \x01(\v2\x0e.llmos.v1.PoolB\x04\xc0\xf3\x18\bH\x00R\x04pool\x128\n" +
-	"\tpool_host\x18\xd1\x0f \x01(\v2\x12.llmos.v1.PoolHostB\x04\xc0\xf3\x18\bH\x00R\bpoolHostB\b\n" +
+	"\tpool_host\x18\xd1\x0f \x01(\v2\x12.llmos.v1.PoolHostB\x04\xc0\xf3\x18\bH\x00R\bpoolHost\x121\n" +
+	"\x06volume\x18\xe4\x19 \x01(\v2\x10.llmos.v1.VolumeB\x04\xc0\xf3\x18\n" +
+	"H\x00R\x06volumeB\b\n" +
 	"\x06record\"6\n" +
 	"\fNameSequence\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -4492,55 +4555,58 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*ChangePool)(nil),           // 59: llmos.v1.ChangePool
 	(*ChargeGpuMeters)(nil),      // 60: llmos.v1.ChargeGpuMeters
 	(*ReportIdleGpus)(nil),       // 61: llmos.v1.ReportIdleGpus
-	(*Caller)(nil),               // 62: llmos.v1.Caller
-	(*JobChange)(nil),            // 63: llmos.v1.JobChange
-	(*ClusterMeta)(nil),          // 64: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),              // 65: llmos.v1.KeyRing
-	(*JobSpec)(nil),              // 66: llmos.v1.JobSpec
-	(*RightsLimit)(nil),          // 67: llmos.v1.RightsLimit
-	(*StoredVersion)(nil),        // 68: llmos.v1.StoredVersion
-	(*Node)(nil),                 // 69: llmos.v1.Node
-	(NodeState)(0),               // 70: llmos.v1.NodeState
-	(EvictionKind)(0),            // 71: llmos.v1.EvictionKind
-	(*Claim)(nil),                // 72: llmos.v1.Claim
-	(*AccessKey)(nil),            // 73: llmos.v1.AccessKey
-	(*DeviceGrant)(nil),          // 74: llmos.v1.DeviceGrant
-	(TaskState)(0),               // 75: llmos.v1.TaskState
-	(*FoundImage)(nil),           // 76: llmos.v1.FoundImage
-	(EndKind)(0),                 // 77: llmos.v1.EndKind
-	(*MetricSummary)(nil),        // 78: llmos.v1.MetricSummary
-	(*WeightsReport)(nil),        // 79: llmos.v1.WeightsReport
-	(*GpuMeter)(nil),             // 80: llmos.v1.GpuMeter
-	(*TaskNetwork)(nil),          // 81: llmos.v1.TaskNetwork
-	(*JoinToken)(nil),            // 82: llmos.v1.JoinToken
-	(MemberRole)(0),              // 83: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),          // 84: llmos.v1.ArtifactRef
-	(*Queue)(nil),                // 85: llmos.v1.Queue
-	(*SchedulerConfig)(nil),      // 86: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),          // 87: llmos.v1.Reservation
-	(*Drain)(nil),                // 88: llmos.v1.Drain
-	(*Checkpoint)(nil),           // 89: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),          // 90: llmos.v1.ResumePoint
-	(*Fault)(nil),                // 91: llmos.v1.Fault
-	(*Job)(nil),                  // 92: llmos.v1.Job
-	(*Attempt)(nil),              // 93: llmos.v1.Attempt
-	(*Task)(nil),                 // 94: llmos.v1.Task
-	(*NodeAccount)(nil),          // 95: llmos.v1.NodeAccount
-	(*Allocation)(nil),           // 96: llmos.v1.Allocation
-	(*RequestRecord)(nil),        // 97: llmos.v1.RequestRecord
-	(*Event)(nil),                // 98: llmos.v1.Event
-	(*UsageDay)(nil),             // 99: llmos.v1.UsageDay
-	(*Artifact)(nil),             // 100: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),      // 101: llmos.v1.ArtifactVersion
-	(*Person)(nil),               // 102: llmos.v1.Person
-	(*AccessPolicy)(nil),         // 103: llmos.v1.AccessPolicy
-	(*Secret)(nil),               // 104: llmos.v1.Secret
-	(*Enrollment)(nil),           // 105: llmos.v1.Enrollment
-	(*Destination)(nil),          // 106: llmos.v1.Destination
-	(*Notification)(nil),         // 107: llmos.v1.Notification
-	(*NotifySettings)(nil),       // 108: llmos.v1.NotifySettings
-	(*Pool)(nil),                 // 109: llmos.v1.Pool
-	(*PoolHost)(nil),             // 110: llmos.v1.PoolHost
+	(*ChangeVolume)(nil),         // 62: llmos.v1.ChangeVolume
+	(*ReportVolume)(nil),         // 63: llmos.v1.ReportVolume
+	(*Caller)(nil),               // 64: llmos.v1.Caller
+	(*JobChange)(nil),            // 65: llmos.v1.JobChange
+	(*ClusterMeta)(nil),          // 66: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),              // 67: llmos.v1.KeyRing
+	(*JobSpec)(nil),              // 68: llmos.v1.JobSpec
+	(*RightsLimit)(nil),          // 69: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),        // 70: llmos.v1.StoredVersion
+	(*Node)(nil),                 // 71: llmos.v1.Node
+	(NodeState)(0),               // 72: llmos.v1.NodeState
+	(EvictionKind)(0),            // 73: llmos.v1.EvictionKind
+	(*Claim)(nil),                // 74: llmos.v1.Claim
+	(*AccessKey)(nil),            // 75: llmos.v1.AccessKey
+	(*DeviceGrant)(nil),          // 76: llmos.v1.DeviceGrant
+	(TaskState)(0),               // 77: llmos.v1.TaskState
+	(*FoundImage)(nil),           // 78: llmos.v1.FoundImage
+	(EndKind)(0),                 // 79: llmos.v1.EndKind
+	(*MetricSummary)(nil),        // 80: llmos.v1.MetricSummary
+	(*WeightsReport)(nil),        // 81: llmos.v1.WeightsReport
+	(*GpuMeter)(nil),             // 82: llmos.v1.GpuMeter
+	(*TaskNetwork)(nil),          // 83: llmos.v1.TaskNetwork
+	(*JoinToken)(nil),            // 84: llmos.v1.JoinToken
+	(MemberRole)(0),              // 85: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),          // 86: llmos.v1.ArtifactRef
+	(*Queue)(nil),                // 87: llmos.v1.Queue
+	(*SchedulerConfig)(nil),      // 88: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),          // 89: llmos.v1.Reservation
+	(*Drain)(nil),                // 90: llmos.v1.Drain
+	(*Checkpoint)(nil),           // 91: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),          // 92: llmos.v1.ResumePoint
+	(*Fault)(nil),                // 93: llmos.v1.Fault
+	(*Job)(nil),                  // 94: llmos.v1.Job
+	(*Attempt)(nil),              // 95: llmos.v1.Attempt
+	(*Task)(nil),                 // 96: llmos.v1.Task
+	(*NodeAccount)(nil),          // 97: llmos.v1.NodeAccount
+	(*Allocation)(nil),           // 98: llmos.v1.Allocation
+	(*RequestRecord)(nil),        // 99: llmos.v1.RequestRecord
+	(*Event)(nil),                // 100: llmos.v1.Event
+	(*UsageDay)(nil),             // 101: llmos.v1.UsageDay
+	(*Artifact)(nil),             // 102: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),      // 103: llmos.v1.ArtifactVersion
+	(*Person)(nil),               // 104: llmos.v1.Person
+	(*AccessPolicy)(nil),         // 105: llmos.v1.AccessPolicy
+	(*Secret)(nil),               // 106: llmos.v1.Secret
+	(*Enrollment)(nil),           // 107: llmos.v1.Enrollment
+	(*Destination)(nil),          // 108: llmos.v1.Destination
+	(*Notification)(nil),         // 109: llmos.v1.Notification
+	(*NotifySettings)(nil),       // 110: llmos.v1.NotifySettings
+	(*Pool)(nil),                 // 111: llmos.v1.Pool
+	(*PoolHost)(nil),             // 112: llmos.v1.PoolHost
+	(*Volume)(nil),               // 113: llmos.v1.Volume
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4593,79 +4659,82 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	59,  // 47: llmos.v1.Command.change_pool:type_name -> llmos.v1.ChangePool
 	60,  // 48: llmos.v1.Command.charge_gpu_meters:type_name -> llmos.v1.ChargeGpuMeters
 	61,  // 49: llmos.v1.Command.report_idle_gpus:type_name -> llmos.v1.ReportIdleGpus
-	62,  // 50: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	63,  // 51: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	64,  // 52: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	65,  // 53: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	66,  // 54: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	67,  // 55: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	68,  // 56: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	69,  // 57: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	70,  // 58: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14,  // 59: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12,  // 60: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13,  // 61: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	71,  // 62: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	72,  // 63: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15,  // 64: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	14,  // 65: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
-	73,  // 66: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
-	74,  // 67: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17,  // 68: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	75,  // 69: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	76,  // 70: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	77,  // 71: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
-	78,  // 72: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
-	79,  // 73: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
-	80,  // 74: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
-	81,  // 75: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
-	82,  // 76: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	83,  // 77: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	84,  // 78: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	85,  // 79: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	86,  // 80: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	87,  // 81: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	88,  // 82: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	89,  // 83: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	89,  // 84: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	90,  // 85: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	91,  // 86: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35,  // 87: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	91,  // 88: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	91,  // 89: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	64,  // 90: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	92,  // 91: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	93,  // 92: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	94,  // 93: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	69,  // 94: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	95,  // 95: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	96,  // 96: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	85,  // 97: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	82,  // 98: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	97,  // 99: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	98,  // 100: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38,  // 101: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	99,  // 102: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	87,  // 103: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	86,  // 104: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	89,  // 105: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	100, // 106: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	101, // 107: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	73,  // 108: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	102, // 109: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	103, // 110: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	104, // 111: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	105, // 112: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	106, // 113: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
-	107, // 114: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
-	108, // 115: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
-	109, // 116: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
-	110, // 117: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
-	118, // [118:118] is the sub-list for method output_type
-	118, // [118:118] is the sub-list for method input_type
-	118, // [118:118] is the sub-list for extension type_name
-	118, // [118:118] is the sub-list for extension extendee
-	0,   // [0:118] is the sub-list for field type_name
+	62,  // 50: llmos.v1.Command.change_volume:type_name -> llmos.v1.ChangeVolume
+	63,  // 51: llmos.v1.Command.report_volume:type_name -> llmos.v1.ReportVolume
+	64,  // 52: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	65,  // 53: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	66,  // 54: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	67,  // 55: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	68,  // 56: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	69,  // 57: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	70,  // 58: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	71,  // 59: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	72,  // 60: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14,  // 61: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12,  // 62: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13,  // 63: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	73,  // 64: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	74,  // 65: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15,  // 66: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	14,  // 67: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
+	75,  // 68: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
+	76,  // 69: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17,  // 70: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	77,  // 71: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	78,  // 72: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	79,  // 73: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
+	80,  // 74: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
+	81,  // 75: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
+	82,  // 76: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
+	83,  // 77: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
+	84,  // 78: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	85,  // 79: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	86,  // 80: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	87,  // 81: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	88,  // 82: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	89,  // 83: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	90,  // 84: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	91,  // 85: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	91,  // 86: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	92,  // 87: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	93,  // 88: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35,  // 89: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	93,  // 90: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	93,  // 91: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	66,  // 92: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	94,  // 93: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	95,  // 94: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	96,  // 95: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	71,  // 96: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	97,  // 97: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	98,  // 98: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	87,  // 99: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	84,  // 100: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	99,  // 101: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	100, // 102: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38,  // 103: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	101, // 104: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	89,  // 105: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	88,  // 106: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	91,  // 107: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	102, // 108: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	103, // 109: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	75,  // 110: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	104, // 111: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	105, // 112: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	106, // 113: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	107, // 114: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	108, // 115: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
+	109, // 116: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
+	110, // 117: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
+	111, // 118: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
+	112, // 119: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
+	113, // 120: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
+	121, // [121:121] is the sub-list for method output_type
+	121, // [121:121] is the sub-list for method input_type
+	121, // [121:121] is the sub-list for extension type_name
+	121, // [121:121] is the sub-list for extension extendee
+	0,   // [0:121] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -4688,6 +4757,7 @@ func file_llmos_v1_command_proto_init() {
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_types_proto_init()
+	file_llmos_v1_volume_proto_init()
 	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_weights_proto_init()
 	file_llmos_v1_command_proto_msgTypes[1].OneofWrappers = []any{
@@ -4740,6 +4810,8 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_ChangePool)(nil),
 		(*Command_ChargeGpuMeters)(nil),
 		(*Command_ReportIdleGpus)(nil),
+		(*Command_ChangeVolume)(nil),
+		(*Command_ReportVolume)(nil),
 	}
 	file_llmos_v1_command_proto_msgTypes[37].OneofWrappers = []any{
 		(*SnapshotRecord_Cluster)(nil),
@@ -4770,6 +4842,7 @@ func file_llmos_v1_command_proto_init() {
 		(*SnapshotRecord_NotifySettings)(nil),
 		(*SnapshotRecord_Pool)(nil),
 		(*SnapshotRecord_PoolHost)(nil),
+		(*SnapshotRecord_Volume)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

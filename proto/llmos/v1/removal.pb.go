@@ -32,6 +32,7 @@ type ContentSummary struct {
 	SizeBytes        int64                  `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// Names of up to 10 members of the set. Set only for a caller who may manage nodes.
 	Names         []string `protobuf:"bytes,4,rep,name=names,proto3" json:"names,omitempty"`
+	Volumes       int32    `protobuf:"varint,3300,opt,name=volumes,proto3" json:"volumes,omitempty"` // Volumes whose newest files are in the set.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -92,6 +93,13 @@ func (x *ContentSummary) GetNames() []string {
 		return x.Names
 	}
 	return nil
+}
+
+func (x *ContentSummary) GetVolumes() int32 {
+	if x != nil {
+		return x.Volumes
+	}
+	return 0
 }
 
 // RemovalLoss is everything that would be lost or interrupted if a node's host went away now.
@@ -529,13 +537,15 @@ var File_llmos_v1_removal_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/removal.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\"\xa2\x01\n" +
+	"\x16llmos/v1/removal.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\"\xc3\x01\n" +
 	"\x0eContentSummary\x12+\n" +
 	"\x11artifact_versions\x18\x01 \x01(\x05R\x10artifactVersions\x12 \n" +
 	"\vcheckpoints\x18\x02 \x01(\x05R\vcheckpoints\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\"\n" +
-	"\x05names\x18\x04 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\x05names\"\x85\x04\n" +
+	"\x05names\x18\x04 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\x05names\x12\x1f\n" +
+	"\avolumes\x18\xe4\x19 \x01(\x05B\x04\xc0\xf3\x18\n" +
+	"R\avolumes\"\x85\x04\n" +
 	"\vRemovalLoss\x12\x14\n" +
 	"\x05tasks\x18\x01 \x01(\x05R\x05tasks\x12%\n" +
 	"\x0eorphaned_tasks\x18\x02 \x01(\x05R\rorphanedTasks\x123\n" +
@@ -615,6 +625,7 @@ func file_llmos_v1_removal_proto_init() {
 		return
 	}
 	file_llmos_v1_limits_proto_init()
+	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

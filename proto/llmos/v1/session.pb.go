@@ -604,7 +604,9 @@ type CheckpointReport struct {
 	// True if the checkpoint is in the node's memory but not on disk.
 	InMemory bool `protobuf:"varint,810,opt,name=in_memory,json=inMemory,proto3" json:"in_memory,omitempty"`
 	// For the output of an environment build: the build_inputs of the new artifact version.
-	BuildInputs   []*BuildInput `protobuf:"bytes,1200,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
+	BuildInputs []*BuildInput `protobuf:"bytes,1200,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
+	// If set, the report concerns a volume, and checkpoint describes the stored files, if any.
+	Volume        *VolumeReport `protobuf:"bytes,3300,opt,name=volume,proto3" json:"volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -677,6 +679,13 @@ func (x *CheckpointReport) GetInMemory() bool {
 func (x *CheckpointReport) GetBuildInputs() []*BuildInput {
 	if x != nil {
 		return x.BuildInputs
+	}
+	return nil
+}
+
+func (x *CheckpointReport) GetVolume() *VolumeReport {
+	if x != nil {
+		return x.Volume
 	}
 	return nil
 }
@@ -802,6 +811,7 @@ type ServerMessage struct {
 	//	*ServerMessage_Departure
 	//	*ServerMessage_LogHandover
 	//	*ServerMessage_GangList
+	//	*ServerMessage_Volumes
 	Message       isServerMessage_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -934,6 +944,15 @@ func (x *ServerMessage) GetGangList() *EncodedGangList {
 	return nil
 }
 
+func (x *ServerMessage) GetVolumes() *VolumeOrders {
+	if x != nil {
+		if x, ok := x.Message.(*ServerMessage_Volumes); ok {
+			return x.Volumes
+		}
+	}
+	return nil
+}
+
 type isServerMessage_Message interface {
 	isServerMessage_Message()
 }
@@ -978,6 +997,10 @@ type ServerMessage_GangList struct {
 	GangList *EncodedGangList `protobuf:"bytes,2500,opt,name=gang_list,json=gangList,proto3,oneof"`
 }
 
+type ServerMessage_Volumes struct {
+	Volumes *VolumeOrders `protobuf:"bytes,3300,opt,name=volumes,proto3,oneof"`
+}
+
 func (*ServerMessage_Welcome) isServerMessage_Message() {}
 
 func (*ServerMessage_Desired) isServerMessage_Message() {}
@@ -997,6 +1020,8 @@ func (*ServerMessage_Departure) isServerMessage_Message() {}
 func (*ServerMessage_LogHandover) isServerMessage_Message() {}
 
 func (*ServerMessage_GangList) isServerMessage_Message() {}
+
+func (*ServerMessage_Volumes) isServerMessage_Message() {}
 
 // DepartureProgress tells a departing node what has not left the node yet. The leader sends the
 // message whenever the progress changes.
@@ -1723,8 +1748,9 @@ type Assignment struct {
 	GangList *GangListRef `protobuf:"bytes,2500,opt,name=gang_list,json=gangList,proto3" json:"gang_list,omitempty"`
 	// Set if network limits access and the agent supports the field. The leader sends the assignment again
 	// when the value changes.
-	PeerHosts     *PeerHosts     `protobuf:"bytes,2850,opt,name=peer_hosts,json=peerHosts,proto3" json:"peer_hosts,omitempty"`
-	ArrayOutputs  []*ArrayOutput `protobuf:"bytes,3000,rep,name=array_outputs,json=arrayOutputs,proto3" json:"array_outputs,omitempty"` // For the inputs with a layout.
+	PeerHosts     *PeerHosts        `protobuf:"bytes,2850,opt,name=peer_hosts,json=peerHosts,proto3" json:"peer_hosts,omitempty"`
+	ArrayOutputs  []*ArrayOutput    `protobuf:"bytes,3000,rep,name=array_outputs,json=arrayOutputs,proto3" json:"array_outputs,omitempty"` // For the inputs with a layout.
+	Volumes       []*AssignedVolume `protobuf:"bytes,3300,rep,name=volumes,proto3" json:"volumes,omitempty"`                               // In the order of role.volumes.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2130,6 +2156,114 @@ func (x *Assignment) GetArrayOutputs() []*ArrayOutput {
 	return nil
 }
 
+func (x *Assignment) GetVolumes() []*AssignedVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+// AssignedVolume is the lease with which a task uses a volume.
+type AssignedVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Definition    *VolumeDefinition      `protobuf:"bytes,1,opt,name=definition,proto3" json:"definition,omitempty"`
+	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
+	Content       *Holding               `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`      // The current version. Unset if the volume is empty.
+	Continued     bool                   `protobuf:"varint,4,opt,name=continued,proto3" json:"continued,omitempty"` // See VolumeWriter.continued.
+	Index         uint64                 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`         // Index of a state in which the task has the lease.
+	Generation    uint64                 `protobuf:"varint,6,opt,name=generation,proto3" json:"generation,omitempty"`
+	Proof         []byte                 `protobuf:"bytes,7,opt,name=proof,proto3" json:"proof,omitempty"`       // The servers' proof that the node has the lease.
+	Obstacle      string                 `protobuf:"bytes,8,opt,name=obstacle,proto3" json:"obstacle,omitempty"` // If set, the task must not start, for this reason.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AssignedVolume) Reset() {
+	*x = AssignedVolume{}
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AssignedVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AssignedVolume) ProtoMessage() {}
+
+func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AssignedVolume.ProtoReflect.Descriptor instead.
+func (*AssignedVolume) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *AssignedVolume) GetDefinition() *VolumeDefinition {
+	if x != nil {
+		return x.Definition
+	}
+	return nil
+}
+
+func (x *AssignedVolume) GetLease() uint64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
+}
+
+func (x *AssignedVolume) GetContent() *Holding {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *AssignedVolume) GetContinued() bool {
+	if x != nil {
+		return x.Continued
+	}
+	return false
+}
+
+func (x *AssignedVolume) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *AssignedVolume) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *AssignedVolume) GetProof() []byte {
+	if x != nil {
+		return x.Proof
+	}
+	return nil
+}
+
+func (x *AssignedVolume) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
+}
+
 // PeerHosts extends Assignment.reachable. A job, the replicas of its services and its spares are peers,
 // which may reach each other under every network policy.
 type PeerHosts struct {
@@ -2143,7 +2277,7 @@ type PeerHosts struct {
 
 func (x *PeerHosts) Reset() {
 	*x = PeerHosts{}
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2155,7 +2289,7 @@ func (x *PeerHosts) String() string {
 func (*PeerHosts) ProtoMessage() {}
 
 func (x *PeerHosts) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2168,7 +2302,7 @@ func (x *PeerHosts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerHosts.ProtoReflect.Descriptor instead.
 func (*PeerHosts) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PeerHosts) GetHosts() []string {
@@ -2201,7 +2335,7 @@ type GangList struct {
 
 func (x *GangList) Reset() {
 	*x = GangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2213,7 +2347,7 @@ func (x *GangList) String() string {
 func (*GangList) ProtoMessage() {}
 
 func (x *GangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2226,7 +2360,7 @@ func (x *GangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangList.ProtoReflect.Descriptor instead.
 func (*GangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GangList) GetSalt() []byte {
@@ -2296,7 +2430,7 @@ type FrameworkPeers struct {
 
 func (x *FrameworkPeers) Reset() {
 	*x = FrameworkPeers{}
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2308,7 +2442,7 @@ func (x *FrameworkPeers) String() string {
 func (*FrameworkPeers) ProtoMessage() {}
 
 func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2321,7 +2455,7 @@ func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrameworkPeers.ProtoReflect.Descriptor instead.
 func (*FrameworkPeers) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FrameworkPeers) GetFramework() Framework {
@@ -2354,7 +2488,7 @@ type GangListRef struct {
 
 func (x *GangListRef) Reset() {
 	*x = GangListRef{}
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2500,7 @@ func (x *GangListRef) String() string {
 func (*GangListRef) ProtoMessage() {}
 
 func (x *GangListRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2513,7 @@ func (x *GangListRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRef.ProtoReflect.Descriptor instead.
 func (*GangListRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GangListRef) GetSha256() []byte {
@@ -2415,7 +2549,7 @@ type GangListRequest struct {
 
 func (x *GangListRequest) Reset() {
 	*x = GangListRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2561,7 @@ func (x *GangListRequest) String() string {
 func (*GangListRequest) ProtoMessage() {}
 
 func (x *GangListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2574,7 @@ func (x *GangListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRequest.ProtoReflect.Descriptor instead.
 func (*GangListRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GangListRequest) GetJobId() string {
@@ -2476,7 +2610,7 @@ type EncodedGangList struct {
 
 func (x *EncodedGangList) Reset() {
 	*x = EncodedGangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2488,7 +2622,7 @@ func (x *EncodedGangList) String() string {
 func (*EncodedGangList) ProtoMessage() {}
 
 func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2501,7 +2635,7 @@ func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncodedGangList.ProtoReflect.Descriptor instead.
 func (*EncodedGangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *EncodedGangList) GetJobId() string {
@@ -2539,7 +2673,7 @@ type ServiceAccess struct {
 
 func (x *ServiceAccess) Reset() {
 	*x = ServiceAccess{}
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2551,7 +2685,7 @@ func (x *ServiceAccess) String() string {
 func (*ServiceAccess) ProtoMessage() {}
 
 func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2564,7 +2698,7 @@ func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAccess.ProtoReflect.Descriptor instead.
 func (*ServiceAccess) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ServiceAccess) GetKey() string {
@@ -2607,7 +2741,7 @@ type ServiceAddresses struct {
 
 func (x *ServiceAddresses) Reset() {
 	*x = ServiceAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2753,7 @@ func (x *ServiceAddresses) String() string {
 func (*ServiceAddresses) ProtoMessage() {}
 
 func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2766,7 @@ func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAddresses.ProtoReflect.Descriptor instead.
 func (*ServiceAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ServiceAddresses) GetName() string {
@@ -2667,7 +2801,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2679,7 +2813,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2692,7 +2826,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PortForward) GetPort() int32 {
@@ -2720,7 +2854,7 @@ type AssignedWeights struct {
 
 func (x *AssignedWeights) Reset() {
 	*x = AssignedWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2732,7 +2866,7 @@ func (x *AssignedWeights) String() string {
 func (*AssignedWeights) ProtoMessage() {}
 
 func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2745,7 +2879,7 @@ func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedWeights.ProtoReflect.Descriptor instead.
 func (*AssignedWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AssignedWeights) GetTarget() *HeldWeights {
@@ -2773,7 +2907,7 @@ type HeldWeights struct {
 
 func (x *HeldWeights) Reset() {
 	*x = HeldWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2785,7 +2919,7 @@ func (x *HeldWeights) String() string {
 func (*HeldWeights) ProtoMessage() {}
 
 func (x *HeldWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2798,7 +2932,7 @@ func (x *HeldWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldWeights.ProtoReflect.Descriptor instead.
 func (*HeldWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *HeldWeights) GetVersion() *WeightVersion {
@@ -2832,7 +2966,7 @@ type RankGroup struct {
 
 func (x *RankGroup) Reset() {
 	*x = RankGroup{}
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2844,7 +2978,7 @@ func (x *RankGroup) String() string {
 func (*RankGroup) ProtoMessage() {}
 
 func (x *RankGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2857,7 +2991,7 @@ func (x *RankGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankGroup.ProtoReflect.Descriptor instead.
 func (*RankGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RankGroup) GetRank() int32 {
@@ -2925,7 +3059,7 @@ type RoleAddresses struct {
 
 func (x *RoleAddresses) Reset() {
 	*x = RoleAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3071,7 @@ func (x *RoleAddresses) String() string {
 func (*RoleAddresses) ProtoMessage() {}
 
 func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3084,7 @@ func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleAddresses.ProtoReflect.Descriptor instead.
 func (*RoleAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RoleAddresses) GetRole() string {
@@ -3004,7 +3138,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3016,7 +3150,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3029,7 +3163,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Standing) GetConfined() bool {
@@ -3070,7 +3204,7 @@ type AssignedInput struct {
 
 func (x *AssignedInput) Reset() {
 	*x = AssignedInput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3082,7 +3216,7 @@ func (x *AssignedInput) String() string {
 func (*AssignedInput) ProtoMessage() {}
 
 func (x *AssignedInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3095,7 +3229,7 @@ func (x *AssignedInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedInput.ProtoReflect.Descriptor instead.
 func (*AssignedInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AssignedInput) GetPath() string {
@@ -3160,7 +3294,7 @@ type ArrayOutput struct {
 
 func (x *ArrayOutput) Reset() {
 	*x = ArrayOutput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3172,7 +3306,7 @@ func (x *ArrayOutput) String() string {
 func (*ArrayOutput) ProtoMessage() {}
 
 func (x *ArrayOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3185,7 +3319,7 @@ func (x *ArrayOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayOutput.ProtoReflect.Descriptor instead.
 func (*ArrayOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ArrayOutput) GetName() string {
@@ -3231,7 +3365,7 @@ type ArrayOutputPart struct {
 
 func (x *ArrayOutputPart) Reset() {
 	*x = ArrayOutputPart{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3243,7 +3377,7 @@ func (x *ArrayOutputPart) String() string {
 func (*ArrayOutputPart) ProtoMessage() {}
 
 func (x *ArrayOutputPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3256,7 +3390,7 @@ func (x *ArrayOutputPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayOutputPart.ProtoReflect.Descriptor instead.
 func (*ArrayOutputPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ArrayOutputPart) GetIndex() int32 {
@@ -3319,7 +3453,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3331,7 +3465,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3344,7 +3478,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Peer) GetRole() string {
@@ -3395,7 +3529,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3407,7 +3541,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3420,7 +3554,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -3449,7 +3583,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3461,7 +3595,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3474,7 +3608,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -3510,7 +3644,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3522,7 +3656,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3535,7 +3669,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -3565,7 +3699,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3577,7 +3711,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3590,7 +3724,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -3630,7 +3764,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3776,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +3789,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -3726,7 +3860,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3738,7 +3872,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3751,7 +3885,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -3770,7 +3904,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3782,7 +3916,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3795,7 +3929,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -3808,7 +3942,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3820,7 +3954,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3833,7 +3967,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -3860,7 +3994,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +4006,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +4019,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -3918,7 +4052,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3930,7 +4064,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3943,7 +4077,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -3965,7 +4099,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3977,7 +4111,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3990,7 +4124,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -4016,7 +4150,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4028,7 +4162,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4041,7 +4175,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -4092,7 +4226,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4104,7 +4238,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4117,7 +4251,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -4232,7 +4366,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4244,7 +4378,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4257,7 +4391,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -4329,7 +4463,7 @@ type FindServersRequest struct {
 
 func (x *FindServersRequest) Reset() {
 	*x = FindServersRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4475,7 @@ func (x *FindServersRequest) String() string {
 func (*FindServersRequest) ProtoMessage() {}
 
 func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4488,7 @@ func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersRequest.ProtoReflect.Descriptor instead.
 func (*FindServersRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *FindServersRequest) GetTokenId() string {
@@ -4380,7 +4514,7 @@ type FindServersResponse struct {
 
 func (x *FindServersResponse) Reset() {
 	*x = FindServersResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4392,7 +4526,7 @@ func (x *FindServersResponse) String() string {
 func (*FindServersResponse) ProtoMessage() {}
 
 func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4405,7 +4539,7 @@ func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersResponse.ProtoReflect.Descriptor instead.
 func (*FindServersResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FindServersResponse) GetServerAddrs() []string {
@@ -4431,7 +4565,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4443,7 +4577,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4456,7 +4590,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -4528,7 +4662,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4540,7 +4674,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4553,7 +4687,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -4635,7 +4769,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4647,7 +4781,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4660,7 +4794,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -4684,7 +4818,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[55]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4696,7 +4830,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[55]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4709,7 +4843,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -4739,7 +4873,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[56]
+	mi := &file_llmos_v1_session_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4751,7 +4885,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[56]
+	mi := &file_llmos_v1_session_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4764,7 +4898,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -4785,7 +4919,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\".\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x15llmos/v1/volume.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\".\n" +
 	"\x0fCallBackRequest\x12\x1b\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -4819,7 +4953,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\aReports\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x126\n" +
 	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportB\x06\x88\x99\x19\x80\xb5\x18R\areports\x12D\n" +
-	"\vcheckpoints\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointReportB\x06\x88\x99\x19\x80\xb5\x18R\vcheckpoints\"\xf7\x01\n" +
+	"\vcheckpoints\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointReportB\x06\x88\x99\x19\x80\xb5\x18R\vcheckpoints\"\xa8\x02\n" +
 	"\x10CheckpointReport\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.llmos.v1.CheckpointR\n" +
@@ -4828,13 +4962,14 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tB\a\x80\x99\x19\x80\x80\x80\bR\x06reason\x12\x18\n" +
 	"\x03tag\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x03tag\x12\x1c\n" +
 	"\tin_memory\x18\xaa\x06 \x01(\bR\binMemory\x12@\n" +
-	"\fbuild_inputs\x18\xb0\t \x03(\v2\x14.llmos.v1.BuildInputB\x06\x88\x99\x19\x80\xb5\x18R\vbuildInputs\"$\n" +
+	"\fbuild_inputs\x18\xb0\t \x03(\v2\x14.llmos.v1.BuildInputB\x06\x88\x99\x19\x80\xb5\x18R\vbuildInputs\x12/\n" +
+	"\x06volume\x18\xe4\x19 \x01(\v2\x16.llmos.v1.VolumeReportR\x06volume\"$\n" +
 	"\tHeartbeat\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\"\xa5\x01\n" +
 	"\tTelemetry\x126\n" +
 	"\bprogress\x18\x01 \x03(\v2\x12.llmos.v1.ProgressB\x06\x88\x99\x19\x80\xb5\x18R\bprogress\x12(\n" +
 	"\x04node\x18\x02 \x01(\v2\x14.llmos.v1.NodeSampleR\x04node\x126\n" +
-	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportB\x06\x88\x99\x19\x80\xb5\x18R\x06leases\"\x9a\x04\n" +
+	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportB\x06\x88\x99\x19\x80\xb5\x18R\x06leases\"\xcf\x04\n" +
 	"\rServerMessage\x12-\n" +
 	"\awelcome\x18\x01 \x01(\v2\x11.llmos.v1.WelcomeH\x00R\awelcome\x12-\n" +
 	"\adesired\x18\x02 \x01(\v2\x11.llmos.v1.DesiredH\x00R\adesired\x129\n" +
@@ -4845,7 +4980,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x05lease\x18\xb4\x06 \x01(\v2\x14.llmos.v1.LeaseOrderH\x00R\x05lease\x12<\n" +
 	"\tdeparture\x18\xe8\a \x01(\v2\x1b.llmos.v1.DepartureProgressH\x00R\tdeparture\x12;\n" +
 	"\flog_handover\x18\xb4\x10 \x01(\v2\x15.llmos.v1.LogHandoverH\x00R\vlogHandover\x129\n" +
-	"\tgang_list\x18\xc4\x13 \x01(\v2\x19.llmos.v1.EncodedGangListH\x00R\bgangListB\t\n" +
+	"\tgang_list\x18\xc4\x13 \x01(\v2\x19.llmos.v1.EncodedGangListH\x00R\bgangList\x123\n" +
+	"\avolumes\x18\xe4\x19 \x01(\v2\x16.llmos.v1.VolumeOrdersH\x00R\avolumesB\t\n" +
 	"\amessage\"\x9b\x01\n" +
 	"\x11DepartureProgress\x12 \n" +
 	"\vdeadline_ms\x18\xe8\a \x01(\x03R\n" +
@@ -4899,7 +5035,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\apartial\x18\xf0\x15 \x01(\bR\apartialJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xff\x11\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xb4\x12\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4967,10 +5103,24 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tgang_list\x18\xc4\x13 \x01(\v2\x15.llmos.v1.GangListRefR\bgangList\x123\n" +
 	"\n" +
 	"peer_hosts\x18\xa2\x16 \x01(\v2\x13.llmos.v1.PeerHostsR\tpeerHosts\x12;\n" +
-	"\rarray_outputs\x18\xb8\x17 \x03(\v2\x15.llmos.v1.ArrayOutputR\farrayOutputs\x1a=\n" +
+	"\rarray_outputs\x18\xb8\x17 \x03(\v2\x15.llmos.v1.ArrayOutputR\farrayOutputs\x123\n" +
+	"\avolumes\x18\xe4\x19 \x03(\v2\x18.llmos.v1.AssignedVolumeR\avolumes\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\"\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x02\n" +
+	"\x0eAssignedVolume\x12:\n" +
+	"\n" +
+	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
+	"definition\x12\x14\n" +
+	"\x05lease\x18\x02 \x01(\x04R\x05lease\x12+\n" +
+	"\acontent\x18\x03 \x01(\v2\x11.llmos.v1.HoldingR\acontent\x12\x1c\n" +
+	"\tcontinued\x18\x04 \x01(\bR\tcontinued\x12\x14\n" +
+	"\x05index\x18\x05 \x01(\x04R\x05index\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x06 \x01(\x04R\n" +
+	"generation\x12\x14\n" +
+	"\x05proof\x18\a \x01(\fR\x05proof\x12\x1a\n" +
+	"\bobstacle\x18\b \x01(\tR\bobstacle\"\"\n" +
 	"\tPeerHosts\x12\x15\n" +
 	"\x05hosts\x18\xa2\x16 \x03(\tR\x05hosts\"\xf9\x02\n" +
 	"\bGangList\x12\x12\n" +
@@ -5232,7 +5382,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(AutoMetrics)(0),                  // 1: llmos.v1.AutoMetrics
@@ -5254,269 +5404,278 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Holding)(nil),                   // 17: llmos.v1.Holding
 	(*CheckpointSource)(nil),          // 18: llmos.v1.CheckpointSource
 	(*Assignment)(nil),                // 19: llmos.v1.Assignment
-	(*PeerHosts)(nil),                 // 20: llmos.v1.PeerHosts
-	(*GangList)(nil),                  // 21: llmos.v1.GangList
-	(*FrameworkPeers)(nil),            // 22: llmos.v1.FrameworkPeers
-	(*GangListRef)(nil),               // 23: llmos.v1.GangListRef
-	(*GangListRequest)(nil),           // 24: llmos.v1.GangListRequest
-	(*EncodedGangList)(nil),           // 25: llmos.v1.EncodedGangList
-	(*ServiceAccess)(nil),             // 26: llmos.v1.ServiceAccess
-	(*ServiceAddresses)(nil),          // 27: llmos.v1.ServiceAddresses
-	(*PortForward)(nil),               // 28: llmos.v1.PortForward
-	(*AssignedWeights)(nil),           // 29: llmos.v1.AssignedWeights
-	(*HeldWeights)(nil),               // 30: llmos.v1.HeldWeights
-	(*RankGroup)(nil),                 // 31: llmos.v1.RankGroup
-	(*RoleAddresses)(nil),             // 32: llmos.v1.RoleAddresses
-	(*Standing)(nil),                  // 33: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 34: llmos.v1.AssignedInput
-	(*ArrayOutput)(nil),               // 35: llmos.v1.ArrayOutput
-	(*ArrayOutputPart)(nil),           // 36: llmos.v1.ArrayOutputPart
-	(*Peer)(nil),                      // 37: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 38: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 39: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 40: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 41: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 42: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 43: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 44: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 45: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 46: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 47: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 48: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 49: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 50: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 51: llmos.v1.LogChunk
-	(*FindServersRequest)(nil),        // 52: llmos.v1.FindServersRequest
-	(*FindServersResponse)(nil),       // 53: llmos.v1.FindServersResponse
-	(*JoinRequest)(nil),               // 54: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 55: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 56: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 57: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 58: llmos.v1.RenewResponse
-	nil,                               // 59: llmos.v1.LogRules.QueuesEntry
-	nil,                               // 60: llmos.v1.Assignment.ParametersEntry
-	(*Node)(nil),                      // 61: llmos.v1.Node
-	(*Transfers)(nil),                 // 62: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 63: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 64: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 65: llmos.v1.BuildInput
-	(*Progress)(nil),                  // 66: llmos.v1.Progress
-	(*NodeSample)(nil),                // 67: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 68: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 69: llmos.v1.Route
-	(*MemberKeys)(nil),                // 70: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 71: llmos.v1.LeaseOrder
-	(*LogHandover)(nil),               // 72: llmos.v1.LogHandover
-	(*ShutNode)(nil),                  // 73: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 74: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 75: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 76: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 77: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 78: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 79: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 80: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 81: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 82: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 83: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 84: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 85: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 86: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 87: llmos.v1.HookContext
-	(*ResumePoint)(nil),               // 88: llmos.v1.ResumePoint
-	(*WeightVersion)(nil),             // 89: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 90: llmos.v1.InputUse
-	(InputLayout)(0),                  // 91: llmos.v1.InputLayout
-	(*Device)(nil),                    // 92: llmos.v1.Device
-	(MemberRole)(0),                   // 93: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 94: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 95: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 96: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 97: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 98: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 99: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 100: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 101: llmos.v1.StoreWrittenFilesRequest
-	(*StoreSavedFilesRequest)(nil),    // 102: llmos.v1.StoreSavedFilesRequest
-	(*StatContentRequest)(nil),        // 103: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 104: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 105: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 106: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 107: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 108: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 109: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 110: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 111: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 112: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 113: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 114: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 115: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 116: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 117: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 118: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 119: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 120: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 121: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 122: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 123: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 124: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 125: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 126: llmos.v1.RunNodeHookResponse
+	(*AssignedVolume)(nil),            // 20: llmos.v1.AssignedVolume
+	(*PeerHosts)(nil),                 // 21: llmos.v1.PeerHosts
+	(*GangList)(nil),                  // 22: llmos.v1.GangList
+	(*FrameworkPeers)(nil),            // 23: llmos.v1.FrameworkPeers
+	(*GangListRef)(nil),               // 24: llmos.v1.GangListRef
+	(*GangListRequest)(nil),           // 25: llmos.v1.GangListRequest
+	(*EncodedGangList)(nil),           // 26: llmos.v1.EncodedGangList
+	(*ServiceAccess)(nil),             // 27: llmos.v1.ServiceAccess
+	(*ServiceAddresses)(nil),          // 28: llmos.v1.ServiceAddresses
+	(*PortForward)(nil),               // 29: llmos.v1.PortForward
+	(*AssignedWeights)(nil),           // 30: llmos.v1.AssignedWeights
+	(*HeldWeights)(nil),               // 31: llmos.v1.HeldWeights
+	(*RankGroup)(nil),                 // 32: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 33: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 34: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 35: llmos.v1.AssignedInput
+	(*ArrayOutput)(nil),               // 36: llmos.v1.ArrayOutput
+	(*ArrayOutputPart)(nil),           // 37: llmos.v1.ArrayOutputPart
+	(*Peer)(nil),                      // 38: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 39: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 40: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 41: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 42: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 43: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 44: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 45: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 46: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 47: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 48: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 49: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 50: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 51: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 52: llmos.v1.LogChunk
+	(*FindServersRequest)(nil),        // 53: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 54: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 55: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 56: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 57: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 58: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 59: llmos.v1.RenewResponse
+	nil,                               // 60: llmos.v1.LogRules.QueuesEntry
+	nil,                               // 61: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 62: llmos.v1.Node
+	(*Transfers)(nil),                 // 63: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 64: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 65: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 66: llmos.v1.BuildInput
+	(*VolumeReport)(nil),              // 67: llmos.v1.VolumeReport
+	(*Progress)(nil),                  // 68: llmos.v1.Progress
+	(*NodeSample)(nil),                // 69: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 70: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 71: llmos.v1.Route
+	(*MemberKeys)(nil),                // 72: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 73: llmos.v1.LeaseOrder
+	(*LogHandover)(nil),               // 74: llmos.v1.LogHandover
+	(*VolumeOrders)(nil),              // 75: llmos.v1.VolumeOrders
+	(*ShutNode)(nil),                  // 76: llmos.v1.ShutNode
+	(*TreeRetention)(nil),             // 77: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 78: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 79: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 80: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 81: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 82: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 83: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 84: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 85: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 86: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 87: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 88: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 89: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 90: llmos.v1.HookContext
+	(*VolumeDefinition)(nil),          // 91: llmos.v1.VolumeDefinition
+	(*ResumePoint)(nil),               // 92: llmos.v1.ResumePoint
+	(*WeightVersion)(nil),             // 93: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 94: llmos.v1.InputUse
+	(InputLayout)(0),                  // 95: llmos.v1.InputLayout
+	(*Device)(nil),                    // 96: llmos.v1.Device
+	(MemberRole)(0),                   // 97: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 98: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 99: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 100: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 101: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 102: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 103: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 104: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 105: llmos.v1.StoreWrittenFilesRequest
+	(*StoreSavedFilesRequest)(nil),    // 106: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 107: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 108: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 109: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 110: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 111: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 112: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 113: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 114: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 115: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 116: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 117: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 118: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 119: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 120: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 121: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 122: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 123: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 124: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 125: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 126: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 127: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 128: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 129: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 130: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	6,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	8,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	9,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	61,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	62,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	24,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
-	61,  // 7: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	63,  // 8: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	63,  // 9: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	62,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	63,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	25,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
+	62,  // 7: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	64,  // 8: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	64,  // 9: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	7,   // 10: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	64,  // 11: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	65,  // 12: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	66,  // 13: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	67,  // 14: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	68,  // 15: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
-	13,  // 16: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
-	14,  // 17: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	38,  // 18: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	69,  // 19: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	70,  // 20: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
-	12,  // 21: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	71,  // 22: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
-	11,  // 23: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	72,  // 24: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
-	25,  // 25: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
-	73,  // 26: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
-	19,  // 27: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
-	16,  // 28: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
-	15,  // 29: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	59,  // 30: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	17,  // 31: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	74,  // 32: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	64,  // 33: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
-	64,  // 34: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	18,  // 35: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
-	0,   // 36: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	75,  // 37: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	76,  // 38: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	77,  // 39: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	78,  // 40: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	79,  // 41: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	80,  // 42: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	17,  // 43: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	81,  // 44: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	37,  // 45: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	18,  // 46: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	34,  // 47: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	82,  // 48: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	83,  // 49: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	84,  // 50: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	85,  // 51: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	86,  // 52: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	33,  // 53: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	31,  // 54: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	32,  // 55: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	17,  // 56: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	60,  // 57: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	26,  // 58: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	29,  // 59: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
-	1,   // 60: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	87,  // 61: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	23,  // 62: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
-	20,  // 63: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
-	35,  // 64: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
-	17,  // 65: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	22,  // 66: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	32,  // 67: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	88,  // 68: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	35,  // 69: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
-	81,  // 70: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	37,  // 71: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	18,  // 72: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	27,  // 73: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	28,  // 74: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	30,  // 75: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	30,  // 76: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	89,  // 77: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	17,  // 78: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	17,  // 79: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	90,  // 80: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	91,  // 81: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
-	36,  // 82: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
-	18,  // 83: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
-	64,  // 84: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	42,  // 85: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	92,  // 86: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	93,  // 87: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	94,  // 88: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 89: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 90: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	50,  // 91: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	95,  // 92: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	96,  // 93: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	97,  // 94: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	98,  // 95: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	99,  // 96: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	100, // 97: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	101, // 98: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	102, // 99: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	103, // 100: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	104, // 101: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	105, // 102: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	106, // 103: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	107, // 104: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	108, // 105: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	109, // 106: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	44,  // 107: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	46,  // 108: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	48,  // 109: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	110, // 110: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	111, // 111: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	41,  // 112: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	24,  // 113: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	39,  // 114: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	54,  // 115: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	56,  // 116: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	57,  // 117: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	52,  // 118: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 119: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 120: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	51,  // 121: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	112, // 122: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	113, // 123: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	114, // 124: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	115, // 125: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	116, // 126: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	117, // 127: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	118, // 128: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	118, // 129: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	119, // 130: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	120, // 131: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	121, // 132: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	122, // 133: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	123, // 134: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	75,  // 135: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	124, // 136: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	45,  // 137: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	47,  // 138: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	49,  // 139: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	125, // 140: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	126, // 141: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	43,  // 142: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	25,  // 143: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	40,  // 144: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	55,  // 145: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	58,  // 146: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	58,  // 147: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	53,  // 148: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	119, // [119:149] is the sub-list for method output_type
-	89,  // [89:119] is the sub-list for method input_type
-	89,  // [89:89] is the sub-list for extension type_name
-	89,  // [89:89] is the sub-list for extension extendee
-	0,   // [0:89] is the sub-list for field type_name
+	65,  // 11: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	66,  // 12: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	67,  // 13: llmos.v1.CheckpointReport.volume:type_name -> llmos.v1.VolumeReport
+	68,  // 14: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	69,  // 15: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	70,  // 16: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	13,  // 17: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
+	14,  // 18: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
+	39,  // 19: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	71,  // 20: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	72,  // 21: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	12,  // 22: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
+	73,  // 23: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	11,  // 24: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
+	74,  // 25: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
+	26,  // 26: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
+	75,  // 27: llmos.v1.ServerMessage.volumes:type_name -> llmos.v1.VolumeOrders
+	76,  // 28: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	19,  // 29: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
+	16,  // 30: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
+	15,  // 31: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
+	60,  // 32: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	17,  // 33: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	77,  // 34: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	65,  // 35: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
+	65,  // 36: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	18,  // 37: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	0,   // 38: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
+	78,  // 39: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	79,  // 40: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	80,  // 41: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	81,  // 42: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	82,  // 43: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	83,  // 44: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	17,  // 45: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	84,  // 46: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	38,  // 47: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	18,  // 48: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	35,  // 49: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	85,  // 50: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	86,  // 51: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	87,  // 52: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	88,  // 53: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	89,  // 54: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	34,  // 55: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	32,  // 56: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	33,  // 57: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	17,  // 58: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	61,  // 59: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	27,  // 60: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	30,  // 61: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	1,   // 62: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
+	90,  // 63: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	24,  // 64: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
+	21,  // 65: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
+	36,  // 66: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
+	20,  // 67: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
+	91,  // 68: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
+	17,  // 69: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
+	17,  // 70: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	23,  // 71: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	33,  // 72: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	92,  // 73: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	36,  // 74: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
+	84,  // 75: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	38,  // 76: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	18,  // 77: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	28,  // 78: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	29,  // 79: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	31,  // 80: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	31,  // 81: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	93,  // 82: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	17,  // 83: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	17,  // 84: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	94,  // 85: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	95,  // 86: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
+	37,  // 87: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
+	18,  // 88: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
+	65,  // 89: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	43,  // 90: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	96,  // 91: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	97,  // 92: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	98,  // 93: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 94: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 95: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	51,  // 96: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	99,  // 97: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	100, // 98: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	101, // 99: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	102, // 100: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	103, // 101: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	104, // 102: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	105, // 103: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	106, // 104: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	107, // 105: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	108, // 106: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	109, // 107: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	110, // 108: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	111, // 109: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	112, // 110: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	113, // 111: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	45,  // 112: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	47,  // 113: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	49,  // 114: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	114, // 115: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	115, // 116: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	42,  // 117: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	25,  // 118: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	40,  // 119: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	55,  // 120: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	57,  // 121: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	58,  // 122: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	53,  // 123: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 124: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 125: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	52,  // 126: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	116, // 127: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	117, // 128: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	118, // 129: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	119, // 130: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	120, // 131: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	121, // 132: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	122, // 133: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	122, // 134: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	123, // 135: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	124, // 136: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	125, // 137: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	126, // 138: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	127, // 139: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	78,  // 140: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	128, // 141: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	46,  // 142: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	48,  // 143: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	50,  // 144: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	129, // 145: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	130, // 146: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	44,  // 147: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	26,  // 148: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	41,  // 149: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	56,  // 150: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	59,  // 151: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	59,  // 152: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	54,  // 153: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	124, // [124:154] is the sub-list for method output_type
+	94,  // [94:124] is the sub-list for method input_type
+	94,  // [94:94] is the sub-list for extension type_name
+	94,  // [94:94] is the sub-list for extension extendee
+	0,   // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -5541,6 +5700,7 @@ func file_llmos_v1_session_proto_init() {
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
+	file_llmos_v1_volume_proto_init()
 	file_llmos_v1_workdir_proto_init()
 	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_weights_proto_init()
@@ -5564,6 +5724,7 @@ func file_llmos_v1_session_proto_init() {
 		(*ServerMessage_Departure)(nil),
 		(*ServerMessage_LogHandover)(nil),
 		(*ServerMessage_GangList)(nil),
+		(*ServerMessage_Volumes)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -5571,7 +5732,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   59,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

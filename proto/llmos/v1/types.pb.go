@@ -2926,7 +2926,9 @@ type RoleSpec struct {
 	Auxiliary bool `protobuf:"varint,53,opt,name=auxiliary,proto3" json:"auxiliary,omitempty"`
 	// True if the role avoids the nodes whose default user is root, because a task of another account
 	// submitted the job. The server sets this field at submission and ignores the submitted value.
-	NotRoot       bool `protobuf:"varint,2100,opt,name=not_root,json=notRoot,proto3" json:"not_root,omitempty"`
+	NotRoot bool `protobuf:"varint,2100,opt,name=not_root,json=notRoot,proto3" json:"not_root,omitempty"`
+	// Volumes that the task mounts. The job must have only one task.
+	Volumes       []*VolumeMount `protobuf:"bytes,3300,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3122,6 +3124,86 @@ func (x *RoleSpec) GetNotRoot() bool {
 	return false
 }
 
+func (x *RoleSpec) GetVolumes() []*VolumeMount {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+// VolumeMount gives a task the files of a volume.
+type VolumeMount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Additional mount point in the task's container. Empty means none.
+	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	// The ID of the volume. The server sets this field at submission and ignores the submitted value.
+	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	// If set, the volume is the task's home directory, and keeps the task's code and environment. The value
+	// names the directory in the volume that has the code and is the working directory.
+	Project       string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeMount) Reset() {
+	*x = VolumeMount{}
+	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeMount) ProtoMessage() {}
+
+func (x *VolumeMount) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
+func (*VolumeMount) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *VolumeMount) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *VolumeMount) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *VolumeMount) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *VolumeMount) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
 // SecretUse passes a secret to a task. The secret belongs to the job's queue or to an ancestor
 // queue.
 type SecretUse struct {
@@ -3139,7 +3221,7 @@ type SecretUse struct {
 
 func (x *SecretUse) Reset() {
 	*x = SecretUse{}
-	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	mi := &file_llmos_v1_types_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3151,7 +3233,7 @@ func (x *SecretUse) String() string {
 func (*SecretUse) ProtoMessage() {}
 
 func (x *SecretUse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	mi := &file_llmos_v1_types_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3164,7 +3246,7 @@ func (x *SecretUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretUse.ProtoReflect.Descriptor instead.
 func (*SecretUse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SecretUse) GetName() string {
@@ -3209,7 +3291,7 @@ type MountSpec struct {
 
 func (x *MountSpec) Reset() {
 	*x = MountSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[16]
+	mi := &file_llmos_v1_types_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3221,7 +3303,7 @@ func (x *MountSpec) String() string {
 func (*MountSpec) ProtoMessage() {}
 
 func (x *MountSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[16]
+	mi := &file_llmos_v1_types_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3234,7 +3316,7 @@ func (x *MountSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountSpec.ProtoReflect.Descriptor instead.
 func (*MountSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MountSpec) GetSource() string {
@@ -3283,7 +3365,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_llmos_v1_types_proto_msgTypes[17]
+	mi := &file_llmos_v1_types_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3295,7 +3377,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[17]
+	mi := &file_llmos_v1_types_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3308,7 +3390,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Resources) GetCpuMilli() int64 {
@@ -3517,7 +3599,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_llmos_v1_types_proto_msgTypes[18]
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3611,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[18]
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3624,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Job) GetId() string {
@@ -4037,7 +4119,7 @@ type BestRun struct {
 
 func (x *BestRun) Reset() {
 	*x = BestRun{}
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4049,7 +4131,7 @@ func (x *BestRun) String() string {
 func (*BestRun) ProtoMessage() {}
 
 func (x *BestRun) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4062,7 +4144,7 @@ func (x *BestRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BestRun.ProtoReflect.Descriptor instead.
 func (*BestRun) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BestRun) GetMetric() string {
@@ -4113,7 +4195,7 @@ type EvaluationMetric struct {
 
 func (x *EvaluationMetric) Reset() {
 	*x = EvaluationMetric{}
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4207,7 @@ func (x *EvaluationMetric) String() string {
 func (*EvaluationMetric) ProtoMessage() {}
 
 func (x *EvaluationMetric) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4220,7 @@ func (x *EvaluationMetric) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluationMetric.ProtoReflect.Descriptor instead.
 func (*EvaluationMetric) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *EvaluationMetric) GetName() string {
@@ -4176,7 +4258,7 @@ type EvaluationScore struct {
 
 func (x *EvaluationScore) Reset() {
 	*x = EvaluationScore{}
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4188,7 +4270,7 @@ func (x *EvaluationScore) String() string {
 func (*EvaluationScore) ProtoMessage() {}
 
 func (x *EvaluationScore) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4201,7 +4283,7 @@ func (x *EvaluationScore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluationScore.ProtoReflect.Descriptor instead.
 func (*EvaluationScore) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *EvaluationScore) GetStep() int64 {
@@ -4263,7 +4345,7 @@ type JobChange struct {
 
 func (x *JobChange) Reset() {
 	*x = JobChange{}
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4275,7 +4357,7 @@ func (x *JobChange) String() string {
 func (*JobChange) ProtoMessage() {}
 
 func (x *JobChange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4288,7 +4370,7 @@ func (x *JobChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobChange.ProtoReflect.Descriptor instead.
 func (*JobChange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *JobChange) GetPriority() int32 {
@@ -4378,7 +4460,7 @@ type Dependencies struct {
 
 func (x *Dependencies) Reset() {
 	*x = Dependencies{}
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4390,7 +4472,7 @@ func (x *Dependencies) String() string {
 func (*Dependencies) ProtoMessage() {}
 
 func (x *Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4403,7 +4485,7 @@ func (x *Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependencies.ProtoReflect.Descriptor instead.
 func (*Dependencies) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Dependencies) GetAfter() []*Dependency {
@@ -4445,7 +4527,7 @@ type ServiceStatus struct {
 
 func (x *ServiceStatus) Reset() {
 	*x = ServiceStatus{}
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4457,7 +4539,7 @@ func (x *ServiceStatus) String() string {
 func (*ServiceStatus) ProtoMessage() {}
 
 func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4470,7 +4552,7 @@ func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceStatus.ProtoReflect.Descriptor instead.
 func (*ServiceStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ServiceStatus) GetReplicas() int32 {
@@ -4599,7 +4681,7 @@ type CrashSeries struct {
 
 func (x *CrashSeries) Reset() {
 	*x = CrashSeries{}
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4611,7 +4693,7 @@ func (x *CrashSeries) String() string {
 func (*CrashSeries) ProtoMessage() {}
 
 func (x *CrashSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4624,7 +4706,7 @@ func (x *CrashSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CrashSeries.ProtoReflect.Descriptor instead.
 func (*CrashSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CrashSeries) GetRevision() uint64 {
@@ -4707,7 +4789,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4719,7 +4801,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4732,7 +4814,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Checkpoint) GetJobId() string {
@@ -4916,7 +4998,7 @@ type ResumePoint struct {
 
 func (x *ResumePoint) Reset() {
 	*x = ResumePoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4928,7 +5010,7 @@ func (x *ResumePoint) String() string {
 func (*ResumePoint) ProtoMessage() {}
 
 func (x *ResumePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4941,7 +5023,7 @@ func (x *ResumePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePoint.ProtoReflect.Descriptor instead.
 func (*ResumePoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ResumePoint) GetEpoch() uint64 {
@@ -4976,7 +5058,7 @@ type AvoidedNode struct {
 
 func (x *AvoidedNode) Reset() {
 	*x = AvoidedNode{}
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4988,7 +5070,7 @@ func (x *AvoidedNode) String() string {
 func (*AvoidedNode) ProtoMessage() {}
 
 func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5001,7 +5083,7 @@ func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvoidedNode.ProtoReflect.Descriptor instead.
 func (*AvoidedNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AvoidedNode) GetNodeId() string {
@@ -5035,7 +5117,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5047,7 +5129,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5060,7 +5142,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Claim) GetKind() ClaimKind {
@@ -5114,7 +5196,7 @@ type ClaimSlot struct {
 
 func (x *ClaimSlot) Reset() {
 	*x = ClaimSlot{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5126,7 +5208,7 @@ func (x *ClaimSlot) String() string {
 func (*ClaimSlot) ProtoMessage() {}
 
 func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5139,7 +5221,7 @@ func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimSlot.ProtoReflect.Descriptor instead.
 func (*ClaimSlot) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ClaimSlot) GetNodeId() string {
@@ -5232,7 +5314,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5244,7 +5326,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5257,7 +5339,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Attempt) GetJobId() string {
@@ -5449,7 +5531,7 @@ type EndReason struct {
 
 func (x *EndReason) Reset() {
 	*x = EndReason{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5461,7 +5543,7 @@ func (x *EndReason) String() string {
 func (*EndReason) ProtoMessage() {}
 
 func (x *EndReason) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5474,7 +5556,7 @@ func (x *EndReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndReason.ProtoReflect.Descriptor instead.
 func (*EndReason) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *EndReason) GetKind() EndKind {
@@ -5525,7 +5607,7 @@ type FoundImage struct {
 
 func (x *FoundImage) Reset() {
 	*x = FoundImage{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5537,7 +5619,7 @@ func (x *FoundImage) String() string {
 func (*FoundImage) ProtoMessage() {}
 
 func (x *FoundImage) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5550,7 +5632,7 @@ func (x *FoundImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundImage.ProtoReflect.Descriptor instead.
 func (*FoundImage) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FoundImage) GetId() string {
@@ -5625,7 +5707,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5637,7 +5719,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5650,7 +5732,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Task) GetId() string {
@@ -5868,7 +5950,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5880,7 +5962,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5893,7 +5975,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Device) GetId() string {
@@ -6137,7 +6219,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6149,7 +6231,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6162,7 +6244,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Node) GetId() string {
@@ -6598,7 +6680,7 @@ type TaskNetwork struct {
 
 func (x *TaskNetwork) Reset() {
 	*x = TaskNetwork{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6610,7 +6692,7 @@ func (x *TaskNetwork) String() string {
 func (*TaskNetwork) ProtoMessage() {}
 
 func (x *TaskNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6623,7 +6705,7 @@ func (x *TaskNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskNetwork.ProtoReflect.Descriptor instead.
 func (*TaskNetwork) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *TaskNetwork) GetInterfaces() []*TaskInterface {
@@ -6700,7 +6782,7 @@ type TaskInterface struct {
 
 func (x *TaskInterface) Reset() {
 	*x = TaskInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6712,7 +6794,7 @@ func (x *TaskInterface) String() string {
 func (*TaskInterface) ProtoMessage() {}
 
 func (x *TaskInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6725,7 +6807,7 @@ func (x *TaskInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskInterface.ProtoReflect.Descriptor instead.
 func (*TaskInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TaskInterface) GetName() string {
@@ -6760,7 +6842,7 @@ type NodeSandbox struct {
 
 func (x *NodeSandbox) Reset() {
 	*x = NodeSandbox{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6772,7 +6854,7 @@ func (x *NodeSandbox) String() string {
 func (*NodeSandbox) ProtoMessage() {}
 
 func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6785,7 +6867,7 @@ func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
 func (*NodeSandbox) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NodeSandbox) GetFiles() bool {
@@ -6855,7 +6937,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6867,7 +6949,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6880,7 +6962,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -6910,7 +6992,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6922,7 +7004,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6935,7 +7017,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -6966,7 +7048,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6978,7 +7060,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6991,7 +7073,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -7035,7 +7117,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7047,7 +7129,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7060,7 +7142,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -7125,7 +7207,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7137,7 +7219,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7150,7 +7232,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -7194,7 +7276,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7206,7 +7288,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7219,7 +7301,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -7259,7 +7341,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7271,7 +7353,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7284,7 +7366,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -7365,7 +7447,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7377,7 +7459,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7390,7 +7472,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -7460,7 +7542,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7472,7 +7554,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7485,7 +7567,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -7591,7 +7673,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7603,7 +7685,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7616,7 +7698,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -7669,7 +7751,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7681,7 +7763,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7694,7 +7776,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -7845,7 +7927,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7857,7 +7939,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7870,7 +7952,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Queue) GetName() string {
@@ -8026,7 +8108,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8038,7 +8120,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8051,7 +8133,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -8086,7 +8168,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8098,7 +8180,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8111,7 +8193,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -8171,7 +8253,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8183,7 +8265,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8196,7 +8278,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -8323,7 +8405,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8335,7 +8417,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8348,7 +8430,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Reservation) GetName() string {
@@ -8485,7 +8567,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8497,7 +8579,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8510,7 +8592,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -8655,7 +8737,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8667,7 +8749,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8680,7 +8762,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *JoinToken) GetId() string {
@@ -8795,7 +8877,7 @@ type NodePresets struct {
 
 func (x *NodePresets) Reset() {
 	*x = NodePresets{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8807,7 +8889,7 @@ func (x *NodePresets) String() string {
 func (*NodePresets) ProtoMessage() {}
 
 func (x *NodePresets) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8820,7 +8902,7 @@ func (x *NodePresets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
 func (*NodePresets) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *NodePresets) GetLabels() map[string]string {
@@ -8859,7 +8941,7 @@ type Enrollment struct {
 
 func (x *Enrollment) Reset() {
 	*x = Enrollment{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8871,7 +8953,7 @@ func (x *Enrollment) String() string {
 func (*Enrollment) ProtoMessage() {}
 
 func (x *Enrollment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8884,7 +8966,7 @@ func (x *Enrollment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
 func (*Enrollment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Enrollment) GetNodeId() string {
@@ -8960,7 +9042,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8972,7 +9054,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8985,7 +9067,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -9087,7 +9169,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9099,7 +9181,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9112,7 +9194,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -9259,7 +9341,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9271,7 +9353,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9284,7 +9366,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -9368,7 +9450,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9380,7 +9462,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9393,7 +9475,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -9525,7 +9607,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9537,7 +9619,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9550,7 +9632,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -9641,7 +9723,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9653,7 +9735,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9666,7 +9748,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -9704,7 +9786,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9716,7 +9798,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9729,7 +9811,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -9802,7 +9884,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9814,7 +9896,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9827,7 +9909,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -9870,7 +9952,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[68]
+	mi := &file_llmos_v1_types_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9882,7 +9964,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[68]
+	mi := &file_llmos_v1_types_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9895,7 +9977,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -9937,7 +10019,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[69]
+	mi := &file_llmos_v1_types_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9949,7 +10031,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[69]
+	mi := &file_llmos_v1_types_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9962,7 +10044,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -10032,7 +10114,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[70]
+	mi := &file_llmos_v1_types_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10044,7 +10126,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[70]
+	mi := &file_llmos_v1_types_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10057,7 +10139,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -10088,7 +10170,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[71]
+	mi := &file_llmos_v1_types_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10100,7 +10182,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[71]
+	mi := &file_llmos_v1_types_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10113,7 +10195,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -10289,7 +10371,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x02of\x18\x01 \x03(\v2\x0e.llmos.v1.ExprB\x05\x88\x99\x19\x80 R\x02of\"K\n" +
 	"\tExprMatch\x12\x18\n" +
 	"\x03key\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x03key\x12$\n" +
-	"\x06values\x18\x02 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\x06values\"\xde\a\n" +
+	"\x06values\x18\x02 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\x06values\"\x9b\b\n" +
 	"\bRoleSpec\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12&\n" +
@@ -10316,10 +10398,17 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\asecrets\x18\xe0\x03 \x03(\v2\x13.llmos.v1.SecretUseB\t\xc0\xf3\x18\x06\x88\x99\x19\x80 R\asecrets\x127\n" +
 	"\tframework\x184 \x01(\x0e2\x13.llmos.v1.FrameworkB\x04\xc0\xf3\x18\aR\tframework\x12\"\n" +
 	"\tauxiliary\x185 \x01(\bB\x04\xc0\xf3\x18\aR\tauxiliary\x12 \n" +
-	"\bnot_root\x18\xb4\x10 \x01(\bB\x04\xc0\xf3\x18\tR\anotRoot\x1a6\n" +
+	"\bnot_root\x18\xb4\x10 \x01(\bB\x04\xc0\xf3\x18\tR\anotRoot\x12;\n" +
+	"\avolumes\x18\xe4\x19 \x03(\v2\x15.llmos.v1.VolumeMountB\t\xc0\xf3\x18\n" +
+	"\x88\x99\x19\x80 R\avolumes\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +
+	"\vVolumeMount\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x19\n" +
+	"\x04path\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x04path\x12\x15\n" +
+	"\x02id\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1f\n" +
+	"\aproject\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\aproject\"q\n" +
 	"\tSecretUse\x12\x1b\n" +
 	"\x04name\x18\xe0\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1f\n" +
 	"\x06secret\x18\xe1\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06secret\x12\x11\n" +
@@ -11288,7 +11377,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 24)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -11329,108 +11418,109 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*ExprList)(nil),           // 36: llmos.v1.ExprList
 	(*ExprMatch)(nil),          // 37: llmos.v1.ExprMatch
 	(*RoleSpec)(nil),           // 38: llmos.v1.RoleSpec
-	(*SecretUse)(nil),          // 39: llmos.v1.SecretUse
-	(*MountSpec)(nil),          // 40: llmos.v1.MountSpec
-	(*Resources)(nil),          // 41: llmos.v1.Resources
-	(*Job)(nil),                // 42: llmos.v1.Job
-	(*BestRun)(nil),            // 43: llmos.v1.BestRun
-	(*EvaluationMetric)(nil),   // 44: llmos.v1.EvaluationMetric
-	(*EvaluationScore)(nil),    // 45: llmos.v1.EvaluationScore
-	(*JobChange)(nil),          // 46: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 47: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 48: llmos.v1.ServiceStatus
-	(*CrashSeries)(nil),        // 49: llmos.v1.CrashSeries
-	(*Checkpoint)(nil),         // 50: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 51: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 52: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 53: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 54: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 55: llmos.v1.Attempt
-	(*EndReason)(nil),          // 56: llmos.v1.EndReason
-	(*FoundImage)(nil),         // 57: llmos.v1.FoundImage
-	(*Task)(nil),               // 58: llmos.v1.Task
-	(*Device)(nil),             // 59: llmos.v1.Device
-	(*Node)(nil),               // 60: llmos.v1.Node
-	(*TaskNetwork)(nil),        // 61: llmos.v1.TaskNetwork
-	(*TaskInterface)(nil),      // 62: llmos.v1.TaskInterface
-	(*NodeSandbox)(nil),        // 63: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 64: llmos.v1.Departure
-	(*Stray)(nil),              // 65: llmos.v1.Stray
-	(*HostFolder)(nil),         // 66: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 67: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 68: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 69: llmos.v1.HugePages
-	(*Drain)(nil),              // 70: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 71: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 72: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 73: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 74: llmos.v1.Allocation
-	(*Queue)(nil),              // 75: llmos.v1.Queue
-	(*LogBounds)(nil),          // 76: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 77: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 78: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 79: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 80: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 81: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 82: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 83: llmos.v1.Enrollment
-	(*Event)(nil),              // 84: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 85: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 86: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 87: llmos.v1.Progress
-	(*Sample)(nil),             // 88: llmos.v1.Sample
-	(*Rate)(nil),               // 89: llmos.v1.Rate
-	(*NodeSample)(nil),         // 90: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 91: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 92: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 93: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 94: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 95: llmos.v1.XIDAction
-	nil,                        // 96: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 97: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 98: llmos.v1.Node.LabelsEntry
-	nil,                        // 99: llmos.v1.TaskNetwork.RdmaSettingsEntry
-	nil,                        // 100: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 101: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 102: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 103: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 104: llmos.v1.JobNotify
-	(*SlurmSpec)(nil),          // 105: llmos.v1.SlurmSpec
-	(*InputSpec)(nil),          // 106: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 107: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 108: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 109: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 110: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 111: llmos.v1.MetricSummary
-	(*SlurmStep)(nil),          // 112: llmos.v1.SlurmStep
-	(*ElementNotice)(nil),      // 113: llmos.v1.ElementNotice
-	(*HookDrain)(nil),          // 114: llmos.v1.HookDrain
-	(*HookEvidence)(nil),       // 115: llmos.v1.HookEvidence
-	(*SlurmChange)(nil),        // 116: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 117: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 118: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 119: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 120: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 121: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 122: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 123: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 124: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 125: llmos.v1.HookFailure
-	(*LocalData)(nil),          // 126: llmos.v1.LocalData
-	(*PrologHistory)(nil),      // 127: llmos.v1.PrologHistory
-	(*ChargedGpuMeter)(nil),    // 128: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 129: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 130: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 131: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 132: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 133: llmos.v1.GpuMeter
-	(Doing)(0),                 // 134: llmos.v1.Doing
+	(*VolumeMount)(nil),        // 39: llmos.v1.VolumeMount
+	(*SecretUse)(nil),          // 40: llmos.v1.SecretUse
+	(*MountSpec)(nil),          // 41: llmos.v1.MountSpec
+	(*Resources)(nil),          // 42: llmos.v1.Resources
+	(*Job)(nil),                // 43: llmos.v1.Job
+	(*BestRun)(nil),            // 44: llmos.v1.BestRun
+	(*EvaluationMetric)(nil),   // 45: llmos.v1.EvaluationMetric
+	(*EvaluationScore)(nil),    // 46: llmos.v1.EvaluationScore
+	(*JobChange)(nil),          // 47: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 48: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 49: llmos.v1.ServiceStatus
+	(*CrashSeries)(nil),        // 50: llmos.v1.CrashSeries
+	(*Checkpoint)(nil),         // 51: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 52: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 53: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 54: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 55: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 56: llmos.v1.Attempt
+	(*EndReason)(nil),          // 57: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 58: llmos.v1.FoundImage
+	(*Task)(nil),               // 59: llmos.v1.Task
+	(*Device)(nil),             // 60: llmos.v1.Device
+	(*Node)(nil),               // 61: llmos.v1.Node
+	(*TaskNetwork)(nil),        // 62: llmos.v1.TaskNetwork
+	(*TaskInterface)(nil),      // 63: llmos.v1.TaskInterface
+	(*NodeSandbox)(nil),        // 64: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 65: llmos.v1.Departure
+	(*Stray)(nil),              // 66: llmos.v1.Stray
+	(*HostFolder)(nil),         // 67: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 68: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 69: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 70: llmos.v1.HugePages
+	(*Drain)(nil),              // 71: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 72: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 73: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 74: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 75: llmos.v1.Allocation
+	(*Queue)(nil),              // 76: llmos.v1.Queue
+	(*LogBounds)(nil),          // 77: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 78: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 79: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 80: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 81: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 82: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 83: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 84: llmos.v1.Enrollment
+	(*Event)(nil),              // 85: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 86: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 87: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 88: llmos.v1.Progress
+	(*Sample)(nil),             // 89: llmos.v1.Sample
+	(*Rate)(nil),               // 90: llmos.v1.Rate
+	(*NodeSample)(nil),         // 91: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 92: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 93: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 94: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 95: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 96: llmos.v1.XIDAction
+	nil,                        // 97: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 98: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 99: llmos.v1.Node.LabelsEntry
+	nil,                        // 100: llmos.v1.TaskNetwork.RdmaSettingsEntry
+	nil,                        // 101: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 102: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 103: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 104: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 105: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 106: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 107: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 108: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 109: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 110: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 111: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 112: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 113: llmos.v1.SlurmStep
+	(*ElementNotice)(nil),      // 114: llmos.v1.ElementNotice
+	(*HookDrain)(nil),          // 115: llmos.v1.HookDrain
+	(*HookEvidence)(nil),       // 116: llmos.v1.HookEvidence
+	(*SlurmChange)(nil),        // 117: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 118: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 119: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 120: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 121: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 122: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 123: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 124: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 125: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 126: llmos.v1.HookFailure
+	(*LocalData)(nil),          // 127: llmos.v1.LocalData
+	(*PrologHistory)(nil),      // 128: llmos.v1.PrologHistory
+	(*ChargedGpuMeter)(nil),    // 129: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 130: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 131: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 132: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 133: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 134: llmos.v1.GpuMeter
+	(Doing)(0),                 // 135: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	38,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	96,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	97,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	30,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	31,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	33,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -11438,15 +11528,15 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	27,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	28,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	102, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	103, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	103, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	104, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	104, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	105, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
 	25,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
 	25,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
 	29,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
-	105, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	106, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
 	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
@@ -11460,109 +11550,110 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	35,  // 30: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	37,  // 31: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	35,  // 32: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	97,  // 33: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	41,  // 34: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	106, // 35: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	107, // 36: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	40,  // 37: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	39,  // 38: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	98,  // 33: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	42,  // 34: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	107, // 35: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	108, // 36: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	41,  // 37: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	40,  // 38: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	6,   // 39: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	25,  // 40: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	11,  // 41: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	53,  // 42: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	52,  // 43: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	48,  // 44: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	108, // 45: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	26,  // 46: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	109, // 47: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	110, // 48: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	56,  // 49: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	111, // 50: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	112, // 51: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
-	44,  // 52: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
-	43,  // 53: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
-	41,  // 54: llmos.v1.Job.allocated:type_name -> llmos.v1.Resources
-	113, // 55: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
-	114, // 56: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
-	115, // 57: llmos.v1.Job.hook_evidence:type_name -> llmos.v1.HookEvidence
-	45,  // 58: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
-	47,  // 59: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	116, // 60: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	30,  // 61: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	25,  // 62: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	117, // 63: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	118, // 64: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	119, // 65: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	120, // 66: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	121, // 67: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	49,  // 68: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
-	122, // 69: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	123, // 70: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	13,  // 71: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	54,  // 72: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	73,  // 73: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	14,  // 74: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	16,  // 75: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	51,  // 76: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	56,  // 77: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	124, // 78: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	15,  // 79: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	18,  // 80: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	17,  // 81: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	61,  // 82: llmos.v1.Task.network:type_name -> llmos.v1.TaskNetwork
-	19,  // 83: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	20,  // 84: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	59,  // 85: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	98,  // 86: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	70,  // 87: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	68,  // 88: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	69,  // 89: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	67,  // 90: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	66,  // 91: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	65,  // 92: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	64,  // 93: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	12,  // 94: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	63,  // 95: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	125, // 96: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	126, // 97: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	125, // 98: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
-	127, // 99: llmos.v1.Node.prolog_history:type_name -> llmos.v1.PrologHistory
-	61,  // 100: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
-	62,  // 101: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
-	99,  // 102: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
-	71,  // 103: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	73,  // 104: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	128, // 105: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	77,  // 106: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	76,  // 107: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	129, // 108: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	21,  // 109: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	130, // 110: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	131, // 111: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	22,  // 112: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	35,  // 113: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	23,  // 114: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	82,  // 115: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	100, // 116: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	82,  // 117: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	132, // 118: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	101, // 119: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	88,  // 120: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	111, // 121: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	133, // 122: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	89,  // 123: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	89,  // 124: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	134, // 125: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	69,  // 126: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	92,  // 127: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	93,  // 128: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	91,  // 129: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	95,  // 130: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	131, // [131:131] is the sub-list for method output_type
-	131, // [131:131] is the sub-list for method input_type
-	131, // [131:131] is the sub-list for extension type_name
-	131, // [131:131] is the sub-list for extension extendee
-	0,   // [0:131] is the sub-list for field type_name
+	39,  // 40: llmos.v1.RoleSpec.volumes:type_name -> llmos.v1.VolumeMount
+	25,  // 41: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	11,  // 42: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	54,  // 43: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	53,  // 44: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	49,  // 45: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	109, // 46: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	26,  // 47: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	110, // 48: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	111, // 49: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	57,  // 50: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	112, // 51: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	113, // 52: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	45,  // 53: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
+	44,  // 54: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
+	42,  // 55: llmos.v1.Job.allocated:type_name -> llmos.v1.Resources
+	114, // 56: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
+	115, // 57: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
+	116, // 58: llmos.v1.Job.hook_evidence:type_name -> llmos.v1.HookEvidence
+	46,  // 59: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
+	48,  // 60: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	117, // 61: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	30,  // 62: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	25,  // 63: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	118, // 64: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	119, // 65: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	120, // 66: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	121, // 67: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	122, // 68: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	50,  // 69: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
+	123, // 70: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	124, // 71: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	13,  // 72: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	55,  // 73: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	74,  // 74: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	14,  // 75: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	16,  // 76: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	52,  // 77: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	57,  // 78: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	125, // 79: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	15,  // 80: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	18,  // 81: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	17,  // 82: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	62,  // 83: llmos.v1.Task.network:type_name -> llmos.v1.TaskNetwork
+	19,  // 84: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	20,  // 85: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	60,  // 86: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	99,  // 87: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	71,  // 88: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	69,  // 89: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	70,  // 90: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	68,  // 91: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	67,  // 92: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	66,  // 93: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	65,  // 94: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	12,  // 95: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	64,  // 96: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	126, // 97: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	127, // 98: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	126, // 99: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
+	128, // 100: llmos.v1.Node.prolog_history:type_name -> llmos.v1.PrologHistory
+	62,  // 101: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
+	63,  // 102: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
+	100, // 103: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
+	72,  // 104: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	74,  // 105: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	129, // 106: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	78,  // 107: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	77,  // 108: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	130, // 109: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	21,  // 110: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	131, // 111: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	132, // 112: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	22,  // 113: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	35,  // 114: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	23,  // 115: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	83,  // 116: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	101, // 117: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	83,  // 118: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	133, // 119: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	102, // 120: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	89,  // 121: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	112, // 122: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	134, // 123: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	90,  // 124: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	90,  // 125: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	135, // 126: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	70,  // 127: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	93,  // 128: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	94,  // 129: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	92,  // 130: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	96,  // 131: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	132, // [132:132] is the sub-list for method output_type
+	132, // [132:132] is the sub-list for method input_type
+	132, // [132:132] is the sub-list for extension type_name
+	132, // [132:132] is the sub-list for extension extendee
+	0,   // [0:132] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -11592,14 +11683,14 @@ func file_llmos_v1_types_proto_init() {
 		(*Expr_Not)(nil),
 		(*Expr_Match)(nil),
 	}
-	file_llmos_v1_types_proto_msgTypes[22].OneofWrappers = []any{}
+	file_llmos_v1_types_proto_msgTypes[23].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      24,
-			NumMessages:   78,
+			NumMessages:   79,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

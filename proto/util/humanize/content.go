@@ -10,6 +10,7 @@ import (
 type ContentSummary interface {
 	GetArtifactVersions() int32
 	GetCheckpoints() int32
+	GetVolumes() int32
 	GetSizeBytes() int64
 	GetNames() []string
 }
@@ -23,12 +24,15 @@ func Content(s ContentSummary) string {
 	if s.GetCheckpoints() > 0 {
 		counts = append(counts, Plural(s.GetCheckpoints(), "checkpoint"))
 	}
+	if s.GetVolumes() > 0 {
+		counts = append(counts, Plural(s.GetVolumes(), "volume"))
+	}
 	text := fmt.Sprintf("%s (%s)", strings.Join(counts, " and "), Bytes(s.GetSizeBytes()))
 	if len(s.GetNames()) == 0 {
 		return text
 	}
 	text += ": " + strings.Join(s.GetNames(), ", ")
-	if more := int(s.GetArtifactVersions()+s.GetCheckpoints()) - len(s.GetNames()); more > 0 {
+	if more := int(s.GetArtifactVersions()+s.GetCheckpoints()+s.GetVolumes()) - len(s.GetNames()); more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	return text

@@ -27,6 +27,9 @@ var Role = []Field{
 	{"args", listOf(scalar), "none", "[--model, tiny]", "Arguments for the image's entry point. If the role has a `command`, the arguments are appended to the command."},
 	{"mounts", listOf(text), "none", "[/datasets:/data:ro]",
 		"Directories of the node to mount in the container, each as `SOURCE[:TARGET][:ro]`. The node must allow the directory with `llmos agent --allow-mount`."},
+	{"volumes", listOf(text), "none", "[mlflow]",
+		"The volumes to mount. The path of the volume `NAME` is in `$LLMOS_VOLUME_NAME`. `NAME:PATH` also mounts the volume at that path in a " +
+			"container. `NAME:~/DIR` makes the volume the home directory, with `DIR` as the working directory. The job must have one task."},
 	{"driver", enum("process", "container"), "`container` if `image` is set, otherwise `process`", "process", "Selects whether a task runs as a process on the node or in a container."},
 	{"inputs", oneOrList(anyOf(text, input)), "none", "[llama:v3]",
 		"The data to download before a task starts: artifacts, `hf://ORG/NAME[@REVISION][/PATH]`, `s3://BUCKET/PREFIX`, or a checkpoint as `JOB@STEP`. The prefix `artifact://` or `checkpoint://` selects the meaning of `NAME@NUMBER`. Each input appears under `$LLMOS_INPUTS`. In a file with `roles`, top-level inputs apply to all roles."},

@@ -1,0 +1,141 @@
+package exec
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"llmos/agent/exec/diskusage"
+	"llmos/agent/exec/sandbox"
+	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
+)
+
+// This file gives a task its volumes, and enforces their size limits.
+
+// Volume is a directory of the node that outlives the task.
+type Volume struct {
+	Name string `json:"name"`
+	// Root holds all files that count toward the limit. The task cannot change its direct entries.
+	Root       string `json:"root"`
+	LimitBytes int64  `json:"limit_bytes"`
+	IsMounted  bool   `json:"mounted,omitempty"` // the task finds Dir at StableVolumeDir
+}
+
+// Dir returns the host path of the directory that the task gets.
+func (v Volume) Dir() string { return filepath.Join(v.Root, taskconventions.VolumeDataDir) }
+
+// Path returns the path at which the task finds the directory.
+func (v Volume) Path() string {
+	if v.IsMounted {
+		return filepath.Join(VolumeMountsDir(StableTaskDir), v.Name)
+	}
+	return v.Dir()
+}
+
+// VolumeMountsDir returns the parent of the mount points of the volumes of the task in dir.
+func VolumeMountsDir(dir string) string { return filepath.Join(dir, "volumes") }
+
+func (spec Spec) mountsVolumes() bool {
+	return slices.ContainsFunc(spec.Volumes, func(v Volume) bool { return v.IsMounted })
+}
+
+// volumeOverlays returns the mounts of the volumes for the process task in dir. They become visible below
+// StableTaskDir together with dir.
+func (spec Spec) volumeOverlays(dir string) (all []sandbox.Overlay) {
+	for _, v := range spec.Volumes {
+		if v.IsMounted && spec.Image == "" {
+			all = append(all, sandbox.Overlay{Upper: v.Dir(), Target: filepath.Join(VolumeMountsDir(dir), v.Name)})
+		}
+	}
+	return all
+}
+
+func (spec Spec) isInVolume(realPath string) bool {
+	return slices.ContainsFunc(spec.Volumes, func(v Volume) bool { return isWithinDir(realPath, v.Dir()) })
+}
+
+// chownVolumes makes user the owner of the files in the task's volumes. Another Unix user may have had a
+// volume last. No task uses the volumes meanwhile.
+func chownVolumes(spec Spec, user *syscall.Credential) *startError {
+	for _, v := range spec.Volumes {
+		if err := chownEntries(v.Root, uint32(os.Geteuid()), user); err != nil {
+			return newStartError(ExitCannotStart, "cannot change the owner of volume %s on node %s: %v", v.Name, spec.NodeName, err)
+		}
+	}
+	return nil
+}
+
+// chownEntries changes the owner of everything below dir. A file with several links keeps an owner other
+// than dirOwner, because the directory's owner could have linked another user's file.
+func chownEntries(dir string, dirOwner uint32, user *syscall.Credential) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		path := filepath.Join(dir, e.Name())
+		var st syscall.Stat_t
+		if err := syscall.Lstat(path, &st); errors.Is(err, syscall.ENAMETOOLONG) {
+			continue
+		} else if err != nil {
+			return &fs.PathError{Op: "lstat", Path: path, Err: err}
+		}
+		if e.IsDir() {
+			if err := chownEntries(path, st.Uid, user); err != nil {
+				return err
+			}
+		}
+		if st.Uid == user.Uid || !e.IsDir() && st.Nlink > 1 && st.Uid != dirOwner {
+			continue
+		}
+		if err := os.Lchown(path, int(user.Uid), int(user.Gid)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// enforceVolumeLimits fails the task once one of its volumes exceeds its size limit. The files stay.
+func (s *shim) enforceVolumeLimits(done <-chan struct{}) {
+	for _, v := range s.spec.Volumes {
+		go scanDiskUntil(done, func() (left int64) {
+			left, reason := v.measure()
+			if reason != "" {
+				s.handleRequest(controlRequest{Op: opFail, Reason: reason})
+			}
+			return left
+		})
+	}
+}
+
+// measure returns the remaining bytes of v, and the reason for which the task must fail, if any.
+func (v Volume) measure() (left int64, failure string) {
+	used, err := diskusage.AllocatedBytes([]string{v.Root}, nil)
+	switch {
+	case errors.Is(err, diskusage.ErrTooDeep):
+		failure = fmt.Sprintf("volume %s is nested more than %d levels deep, so its size cannot be measured", v.Name, diskusage.MaxDepth)
+	case used > v.LimitBytes:
+		failure = fmt.Sprintf("volume %s exceeded its size limit of %s; its files are kept; to raise the limit, run: llmos volume resize %[1]s SIZE",
+			v.Name, humanize.LimitBytes(v.LimitBytes))
+	}
+	return v.LimitBytes - used, failure
+}
+
+// failIfVolumeIsFull fails a task that has succeeded before a scan could notice a full volume.
+func (s *shim) failIfVolumeIsFull(e *Exit) {
+	for _, v := range s.spec.Volumes {
+		if e.State != Succeeded {
+			return
+		}
+		if _, failure := v.measure(); failure != "" {
+			e.State = Failed
+			e.Code = 1
+			e.Reason = failure
+		}
+	}
+}

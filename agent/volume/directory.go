@@ -1,0 +1,133 @@
+package volume
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"llmos/agent/taskenv"
+	"llmos/proto/taskconventions"
+	"llmos/proto/util/atomicfile"
+	"llmos/proto/util/removeall"
+)
+
+// This file reads and writes the files of a volume's directory.
+
+const (
+	recordFile = "record.json"
+	stampsFile = "stamps.json"
+	scratchDir = "scratch"
+
+	// A directory whose name has this suffix is being filled or deleted.
+	tempSuffix = ".tmp"
+)
+
+// directory is a node's copy of a volume. The volume's ID names the directory that tasks get. A directory
+// that was set aside also has its lease in its name.
+type directory struct {
+	path   string
+	record *Record
+}
+
+func (d *directory) root() string { return taskenv.VolumeRoot(d.path) }
+
+func (d *directory) isSetAside() bool { return !taskconventions.IsVolumeID(filepath.Base(d.path)) }
+
+// readDirectory returns nil if path does not exist.
+func readDirectory(path string) (*directory, error) {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	d := &directory{path: path, record: &Record{}}
+	if err := readJSON(filepath.Join(path, recordFile), d.record); err != nil {
+		return nil, fmt.Errorf("cannot read the record of the volume's directory %s: %w", path, err)
+	}
+	return d, nil
+}
+
+func readJSON(path string, value any) error {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(data, value)
+}
+
+func writeJSON(path string, value any) error {
+	data, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(path, data, 0o600)
+}
+
+// update writes a changed copy of the record to the disk.
+func (d *directory) update(change func(*Record)) error {
+	next := *d.record
+	change(&next)
+	if err := writeJSON(filepath.Join(d.path, recordFile), &next); err != nil {
+		return err
+	}
+	d.record = &next
+	return nil
+}
+
+// newScratchDir returns an empty directory on the volume's file system. The caller removes it.
+func (d *directory) newScratchDir() (string, error) {
+	path := filepath.Join(d.path, scratchDir)
+	if err := removeall.Writable(path); err != nil {
+		return "", err
+	}
+	return path, os.Mkdir(path, 0o700)
+}
+
+// sync writes all files to the disk. A crash must not damage files that a record vouches for.
+func (d *directory) sync() error {
+	f, err := os.Open(d.path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return unix.Syncfs(int(f.Fd()))
+}
+
+// setAside frees the directory's name for another lease.
+func (d *directory) setAside() error {
+	return os.Rename(d.path, fmt.Sprintf("%s.%d", d.path, d.record.Lease))
+}
+
+// remove deletes the directory. The rename keeps a crash from leaving a record with some of its files.
+func (d *directory) remove() error {
+	trash := d.path + tempSuffix
+	if err := removeall.Writable(trash); err != nil {
+		return err
+	}
+	if err := os.Rename(d.path, trash); err != nil {
+		return err
+	}
+	if err := atomicfile.SyncDir(filepath.Dir(trash)); err != nil {
+		return err
+	}
+	return removeall.Writable(trash)
+}
+
+// listDirectories returns the paths of the directories in parent, by the ID of their volume.
+func listDirectories(parent string) (map[string][]string, error) {
+	entries, err := os.ReadDir(parent)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	paths := map[string][]string{}
+	for _, e := range entries {
+		if id, _, _ := strings.Cut(e.Name(), "."); taskconventions.IsVolumeID(id) {
+			paths[id] = append(paths[id], filepath.Join(parent, e.Name()))
+		}
+	}
+	return paths, nil
+}

@@ -1,0 +1,158 @@
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/agent/envbuild"
+	"llmos/agent/exec"
+	"llmos/agent/taskenv"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/proto/util/atomicfile"
+	"llmos/proto/util/removeall"
+)
+
+// This file installs a job's code and environment in the volume that is the job's home directory. Both
+// are installed once, and belong to the user from then on.
+
+// The entries of a volume's root that tasks cannot replace.
+const (
+	environmentDir = "env"
+	installedFile  = "installed" // exists once the code and the environment are complete
+)
+
+func isProjectInput(in *pb.AssignedInput) bool {
+	return in.GetUse() != pb.InputUse_INPUT_USE_UNSPECIFIED || in.GetPath() == taskconventions.WorkspaceInput
+}
+
+// PrepareHome completes the home directory of a task whose volumes are open, and activates its environment
+// in spec. It returns the assignment with the inputs that remain to be staged.
+func (m *Manager) PrepareHome(ctx context.Context, a *pb.Assignment, spec *exec.Spec) (*pb.Assignment, error) {
+	if taskenv.ProjectInVolume(a) == "" {
+		return a, nil
+	}
+	uid, gid, err := m.site.OwnerIDs(a)
+	if err != nil {
+		return nil, err
+	}
+	v := spec.Volumes[0]
+	h := home{Manager: m, root: v.Root, project: filepath.Join(v.Dir(), taskenv.ProjectInVolume(a)), owner: envbuild.Owner{UID: uid, GID: gid}}
+	h.environmentPath = filepath.Join(v.Root, environmentDir)
+	if m.site.CanMountWorkdir {
+		h.environmentPath = taskconventions.EnvironmentRoot
+	}
+	if err := mkdirFor(h.project, 0o755, uid, gid); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	if _, err := os.Lstat(filepath.Join(v.Root, installedFile)); errors.Is(err, fs.ErrNotExist) {
+		if err := h.install(ctx, a, spec.Workdir); err != nil {
+			return nil, fmt.Errorf("cannot install the project in volume %s: %w", v.Name, err)
+		}
+	}
+	environment := filepath.Join(v.Root, environmentDir)
+	if _, err := os.Lstat(environment); err == nil && !taskenv.RunsInContainer(a) {
+		spec.Env = envbuild.Activate(spec.Env, environment, h.environmentPath)
+		spec.VisiblePaths = append(spec.VisiblePaths, environment)
+		if m.site.CanMountWorkdir {
+			spec.Environment = exec.EnvironmentMount{Dir: environment}
+		}
+	}
+	rest := proto.CloneOf(a)
+	rest.Inputs = slices.DeleteFunc(rest.Inputs, isProjectInput)
+	return rest, nil
+}
+
+type home struct {
+	*Manager
+	root            string
+	project         string // host path
+	environmentPath string // as the task sees it
+	owner           envbuild.Owner
+}
+
+// install copies the task's code and environment into the volume. A later task completes an interrupted
+// installation. workdir is the project's path in the task.
+func (h home) install(ctx context.Context, a *pb.Assignment, workdir string) error {
+	d := &directory{path: filepath.Dir(h.root)}
+	scratch, err := d.newScratchDir()
+	if err != nil {
+		return err
+	}
+	defer func() { _ = removeall.Writable(scratch) }()
+	t := envbuild.Task{Workdir: workdir, Owner: h.owner}
+	for _, in := range a.GetInputs() {
+		if !isProjectInput(in) {
+			continue
+		}
+		if err := h.content.StageWritableCopy(ctx, in, scratch, h.owner.UID, h.owner.GID); err != nil {
+			return err
+		}
+		staged := filepath.Join(scratch, filepath.FromSlash(in.GetPath()))
+		switch in.GetUse() {
+		case pb.InputUse_INPUT_USE_CODE:
+			t.Code = staged
+		case pb.InputUse_INPUT_USE_ENVIRONMENT:
+			t.Base = staged
+			t.Writable = staged
+		default:
+			t.Workspace = staged
+		}
+	}
+	if t.Base != "" {
+		if err := h.installEnvironment(t); err != nil {
+			return err
+		}
+	}
+	if t.Code != "" {
+		if err := h.installCode(t.Code); err != nil {
+			return err
+		}
+	}
+	if err := d.sync(); err != nil {
+		return err
+	}
+	return atomicfile.Write(filepath.Join(h.root, installedFile), nil, 0o644)
+}
+
+func (h home) installEnvironment(t envbuild.Task) error {
+	if err := envbuild.Relocate(t.Base, h.environmentPath, h.owner); err != nil {
+		return err
+	}
+	if err := envbuild.Connect(t); err != nil {
+		return err
+	}
+	final := filepath.Join(h.root, environmentDir)
+	if err := removeall.Writable(final); err != nil {
+		return err
+	}
+	return os.Rename(t.Base, final)
+}
+
+// installCode moves the staged entries into the project's directory. An existing entry takes precedence.
+func (h home) installCode(staged string) error {
+	if info, err := os.Lstat(h.project); err != nil || !info.IsDir() {
+		return fmt.Errorf("%s is not a directory", filepath.Base(h.project))
+	}
+	entries, err := os.ReadDir(staged)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		target := filepath.Join(h.project, e.Name())
+		if _, err := os.Lstat(target); err == nil {
+			continue
+		}
+		if err := os.Rename(filepath.Join(staged, e.Name()), target); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,139 @@
+package volume
+
+import (
+	"bytes"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file decides what happens to a directory. It performs no I/O, and the simulation shares it.
+
+// Record describes a node's directory of a volume.
+type Record struct {
+	Definition *pb.VolumeDefinition `json:"definition"`
+	Lease      uint64               `json:"lease"`
+	Proof      []byte               `json:"proof"`
+	TaskID     string               `json:"task_id"` // the last task that got the directory
+	BootID     string               `json:"boot_id"` // of the host when that task got the directory
+	Index      uint64               `json:"index"`   // see pb.AssignedVolume.Index
+	// Generation is the latest cluster generation that is known to have a record of the lease.
+	Generation uint64 `json:"generation"`
+	// Digest identifies the stored content that the files last equaled. It is empty if there is none.
+	Digest []byte `json:"digest,omitempty"`
+	// IsStored is true if no task has had the directory since then, and the files are on the disk.
+	IsStored bool `json:"stored,omitempty"`
+	// IsRecorded is true if the servers have also accepted that content.
+	IsRecorded bool `json:"recorded,omitempty"`
+}
+
+// Opening is the way in which a task gets its directory.
+type Opening int
+
+const (
+	// UseExisting gives the task the node's directory as it is.
+	UseExisting Opening = iota
+	// Extract fills a new directory from the current version. An existing directory is set aside.
+	Extract
+	// Missing means that the lease has changes, and that the node has lost them.
+	Missing
+)
+
+// ChooseOpening returns how a task gets the volume v. existing is nil if the node has no directory.
+func ChooseOpening(existing *Record, v *pb.AssignedVolume) Opening {
+	switch {
+	case existing != nil && existing.Lease == v.Lease:
+		return UseExisting
+	case v.Continued:
+		return Missing
+	case existing != nil && existing.IsStored && bytes.Equal(existing.Digest, v.Content.GetCheckpoint().GetManifestSha256()):
+		return UseExisting
+	}
+	return Extract
+}
+
+// OpenedRecord returns the record of a directory that a task is about to get.
+func OpenedRecord(v *pb.AssignedVolume, taskID, bootID string) *Record {
+	return &Record{
+		Definition: v.Definition,
+		Lease:      v.Lease,
+		Proof:      v.Proof,
+		TaskID:     taskID,
+		BootID:     bootID,
+		Index:      v.Index,
+		Generation: v.Generation,
+		Digest:     v.Content.GetCheckpoint().GetManifestSha256(),
+	}
+}
+
+// Step is the next thing that a node does with a directory.
+type Step int
+
+const (
+	// Keep leaves the directory as it is.
+	Keep Step = iota
+	// Acknowledge records that the leader's generation knows the lease.
+	Acknowledge
+	// ReportInUse tells a restored cluster about a lease that it lacks.
+	ReportInUse
+	// Store stores the files and reports them.
+	Store
+	// Delete removes the directory, whose files the servers have accepted.
+	Delete
+)
+
+// FindOrder returns the order for a volume, or nil.
+func FindOrder(orders *pb.VolumeOrders, volumeID string) *pb.VolumeOrder {
+	for _, order := range orders.GetOrders() {
+		if order.Definition.GetId() == volumeID {
+			return order
+		}
+	}
+	return nil
+}
+
+// NextStep returns what to do with a directory. inUse is true while the task r.TaskID may have processes.
+// isSetAside is true if another directory has taken this one's place.
+func NextStep(r *Record, orders *pb.VolumeOrders, inUse, isSetAside bool) Step {
+	order := FindOrder(orders, r.Definition.GetId())
+	hasLease := order.GetLease() == r.Lease
+	isKnown := r.Generation >= orders.GetGeneration()
+	switch {
+	case r.Index > orders.GetIndex(): // the orders are older than the lease
+		return Keep
+	case hasLease && !isKnown:
+		return Acknowledge
+	case inUse && !isKnown:
+		return ReportInUse
+	case inUse, hasLease && order.EndedTaskId == "":
+		return Keep
+	case hasLease, !r.IsRecorded, !isKnown:
+		return Store
+	case order != nil && !isSetAside: // a later task on this node may use the files
+		return Keep
+	}
+	return Delete
+}
+
+// Report returns the report about a directory with the given outcome. It answers the order for the
+// directory's lease, if there is one.
+func (r *Record) Report(orders *pb.VolumeOrders, outcome pb.VolumeOutcome) *pb.VolumeReport {
+	report := &pb.VolumeReport{Definition: r.Definition, Lease: r.Lease, TaskId: r.TaskID, Outcome: outcome}
+	if order := FindOrder(orders, r.Definition.GetId()); order.GetLease() == r.Lease && order.EndedTaskId != "" {
+		report.TaskId = order.EndedTaskId
+	}
+	if outcome == pb.VolumeOutcome_VOLUME_OUTCOME_STORED && r.IsRecorded {
+		report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_RECORDED
+	}
+	return report
+}
+
+// ReportWithoutDirectory answers an order about an ended task, if no directory has the order's lease.
+func ReportWithoutDirectory(order *pb.VolumeOrder) *pb.VolumeReport {
+	report := &pb.VolumeReport{Definition: order.Definition, Lease: order.Lease, TaskId: order.EndedTaskId}
+	report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_UNUSED
+	if order.MayHaveChanges {
+		report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_FAILED
+		report.Error = "the volume's directory is missing"
+	}
+	return report
+}

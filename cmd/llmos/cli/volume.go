@@ -1,0 +1,216 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
+	"llmos/proto/util/humanize"
+	"llmos/server/jobspec"
+)
+
+// This file implements the subcommands of `llmos volume` that create, resize and remove a volume.
+
+const volumeExample = "  llmos volume create mlflow --size 20Gi\n" +
+	"  llmos run --volume mlflow -- sh -c 'date >> $LLMOS_VOLUME_MLFLOW/log'"
+
+func (a *app) volumeCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs", Args: requireArgCount(0, 0, "a subcommand"),
+		Long: `Manage volumes. A volume is a directory that one task at a time can change. When the task ends, llmos
+stores the changes on two nodes, and the next task gets the files on any node.
+
+To mount a volume, use "llmos run --volume" or the "volumes" field of a job file.`,
+		Example: volumeExample,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(a.volumeCreateCommand(), a.volumeListCommand(), a.volumePullCommand(), a.volumeResizeCommand(),
+		a.volumeRecoverCommand(), a.volumeRemoveCommand())
+	return cmd
+}
+
+// volumeFlags holds the flags that all subcommands of `llmos volume` share.
+type volumeFlags struct {
+	conn   connectionFlags
+	output outputFormat
+	queue  string
+}
+
+func (f *volumeFlags) addFlags(cmd *cobra.Command, queueUsage string) {
+	f.conn.addFlags(cmd)
+	f.output.addFlag(cmd)
+	cmd.Flags().StringVar(&f.queue, "queue", "", queueUsage)
+}
+
+const volumeQueueUsage = "look up the name in `QUEUE` and its parent queues (default: your default queue)"
+
+// selectedQueue returns the queue in which the user's jobs would run.
+func (f *volumeFlags) selectedQueue(s *session) string { return cmp.Or(f.queue, s.contextQueue()) }
+
+func parseVolumeSize(text string) (int64, error) {
+	size, err := jobspec.ParseBytes(text)
+	if err == nil && size == 0 {
+		err = invalidInputf("the size limit of a volume cannot be 0").Hint("use a size such as 20Gi")
+	}
+	return size, err
+}
+
+func (a *app) volumeCreateCommand() *cobra.Command {
+	var f volumeFlags
+	cmd := &cobra.Command{
+		Use: "create NAME", Short: "Create an empty volume", Args: requireArgCount(1, 1, "one name"),
+		Long: `Create an empty volume. All jobs in the volume's queue and its child queues can mount the volume. With
+--personal, only your own jobs can.`,
+		Example: volumeExample,
+	}
+	f.addFlags(cmd, "create the volume in `QUEUE` (default: your default queue)")
+	size := cmd.Flags().String("size", "100Gi", "limit the volume's files to `SIZE`; llmos reserves no space")
+	personal := cmd.Flags().Bool("personal", false, "allow only your own jobs to mount the volume")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		limit, err := parseVolumeSize(*size)
+		if err != nil {
+			return err
+		}
+		return a.withSession(cmd, &f.conn, func(ctx context.Context, s *session) error {
+			view, err := s.CreateVolume(ctx, &pb.CreateVolumeRequest{Name: args[0], Queue: f.selectedQueue(s), Personal: *personal, LimitBytes: limit})
+			if err != nil {
+				return err
+			}
+			d := view.Volume.Definition
+			return a.printResult(&f.output, view, func() {
+				a.printf("created volume %s in queue %s, with a limit of %s\n", d.Name, d.Queue, humanize.LimitBytes(d.LimitBytes))
+			})
+		})
+	}
+	return cmd
+}
+
+func (a *app) volumeResizeCommand() *cobra.Command {
+	var f volumeFlags
+	cmd := &cobra.Command{
+		Use: "resize NAME SIZE", Short: "Change the size limit of a volume", Args: requireArgCount(2, 2, "a volume and a size"),
+		Long:    "Change the size limit of a volume. A running task keeps the limit with which it started.",
+		Example: "  llmos volume resize mlflow 50Gi",
+	}
+	f.addFlags(cmd, volumeQueueUsage)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		limit, err := parseVolumeSize(args[1])
+		if err != nil {
+			return err
+		}
+		return a.withSession(cmd, &f.conn, func(ctx context.Context, s *session) error {
+			view, err := s.ResizeVolume(ctx, &pb.ResizeVolumeRequest{Name: args[0], Queue: f.selectedQueue(s), LimitBytes: limit})
+			if err != nil {
+				return err
+			}
+			switch view.Status {
+			case pb.VolumeStatus_VOLUME_STATUS_IN_USE:
+				a.eprintf("note: job %s keeps the old limit until it restarts\n", view.Volume.Writer.JobId)
+			case pb.VolumeStatus_VOLUME_STATUS_FULL:
+				a.eprintf("warning: no job can start, because %s\n", sanitizeLine(view.Reason))
+			}
+			return a.printResult(&f.output, view, func() {
+				a.printf("volume %s now has a limit of %s\n", view.Volume.Definition.Name, humanize.LimitBytes(limit))
+			})
+		})
+	}
+	return cmd
+}
+
+func (a *app) volumeRemoveCommand() *cobra.Command {
+	var f volumeFlags
+	cmd := &cobra.Command{
+		Use: "rm NAME", Short: "Delete a volume and its files", Args: requireArgCount(1, 1, "one volume"),
+		Long: `Delete a volume and all its files. You cannot delete a volume while an unfinished job refers to it. On a
+terminal, the command asks for confirmation.`,
+		Example: "  llmos volume rm mlflow",
+	}
+	f.addFlags(cmd, volumeQueueUsage)
+	version := cmd.Flags().Uint64("version", 0, "delete only the version `N`, which a recovery has set aside")
+	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if cmd.Flags().Changed("version") && *version == 0 {
+			return invalidInputf("invalid --version 0").Hint("to list the versions, run: llmos volume ls %s", args[0])
+		}
+		return a.withVolume(cmd, &f, args[0], func(s *session, view *pb.VolumeView, _ uint64) error {
+			d := view.Volume.Definition
+			what := "volume " + d.Name
+			if *version != 0 {
+				what = fmt.Sprintf("version %d of %s", *version, what)
+			}
+			cost := fmt.Sprintf("This deletes %s, which %s created", what, view.OwnerName)
+			if !*yes && canPrompt(a.in, a.errTTY) && !promptToContinue(a.in, a.messageErrOut(), cost) {
+				return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was not deleted", what)
+			}
+			ctx, cancel := context.WithTimeout(cmd.Context(), f.conn.timeout)
+			defer cancel()
+			resp, err := s.RemoveVolume(ctx, &pb.RemoveVolumeRequest{Name: d.Id, Version: *version})
+			if err != nil {
+				return err
+			}
+			return a.printResult(&f.output, resp, func() { a.printf("deleted %s\n", what) })
+		})
+	}
+	return cmd
+}
+
+// withVolume calls do with a volume and the index of the state that it is from. Unlike withSession, it sets
+// no time limit for do.
+func (a *app) withVolume(cmd *cobra.Command, f *volumeFlags, name string, do func(*session, *pb.VolumeView, uint64) error) error {
+	s, err := a.openSession(cmd.Context(), &f.conn)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	view, index, err := a.getStoredVolume(cmd.Context(), s, f.conn.timeout, name, f.selectedQueue(s))
+	if err == nil {
+		err = do(s, view, index)
+	}
+	return s.diagnoseError(err)
+}
+
+const (
+	minVolumePollDelay = 20 * time.Millisecond
+	maxVolumePollDelay = time.Second
+	// volumeNoticeDelay is how long the CLI waits for a node to store a volume before it says so.
+	volumeNoticeDelay = time.Second
+)
+
+// getStoredVolume returns a volume. If the volume's last task has just ended, it waits for the task's changes.
+func (a *app) getStoredVolume(ctx context.Context, s *session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
+	start := time.Now()
+	delay := backoff.New(minVolumePollDelay, maxVolumePollDelay)
+	for isAnnounced := false; ; {
+		view, index, err := getVolume(ctx, s, timeout, name, queue)
+		if err != nil || view.Status != pb.VolumeStatus_VOLUME_STATUS_STORING {
+			return view, index, err
+		}
+		if !isAnnounced && time.Since(start) >= volumeNoticeDelay {
+			isAnnounced = true
+			a.eprintf("waiting: %s\n", sanitizeLine(view.Reason))
+		}
+		if err := ctxtime.Sleep(ctx, delay.Next()); err != nil {
+			return nil, 0, err
+		}
+	}
+}
+
+func getVolume(ctx context.Context, s *session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
+	if name == "" {
+		return nil, 0, invalidInputf("the name of the volume is empty").Hint("to list the volumes, run: llmos volume ls")
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	list, err := s.ListVolumes(ctx, &pb.ListVolumesRequest{Name: name, Queue: queue})
+	if err != nil {
+		return nil, 0, err
+	}
+	return list.Volumes[0], list.Index, nil
+}

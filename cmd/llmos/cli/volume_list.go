@@ -1,0 +1,136 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
+)
+
+// This file implements `llmos volume ls`.
+
+const volumePageSize = 1000
+
+func (a *app) volumeListCommand() *cobra.Command {
+	var f volumeFlags
+	cmd := &cobra.Command{
+		Use: "ls [NAME]", Short: "List volumes, or show the versions of one volume", Args: requireArgCount(0, 1, "at most one volume"),
+		Long: `List the volumes that you can see. With a name or an ID, show the volume's status and its stored versions.
+
+The used space is that of the last stored version, and does not include the changes of a running task.`,
+		Example: "  llmos volume ls\n  llmos volume ls mlflow",
+	}
+	f.addFlags(cmd, "list only the volumes of `QUEUE` and its child queues, or look up NAME in that queue")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		return a.withSession(cmd, &f.conn, func(ctx context.Context, s *session) error {
+			if len(args) == 0 {
+				list, err := listAllVolumes(ctx, s, f.queue)
+				if err != nil {
+					return err
+				}
+				return a.printResult(&f.output, list, func() { a.showVolumes(list.Volumes) })
+			}
+			view, index, err := getVolume(ctx, s, f.conn.timeout, args[0], f.selectedQueue(s))
+			if err != nil {
+				return err
+			}
+			list := &pb.ListVolumesResponse{Volumes: []*pb.VolumeView{view}, Index: index}
+			return a.printResult(&f.output, list, func() { a.showVolume(view) })
+		})
+	}
+	return cmd
+}
+
+// listAllVolumes returns the volumes of a queue and its descendants, sorted by queue and name.
+func listAllVolumes(ctx context.Context, s *session, queue string) (*pb.ListVolumesResponse, error) {
+	all := &pb.ListVolumesResponse{}
+	for req := (&pb.ListVolumesRequest{Queue: queue, Limit: volumePageSize}); ; {
+		page, err := s.ListVolumes(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		all.Volumes = append(all.Volumes, page.Volumes...)
+		all.Index = page.Index
+		if !page.More {
+			break
+		}
+		req.After = page.Volumes[len(page.Volumes)-1].Volume.Definition.Id
+	}
+	slices.SortStableFunc(all.Volumes, func(x, y *pb.VolumeView) int {
+		a, b := x.Volume.Definition, y.Volume.Definition
+		return cmp.Or(strings.Compare(a.Queue, b.Queue), strings.Compare(a.Name, b.Name))
+	})
+	return all, nil
+}
+
+func (a *app) showVolumes(all []*pb.VolumeView) {
+	if len(all) == 0 {
+		a.printf("no volumes; to create one, run: llmos volume create NAME\n")
+		return
+	}
+	var text strings.Builder
+	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	_, _ = fmt.Fprintln(w, "NAME\tQUEUE\tOWNER\tACCESS\tUSED\tLIMIT\tSTORED\tSTATUS\tID")
+	for _, view := range all {
+		v, d := view.Volume, view.Volume.Definition
+		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.Name, sanitizeLine(d.Queue), sanitizeLine(view.OwnerName), volumeAccess(d),
+			humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes), a.formatStoredTime(v.StoredMs), formatVolumeStatus(view), d.Id)
+	}
+	_ = w.Flush()
+	a.printData("%s", text.String())
+}
+
+func volumeAccess(d *pb.VolumeDefinition) string {
+	if d.Personal {
+		return "personal"
+	}
+	return "queue"
+}
+
+func formatVolumeStatus(view *pb.VolumeView) string {
+	if view.Status == pb.VolumeStatus_VOLUME_STATUS_IN_USE {
+		return "in use by " + sanitizeLine(view.Volume.Writer.GetJobId())
+	}
+	return strings.ToLower(strings.TrimPrefix(view.Status.String(), "VOLUME_STATUS_"))
+}
+
+func (a *app) formatStoredTime(ms int64) string {
+	if ms == 0 {
+		return "never"
+	}
+	return formatDuration(max(a.now().Sub(time.UnixMilli(ms)), 0)) + " ago"
+}
+
+func (a *app) showVolume(view *pb.VolumeView) {
+	a.showVolumes([]*pb.VolumeView{view})
+	if view.Reason != "" {
+		a.printf("\n%s\n%s\n", sanitizeLine(view.Reason), sanitizeLine(view.Remedy))
+	}
+	if len(view.Versions) == 0 {
+		return
+	}
+	var text strings.Builder
+	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	_, _ = fmt.Fprintln(w, "\nVERSION\tSIZE\tCOPIES\tSTORED\tROLE")
+	for _, version := range view.Versions {
+		role := "set aside by a recovery"
+		switch version.Version {
+		case view.Volume.Version:
+			role = "current"
+		case view.Volume.PreviousVersion:
+			role = "kept until the current version has two copies"
+		}
+		_, _ = fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%s\n", version.Version, humanize.Bytes(version.SizeBytes), len(version.NodeIds),
+			a.formatStoredTime(version.CreatedMs), role)
+	}
+	_ = w.Flush()
+	a.printData("%s", text.String())
+}

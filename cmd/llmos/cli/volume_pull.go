@@ -1,0 +1,135 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/proto/util/removeall"
+	"llmos/proto/volumes"
+	"llmos/transport/chunk"
+	"llmos/transport/clienttransfer"
+	"llmos/transport/dirarchive"
+)
+
+// This file implements `llmos volume pull`.
+
+// pulledVolume is the JSON output of `llmos volume pull`.
+type pulledVolume struct {
+	Volume  string `json:"volume"`
+	Version uint64 `json:"version"`
+	Path    string `json:"path"`
+}
+
+func (a *app) volumePullCommand() *cobra.Command {
+	var f volumeFlags
+	cmd := &cobra.Command{
+		Use: "pull NAME [DIR]", Short: "Download the files of a volume", Args: requireArgCount(1, 2, "a volume and an optional directory"),
+		Long: `Download the files of a volume into the new directory DIR, which defaults to the volume's name. The
+directory appears only after the download is complete.
+
+While a task uses the volume, only an earlier version is stored. Select that version with --version.`,
+		Example: "  llmos volume pull mlflow\n  llmos volume pull mlflow --version 3 old-mlflow",
+	}
+	f.addFlags(cmd, volumeQueueUsage)
+	number := cmd.Flags().Uint64("version", 0, "download the stored version `N` (default: the newest files)")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		return a.withVolume(cmd, &f, args[0], func(s *session, view *pb.VolumeView, index uint64) error {
+			version, err := volumes.SelectVersion(view, *number)
+			if conflictAt(err, "version") != "" {
+				return fault.From(err).Hint("to download the last stored files, add: --version %d", view.Volume.Version).At("", 0)
+			} else if err != nil {
+				return err
+			}
+			result := pulledVolume{Volume: view.Volume.Definition.Name, Version: version.GetVersion(), Path: view.Volume.Definition.Name}
+			if len(args) == 2 {
+				result.Path = args[1]
+			}
+			if result.Path, err = a.absPath(result.Path); err != nil {
+				return err
+			}
+			if err := downloadVolume(cmd.Context(), s, version, index, result.Path); err != nil {
+				return err
+			}
+			if f.output.json {
+				return a.printJSONValue(result)
+			}
+			a.printData("%s\n", result.Path)
+			return nil
+		})
+	}
+	return cmd
+}
+
+// downloadVolume writes the files of a version into the new directory dest. A nil version has no files.
+func downloadVolume(ctx context.Context, s *session, version *pb.ArtifactVersion, index uint64, dest string) error {
+	if _, err := os.Lstat(dest); !errors.Is(err, fs.ErrNotExist) {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", dest).Hint("name a new directory: llmos volume pull NAME DIR")
+	}
+	source, err := openVolumeVersion(ctx, s, version, index)
+	if err != nil {
+		return err
+	}
+	if err := extractToNewDir(ctx, source, dest); err != nil {
+		return fault.New(fault.Kind(err), "cannot download the volume to %s: %w", dest, err)
+	}
+	return nil
+}
+
+func extractToNewDir(ctx context.Context, source dirarchive.Source, dest string) error {
+	if err := os.MkdirAll(filepath.Dir(dest), 0o755); err != nil {
+		return err
+	}
+	staging, err := os.MkdirTemp(filepath.Dir(dest), ".llmos-volume-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = removeall.Writable(staging) }()
+	root, err := os.OpenRoot(staging)
+	if err != nil {
+		return err
+	}
+	err = dirarchive.Extract(ctx, source, root, dirarchive.ExtractOptions{Within: taskconventions.VolumeDataDir})
+	if err = errors.Join(err, root.Close()); err != nil {
+		return err
+	}
+	return os.Rename(staging, dest)
+}
+
+func openVolumeVersion(ctx context.Context, s *session, version *pb.ArtifactVersion, index uint64) (dirarchive.Source, error) {
+	if version == nil {
+		return dirarchive.Source{}, nil
+	}
+	digest, err := chunk.DigestFromBytes(version.ManifestSha256)
+	if err != nil {
+		return dirarchive.Source{}, err
+	}
+	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
+	content, err := clienttransfer.OpenRemote(digest, func(manifest bool, chunks *pb.ContentRanges, take func(*pb.ContentPart) error) error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		stream, err := s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: ref, Index: index, Manifest: manifest, Chunks: chunks})
+		for err == nil {
+			var part *pb.ContentPart
+			if part, err = stream.Recv(); err == nil {
+				err = take(part)
+			}
+		}
+		if err == io.EOF {
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return dirarchive.Source{}, err
+	}
+	return dirarchive.ContentSource(content.Manifest, content.FileReader), nil
+}

@@ -1,0 +1,163 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
+)
+
+// This file implements `llmos volume recover`.
+
+type volumeRecoverFlags struct {
+	volumeFlags
+	version  uint64
+	yes, all bool
+}
+
+func (a *app) volumeRecoverCommand() *cobra.Command {
+	var f volumeRecoverFlags
+	cmd := &cobra.Command{
+		Use: "recover (NAME | --all)", Short: "Continue with the last stored version of a volume",
+		Long: `Make a volume usable again without the node that has its newest files. The command shows the age of the
+version that the next task gets, and asks for confirmation. If the node returns, llmos stores its files as
+a separate version, which you can download or select with --version.
+
+After a restore of the cluster, no task gets a volume until you run this command. Wait until all nodes
+have reconnected first, because they report the files that the backup lacks.`,
+		Example: "  llmos volume recover mlflow\n  llmos volume recover mlflow --version 7\n  llmos volume recover --all",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if f.all && f.version != 0 {
+				return invalidInputf("--version cannot be used with --all").Hint("name one volume instead of --all")
+			}
+			if f.all {
+				return requireArgCount(0, 0, "no volume with --all")(cmd, args)
+			}
+			return requireArgCount(1, 1, "one volume, or --all")(cmd, args)
+		},
+	}
+	f.addFlags(cmd, volumeQueueUsage)
+	cmd.Flags().Uint64Var(&f.version, "version", 0, "continue with the stored version `N` (default: the newest reachable version)")
+	cmd.Flags().BoolVar(&f.all, "all", false, "after a restore, recover all volumes that you manage and whose newest known files are reachable")
+	cmd.Flags().BoolVarP(&f.yes, "yes", "y", false, "do not ask for confirmation")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		s, err := a.openSession(cmd.Context(), &f.conn)
+		if err != nil {
+			return err
+		}
+		defer s.close()
+		if f.all {
+			return s.diagnoseError(a.recoverRestoredVolumes(cmd.Context(), s, &f))
+		}
+		return s.diagnoseError(a.recoverVolume(cmd.Context(), s, &f, args[0]))
+	}
+	return cmd
+}
+
+func (f *volumeRecoverFlags) call(ctx context.Context, s *session, req *pb.RecoverVolumeRequest) (*pb.RecoverVolumeResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+	defer cancel()
+	return s.RecoverVolume(ctx, req)
+}
+
+func (f *volumeRecoverFlags) apply(ctx context.Context, s *session, planned *pb.RecoverVolumeResponse) (*pb.RecoverVolumeResponse, error) {
+	return f.call(ctx, s, &pb.RecoverVolumeRequest{Name: planned.Volume.Volume.Definition.Id, Confirm: planned.Plan})
+}
+
+func (a *app) recoverVolume(ctx context.Context, s *session, f *volumeRecoverFlags, name string) error {
+	planned, err := f.call(ctx, s, &pb.RecoverVolumeRequest{Name: name, Queue: f.selectedQueue(s), Version: f.version})
+	if err != nil {
+		return err
+	}
+	if err := a.confirmRecovery(f, a.describeRecovery(planned, "will continue")); err != nil {
+		return err
+	}
+	resp, err := f.apply(ctx, s, planned)
+	if err != nil {
+		return err
+	}
+	return a.printResult(&f.output, resp, func() { a.printf("%s\n", a.describeRecovery(resp, "continues")) })
+}
+
+func (a *app) confirmRecovery(f *volumeRecoverFlags, cost string) error {
+	switch {
+	case f.yes:
+		return nil
+	case !canPrompt(a.in, a.errTTY):
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", cost).Hint("no changes were made; to accept that, add --yes")
+	case !promptToContinue(a.in, a.messageErrOut(), cost):
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the recovery was cancelled")
+	}
+	return nil
+}
+
+func (a *app) describeRecovery(r *pb.RecoverVolumeResponse, verb string) string {
+	v, plan := r.Volume.Volume, r.Plan
+	text := fmt.Sprintf("volume %s %s with ", v.Definition.Name, verb)
+	switch {
+	case v.Writer != nil && !plan.DiscardsChanges:
+		return text + fmt.Sprintf("the files of job %s on node %s", sanitizeLine(v.Writer.JobId), sanitizeLine(r.Volume.NodeName))
+	case plan.Version == 0:
+		text += "an empty directory, because no stored version is available"
+	default:
+		stored := time.UnixMilli(plan.StoredMs).UTC().Format("2006-01-02 15:04 UTC")
+		text += fmt.Sprintf("version %d, which was stored %s (%s)", plan.Version, a.formatStoredTime(plan.StoredMs), stored)
+	}
+	if plan.DiscardsChanges {
+		text += "; all other changes are set aside"
+	}
+	return text
+}
+
+// recoverRestoredVolumes confirms the volumes that lose nothing that the cluster knows of.
+func (a *app) recoverRestoredVolumes(ctx context.Context, s *session, f *volumeRecoverFlags) error {
+	listCtx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+	defer cancel()
+	list, err := listAllVolumes(listCtx, s, f.queue)
+	if err != nil {
+		return err
+	}
+	var plans []*pb.RecoverVolumeResponse
+	skipped := 0
+	for _, view := range list.Volumes {
+		if view.Status != pb.VolumeStatus_VOLUME_STATUS_UNCONFIRMED {
+			continue
+		}
+		d := view.Volume.Definition
+		planned, err := f.call(ctx, s, &pb.RecoverVolumeRequest{Name: d.Id})
+		if err == nil && planned.Plan.DiscardsChanges {
+			err = errors.New("its newest files are unreachable")
+		}
+		if err != nil {
+			skipped++
+			a.eprintf("skipping volume %s (%s): %s\n", d.Name, d.Id, sanitizeLine(fault.From(err).Fault.Message))
+			continue
+		}
+		plans = append(plans, planned)
+		a.eprintf("%s\n", a.describeRecovery(planned, "will continue"))
+	}
+	if len(plans) > 0 {
+		if err := a.confirmRecovery(f, "nodes that have not reconnected can have newer files"); err != nil {
+			return err
+		}
+	}
+	recovered := &pb.ListVolumesResponse{}
+	for _, planned := range plans {
+		if _, err := f.apply(ctx, s, planned); err != nil {
+			return err
+		}
+		recovered.Volumes = append(recovered.Volumes, planned.Volume)
+	}
+	err = a.printResult(&f.output, recovered, func() { a.printf("recovered %s\n", humanize.Plural(len(plans), "volume")) })
+	if err == nil && skipped > 0 {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "skipped %s", humanize.Plural(skipped, "volume")).
+			Hint("reconnect the nodes, or decide for each volume: llmos volume recover ID")
+	}
+	return err
+}

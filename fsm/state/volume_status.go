@@ -1,0 +1,146 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"llmos/proto/compat"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
+)
+
+// This file decides whether a task can get a volume, and how a user can recover one. The state machine,
+// the controller and the API share these rules.
+
+// VolumeReader is implemented by State and Txn.
+type VolumeReader interface {
+	Cluster() *pb.ClusterMeta
+	Node(id string) *pb.Node
+	Allocation(taskID string) *pb.Allocation
+	Task(id string) *pb.Task
+	ArtifactVersion(name string, version uint64) *pb.ArtifactVersion
+}
+
+// IsVolumeConfirmed reports whether v is known to be current. A restored state can lack later leases.
+func IsVolumeConfirmed(r VolumeReader, v *pb.Volume) bool {
+	return v.Generation >= compat.ClusterGeneration(r.Cluster()).Number
+}
+
+// VolumeVersion returns a stored version of v, or nil.
+func VolumeVersion(r VolumeReader, v *pb.Volume, number uint64) *pb.ArtifactVersion {
+	return r.ArtifactVersion(taskconventions.VolumeArtifact(v.Definition.Id), number)
+}
+
+func isVersionReachable(r VolumeReader, v *pb.Volume, number uint64) bool {
+	isReady := func(id string) bool { return isNodeReady(r.Node(id)) }
+	return number == 0 || slices.ContainsFunc(VolumeVersion(r, v, number).GetNodeIds(), isReady)
+}
+
+// StatusOfVolume returns the status of v.
+func StatusOfVolume(r VolumeReader, v *pb.Volume) pb.VolumeStatus {
+	isNodeUp := isNodeReady(r.Node(v.NodeId))
+	switch {
+	case !IsVolumeConfirmed(r, v):
+		return pb.VolumeStatus_VOLUME_STATUS_UNCONFIRMED
+	case !isNodeUp && (v.Writer != nil || !isVersionReachable(r, v, v.Version)):
+		return pb.VolumeStatus_VOLUME_STATUS_UNREACHABLE
+	case v.Writer != nil && r.Allocation(v.Writer.TaskId) != nil:
+		return pb.VolumeStatus_VOLUME_STATUS_IN_USE
+	case v.Writer != nil && v.Writer.Error == "":
+		return pb.VolumeStatus_VOLUME_STATUS_STORING
+	case v.UsedBytes > v.Definition.LimitBytes:
+		return pb.VolumeStatus_VOLUME_STATUS_FULL
+	case v.Writer != nil:
+		return pb.VolumeStatus_VOLUME_STATUS_UNSTORED
+	}
+	return pb.VolumeStatus_VOLUME_STATUS_IDLE
+}
+
+// VolumeAvailability reports whether a new task can get v. If only one node has the newest files, the
+// task must run on onlyNode.
+func VolumeAvailability(r VolumeReader, v *pb.Volume) (isAvailable bool, onlyNode string) {
+	switch StatusOfVolume(r, v) {
+	case pb.VolumeStatus_VOLUME_STATUS_UNSTORED:
+		return true, v.NodeId
+	case pb.VolumeStatus_VOLUME_STATUS_IDLE:
+		if !isVersionReachable(r, v, v.Version) {
+			return true, v.NodeId
+		}
+		return true, ""
+	}
+	return false, ""
+}
+
+// ExplainVolume describes the status of v, or returns nil if v is idle.
+func ExplainVolume(r VolumeReader, v *pb.Volume) *pb.Explanation {
+	d := v.Definition
+	node := cmp.Or(r.Node(v.NodeId).GetName(), v.NodeId)
+	explain := func(remedy, format string, args ...any) *pb.Explanation {
+		return &pb.Explanation{Reason: "volume " + d.Name + " " + fmt.Sprintf(format, args...), Remedy: remedy}
+	}
+	command := func(verb string) string { return fmt.Sprintf("llmos volume %s %s", verb, d.Name) }
+	fallBack := "to continue with the last stored version instead, run: " + command("recover")
+	switch StatusOfVolume(r, v) {
+	case pb.VolumeStatus_VOLUME_STATUS_UNCONFIRMED:
+		return explain("wait until all nodes have reconnected, and then run: "+command("recover"),
+			"may have newer files on a node, because the cluster was restored")
+	case pb.VolumeStatus_VOLUME_STATUS_UNREACHABLE:
+		if r.Node(v.NodeId) == nil {
+			return explain(fallBack, "has its newest files only on nodes that are unreachable or were removed")
+		}
+		return explain("reconnect the node; "+fallBack, "has its newest files on node %s, which is unreachable", node)
+	case pb.VolumeStatus_VOLUME_STATUS_IN_USE:
+		return explain("wait until that job has finished, or stop it: llmos stop "+v.Writer.JobId,
+			"is in use by job %s on node %s", v.Writer.JobId, node)
+	case pb.VolumeStatus_VOLUME_STATUS_STORING:
+		return explain("no action is needed", "is being stored by node %s after job %s", node, v.Writer.JobId)
+	case pb.VolumeStatus_VOLUME_STATUS_FULL:
+		return explain("to raise the limit, run: "+command("resize")+" SIZE",
+			"uses %s and exceeds its size limit of %s", humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes))
+	case pb.VolumeStatus_VOLUME_STATUS_UNSTORED:
+		return explain("fix the cause, and the node retries; "+fallBack,
+			"has changes that node %s cannot store: %s", node, v.Writer.Error)
+	}
+	return nil
+}
+
+// PlanVolumeRecovery returns what a recovery of v would do now. A version of 0 selects the newest reachable
+// version. The plan never takes a volume from a task that can still be desired to run.
+func PlanVolumeRecovery(r VolumeReader, v *pb.Volume, version uint64) (*pb.VolumeRecovery, *pb.Fault) {
+	name := v.Definition.Name
+	plan := &pb.VolumeRecovery{Lease: v.Lease, Version: v.Version, StoredMs: v.StoredMs}
+	isNodeUp := isNodeReady(r.Node(v.NodeId))
+	hasWorkingWriter := v.Writer != nil && v.Writer.Error == "" && isNodeUp
+	isComplete := hasWorkingWriter || v.Writer == nil && isVersionReachable(r, v, v.Version)
+	keepsVersion := version == 0 || version == v.Version
+	switch {
+	case isComplete && keepsVersion && !IsVolumeConfirmed(r, v):
+		return plan, nil
+	case hasWorkingWriter:
+		return nil, NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "wait until the job has finished and the volume is stored",
+			"volume %s is in use by job %s", name, v.Writer.JobId)
+	case isComplete && keepsVersion:
+		return nil, NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "to see its status, run: llmos volume ls "+name,
+			"volume %s needs no recovery, because its newest files are reachable", name)
+	case v.Writer != nil && IsTaskLive(r.Task(v.Writer.TaskId).GetState()):
+		return nil, NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "wait until the job's lost_after period has passed, and try again",
+			"job %s may still be using volume %s, because its task is not marked as lost yet", v.Writer.JobId, name)
+	case version != 0 && !isVersionReachable(r, v, version):
+		return nil, NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the versions, run: llmos volume ls "+name,
+			"no reachable node has version %d of volume %s", version, name)
+	case version != 0:
+		plan.Version = version
+	case isVersionReachable(r, v, v.Version):
+	case isVersionReachable(r, v, v.PreviousVersion):
+		plan.Version = v.PreviousVersion
+	default:
+		plan.Version = 0
+	}
+	if plan.Version != v.Version {
+		plan.StoredMs = VolumeVersion(r, v, plan.Version).GetCreatedMs()
+	}
+	plan.DiscardsChanges = true
+	return plan, nil
+}

@@ -1,0 +1,60 @@
+package taskconventions
+
+import (
+	"strings"
+)
+
+const (
+	// DefaultVolumeLimit is the size limit of a volume whose creator has set none.
+	DefaultVolumeLimit = 100 << 30
+	// MaxVolumeMounts limits the volumes of one job.
+	MaxVolumeMounts = 8
+	// VolumeIDLength is the number of hexadecimal digits in the ID of a volume.
+	VolumeIDLength = 32
+	// MaxVolumeNameLength is below VolumeIDLength, so a name is never taken for an ID.
+	MaxVolumeNameLength = VolumeIDLength - 1
+	// VolumeContentName is the name of the stored content of every volume.
+	VolumeContentName = ".llmos-volume"
+	// VolumeDataDir is the directory in that content with the files that tasks and users see.
+	VolumeDataDir = "data"
+
+	volumeArtifactPrefix = "_volume."
+)
+
+// IsValidVolumeName reports whether name consists of lowercase letters, digits and inner hyphens. Such a
+// name is also valid for a job and a host, and maps to its own environment variable.
+func IsValidVolumeName(name string) bool {
+	if name == "" || len(name) > MaxVolumeNameLength || name[0] == '-' || name[len(name)-1] == '-' {
+		return false
+	}
+	return strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
+}
+
+// IsVolumeID reports whether text has the form of a volume's ID.
+func IsVolumeID(text string) bool {
+	return len(text) == VolumeIDLength && strings.Trim(text, "0123456789abcdef") == ""
+}
+
+// IsValidProjectDir reports whether name can be the directory of the code in a workspace's home directory.
+func IsValidProjectDir(name string) bool {
+	return name != "" && name != "." && name != ".." && len(name) <= 255 && !strings.ContainsAny(name, "/\x00")
+}
+
+// VolumeEnvName returns the environment variable that holds the path of a mounted volume.
+func VolumeEnvName(volume string) string {
+	return EnvPrefix + "VOLUME_" + strings.ToUpper(strings.ReplaceAll(volume, "-", "_"))
+}
+
+// VolumeArtifact returns the name of the artifact with the stored versions of a volume.
+func VolumeArtifact(volumeID string) string { return volumeArtifactPrefix + volumeID }
+
+// VolumeOfArtifact returns the ID of the volume whose versions an artifact holds, or "".
+func VolumeOfArtifact(artifact string) string {
+	if id, hasPrefix := strings.CutPrefix(artifact, volumeArtifactPrefix); hasPrefix && IsVolumeID(id) {
+		return id
+	}
+	return ""
+}
+
+// IsVolumeArtifact reports whether an artifact holds the versions of a volume.
+func IsVolumeArtifact(name string) bool { return VolumeOfArtifact(name) != "" }

@@ -1,0 +1,156 @@
+package controller
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
+	"llmos/proto/compat"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/server/scheduler"
+)
+
+// This file decides which pending job gets a volume next, and tells the nodes about their leases. See
+// agent/volume/DESIGN.md.
+
+// minVolumeLocalityBytes makes the node with a volume's directory attractive even if the volume is small.
+const minVolumeLocalityBytes = 1 << 30
+
+// explainWaitForVolume returns why no task of j can get one of its volumes now, or nil.
+func (c *Controller) explainWaitForVolume(j *pb.Job) *pb.Explanation {
+	for _, m := range state.VolumeMounts(j.Spec) {
+		v := c.st.Volume(m.Id)
+		if isAvailable, _ := state.VolumeAvailability(c.st, v); !isAvailable {
+			return state.ExplainVolume(c.st, v)
+		}
+	}
+	return nil
+}
+
+// volumeTurns lets only one pending job compete for the nodes on behalf of a volume. Otherwise every
+// waiting job could preempt others or rent a host.
+type volumeTurns struct {
+	waiting map[string]*pb.Explanation // by job ID, as of the last pass
+}
+
+// admit returns the candidates whose turn it is. All their volumes are available.
+func (t *volumeTurns) admit(candidates []*jobEntry) (admitted []*jobEntry) {
+	*t = volumeTurns{}
+	if len(candidates) == 0 {
+		return nil
+	}
+	next := map[string]string{} // job ID by volume ID
+	t.waiting = map[string]*pb.Explanation{}
+	// A job with a claim has already caused preemptions. The order of submission breaks ties.
+	slices.SortStableFunc(candidates, func(a, b *jobEntry) int {
+		return cmp.Or(cmp.Compare(b.job.Spec.Priority, a.job.Spec.Priority), cmp.Compare(claimRank(a.job), claimRank(b.job)))
+	})
+	for _, e := range candidates {
+		mounts := state.VolumeMounts(e.job.Spec)
+		if i := slices.IndexFunc(mounts, func(m *pb.VolumeMount) bool { return next[m.Id] != "" }); i >= 0 {
+			first := next[mounts[i].Id]
+			t.waiting[e.job.Id] = &pb.Explanation{Reason: fmt.Sprintf("job %s is next in line for volume %s", first, mounts[i].Name),
+				Remedy: "to see why that job is pending, run: llmos why " + first}
+			continue
+		}
+		for _, m := range mounts {
+			next[m.Id] = e.job.Id
+		}
+		admitted = append(admitted, e)
+	}
+	return admitted
+}
+
+func claimRank(j *pb.Job) int {
+	if j.Claim != nil {
+		return 0
+	}
+	return 1
+}
+
+// placeNearVolumes makes a job prefer the node that has the directory of its largest volume. A volume whose
+// newest files are only on one node requires that node.
+func (c *Controller) placeNearVolumes(record *pb.Job, job *scheduler.Job) {
+	for _, m := range state.VolumeMounts(record.Spec) {
+		v := c.st.Volume(m.Id)
+		if v == nil { // the job is part of a dry run
+			continue
+		}
+		node := c.st.Node(v.NodeId)
+		if _, onlyNode := state.VolumeAvailability(c.st, v); onlyNode != "" {
+			requireNode(job, node, m.Name)
+		}
+		if bytes := max(v.UsedBytes, minVolumeLocalityBytes); node != nil && bytes > job.Checkpoint.Bytes {
+			job.Checkpoint = scheduler.CheckpointLocation{Bytes: bytes, Holders: [][]string{{node.Id}}}
+		}
+	}
+}
+
+func requireNode(job *scheduler.Job, node *pb.Node, volume string) {
+	all := []scheduler.NodeExpr{{
+		Match:       &scheduler.LabelMatch{Key: "node", Values: []string{node.Id}},
+		Description: fmt.Sprintf("the node is %s, which has the only copy of the newest files of volume %s", node.Name, volume),
+		Remedy:      "to see the volume's status, run: llmos volume ls " + volume,
+	}}
+	if job.Where != nil {
+		all = append(all, *job.Where)
+	}
+	job.Where = &scheduler.NodeExpr{All: all}
+	// The scheduler reuses a claimed slot without checking the job's condition.
+	if job.Claim != nil && slices.ContainsFunc(job.Claim.Slots, func(s scheduler.Slot) bool { return s.NodeID != node.Id }) {
+		job.Claim = nil
+	}
+}
+
+// assignedVolumes returns the leases of a task.
+func (c *Controller) assignedVolumes(t *pb.Task, role *pb.RoleSpec) (all []*pb.AssignedVolume) {
+	for _, m := range role.GetVolumes() {
+		v := c.st.Volume(m.Id)
+		assigned := &pb.AssignedVolume{Definition: v.GetDefinition(), Index: c.st.Index()}
+		assigned.Generation = compat.ClusterGeneration(c.st.Cluster()).Number
+		all = append(all, assigned)
+		switch {
+		case v.GetWriter().GetTaskId() != t.Id:
+			assigned.Obstacle = "the task's lease has ended"
+			continue
+		case !state.IsVolumeConfirmed(c.st, v): // the task may have run already, and other tasks after it
+			assigned.Obstacle = "the cluster was restored before the task started"
+			continue
+		}
+		assigned.Lease = v.Lease
+		assigned.Continued = v.Writer.Continued
+		assigned.Proof = c.prover.VolumeProof(v.Definition, v.Lease, t.NodeId)
+		if v.Version != 0 {
+			assigned.Content = c.planner.VersionHolding(&pb.ArtifactRef{Name: taskconventions.VolumeArtifact(m.Id), Version: v.Version}, t.NodeId)
+		}
+	}
+	return all
+}
+
+// sendVolumeOrders tells a node about its volumes, unless the session already has the same orders.
+func (c *Controller) sendVolumeOrders(s *session) {
+	if !c.st.Supports(stateversion.Volumes) {
+		return
+	}
+	var orders []*pb.VolumeOrder
+	for v := range c.st.NodeVolumes(s.node) {
+		order := &pb.VolumeOrder{Definition: v.Definition, Lease: v.Lease}
+		if w := v.Writer; w != nil && c.st.Allocation(w.TaskId) == nil {
+			task := c.st.Task(w.TaskId)
+			order.EndedTaskId = w.TaskId
+			order.MayHaveChanges = w.Continued || task == nil || task.StartedMs > 0
+		}
+		orders = append(orders, order)
+	}
+	isSame := func(a, b *pb.VolumeOrder) bool { return proto.Equal(a, b) }
+	if s.volumeOrders != nil && slices.EqualFunc(orders, s.volumeOrders.Orders, isSame) {
+		return
+	}
+	s.volumeOrders = &pb.VolumeOrders{Index: c.st.Index(), Generation: compat.ClusterGeneration(c.st.Cluster()).Number, Orders: orders}
+	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Volumes{Volumes: s.volumeOrders}})
+}
