@@ -98,6 +98,13 @@ func (jc *jobChanger) applyToJob(job *pb.Job) *pb.Fault {
 	if f := jc.checkAllowed(job); f != nil {
 		return f
 	}
+	// A user's hold replaces a hook's hold, which the end of an outage would release.
+	if job.HookHold != "" && jc.change.GetHeld() && jc.txn.Supports(stateversion.HookEvidence) {
+		if f := jc.applier.releaseHookHold(job.Id); f != nil {
+			return f
+		}
+		job = jc.txn.Job(job.Id)
+	}
 	spec, f := jc.buildSpec(job)
 	if f != nil {
 		return f
