@@ -13,13 +13,10 @@ import (
 // releaseJobsAfterOutage runs before the first pass since a failure is recorded for a node. The
 // released jobs keep their evidence, so a job that the prolog rejects is held again.
 func (a *applier) releaseJobsAfterOutage(node *pb.Node) *pb.Fault {
-	var ids []string
-	for job := range a.txn.UnfinishedJobs() {
-		if job.HookHold != "" && a.isExplainedByOutage(job.HookEvidence, node.Id) {
-			ids = append(ids, job.Id)
+	for _, id := range a.txn.JobsHeldByEvidence() {
+		if !a.isExplainedByOutage(a.txn.Job(id).HookEvidence, node.Id) {
+			continue
 		}
-	}
-	for _, id := range ids {
 		for _, job := range a.hookGroup(id) {
 			if job.HookHold == "" {
 				continue

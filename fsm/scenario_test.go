@@ -72,13 +72,13 @@ func runScenarioFile(t *testing.T, file string) {
 // scenario drives one state machine with script lines, and tracks the log index and the simulated
 // time. A line is an entry of commands, a query, or `at MS`, which sets the time.
 type scenario struct {
-	t      *testing.T
+	t      testing.TB
 	fsm    *FSM
 	index  uint64
 	timeMS int64
 }
 
-func newScenario(t *testing.T) *scenario { return &scenario{t: t, fsm: New(), timeMS: 1000} }
+func newScenario(t testing.TB) *scenario { return &scenario{t: t, fsm: New(), timeMS: 1000} }
 
 func (t *scenario) runLine(line string) string {
 	w := parseScriptLine(line)

@@ -46,6 +46,16 @@ func HookRoot(job func(id string) *pb.Job, j *pb.Job) *pb.Job {
 	return j
 }
 
+// isHeldByEvidence reports whether j is an unfinished HookRoot that is held after hook failures.
+// j may be nil.
+func isHeldByEvidence(j *pb.Job) bool {
+	return j.GetHookHold() != "" && j.HookEvidence != nil && !IsJobFinished(j.State)
+}
+
+// JobsHeldByEvidence returns the sorted IDs of the unfinished jobs that have both Job.hook_hold and
+// Job.hook_evidence.
+func (t *Txn) JobsHeldByEvidence() []string { return t.hookHolds.ValuesWithPrefix(nil, -1) }
+
 // HookJobKey returns HookFailure.job_key for a HookRoot. The key does not reveal the job's name.
 func HookJobKey(root *pb.Job) string {
 	return fmt.Sprintf("%d.%d", root.GetSubmitIndex(), root.GetSubmitOrdinal())

@@ -135,6 +135,7 @@ func (t *Txn) indexJob(old, j *pb.Job) {
 	t.indexSharedOutputs(old, j)
 	updateSetMembership(&t.claims, j.Id, old.GetClaim() != nil, j.Claim != nil)
 	updateSetMembership(&t.cronJobs, j.Id, old.GetState() == pb.JobState_JOB_STATE_SCHEDULED, j.State == pb.JobState_JOB_STATE_SCHEDULED)
+	updateSetMembership(&t.hookHolds, j.Id, isHeldByEvidence(old), isHeldByEvidence(j))
 	if j.Parent != "" {
 		t.indexOpenChild(old, j)
 	}

@@ -40,6 +40,7 @@ func checkIndexes(c *invariantChecker) {
 	checkIndexEqual(c, "queueCounts", c.s.queueCounts, want.queueCounts)
 	checkIndexEqual(c, "claims", c.s.claims, want.claims)
 	checkIndexEqual(c, "cronJobs", c.s.cronJobs, want.cronJobs)
+	checkIndexEqual(c, "hookHolds", c.s.hookHolds, want.hookHolds)
 	checkIndexEqual(c, "owned", c.s.owned, want.owned)
 	checkIndexEqual(c, "openCopies", c.s.openChildren, want.openChildren)
 	checkIndexEqual(c, "dependents", c.s.dependents, want.dependents)

@@ -163,9 +163,6 @@ func (s *State) FinishedJobsFrom(at *pb.Job) iter.Seq2[string, *pb.Job] {
 // FinishedCount returns the number of finished jobs, including child jobs.
 func (s *State) FinishedCount() int { return s.jobs.Len() - s.unfinished.Len() }
 
-// UnfinishedJobs is like State.UnfinishedJobs. The caller must not change jobs during the iteration.
-func (t *Txn) UnfinishedJobs() iter.Seq[*pb.Job] { return valuesWithPrefix(t.unfinished.Root(), nil) }
-
 // UnfinishedJobsFrom iterates over the unfinished jobs in submission order, starting at the
 // position of at. The job at need not exist in s.
 func (s *State) UnfinishedJobsFrom(at *pb.Job) iter.Seq2[string, *pb.Job] {

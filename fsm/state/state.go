@@ -82,6 +82,7 @@ type indexes struct {
 	queueCounts  *btree.Tree[QueueCount] // queue name -> counts of unfinished jobs
 	claims       *btree.Tree[string]     // set of IDs of jobs that have a claim
 	cronJobs     *btree.Tree[string]     // set of IDs of unfinished cron jobs
+	hookHolds    *btree.Tree[string]     // set of IDs of the jobs that satisfy isHeldByEvidence
 	owned        *btree.Tree[string]     // owner job ID, relation, submission order -> owned job ID
 	openChildren *btree.Tree[string]     // parent job ID, submission order -> unfinished child job without a stop request
 	dependents   *btree.Tree[string]     // job ID, dependent job ID -> dependent job ID
@@ -131,7 +132,8 @@ func New() *State {
 			outputWriters: btree.New[string](),
 			nodeTasks:     btree.New[*pb.Task](), nodeNames: btree.New[string](), requestTimes: btree.New[string](),
 			queueCounts: btree.New[QueueCount](), claims: btree.New[string](),
-			cronJobs: btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
+			hookHolds: btree.New[string](),
+			cronJobs:  btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
 			dependents: btree.New[string](), propagations: btree.New[string](), nodeCheckpoints: btree.New[*pb.Checkpoint](),
 			nodeArtifacts: btree.New[*pb.ArtifactVersion](), inputJobs: btree.New[string](),
 			checkpointTotals: btree.New[checkpointTotals](),

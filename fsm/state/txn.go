@@ -75,6 +75,7 @@ type Txn struct {
 	queueCounts  btree.Editor[QueueCount]
 	claims       btree.Editor[string]
 	cronJobs     btree.Editor[string]
+	hookHolds    btree.Editor[string]
 	owned        btree.Editor[string]
 	openChildren btree.Editor[string]
 	dependents   btree.Editor[string]
@@ -142,6 +143,7 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.active, t.nodeTasks, t.nodeNames = btree.NewEditor(s.active, j), btree.NewEditor(s.nodeTasks, j), btree.NewEditor(s.nodeNames, j)
 	t.requestTimes, t.watches = btree.NewEditor(s.requestTimes, j), s.watches
 	t.queueCounts, t.claims, t.cronJobs = btree.NewEditor(s.queueCounts, j), btree.NewEditor(s.claims, j), btree.NewEditor(s.cronJobs, j)
+	t.hookHolds = btree.NewEditor(s.hookHolds, j)
 	t.owned, t.openChildren = btree.NewEditor(s.owned, j), btree.NewEditor(s.openChildren, j)
 	t.dependents, t.propagations = btree.NewEditor(s.dependents, j), btree.NewEditor(s.propagations, j)
 	t.nodeCheckpoints, t.nodeArtifacts, t.inputJobs = btree.NewEditor(s.nodeCheckpoints, j), btree.NewEditor(s.nodeArtifacts, j), btree.NewEditor(s.inputJobs, j)
@@ -224,7 +226,7 @@ func (t *Txn) Commit() *State {
 		jobNames: t.jobNames.Commit(), takenNames: t.takenNames.Commit(), taskCounts: t.taskCounts.Commit(),
 		outputWriters: t.outputWriters.Commit(),
 		nodeTasks:     t.nodeTasks.Commit(), nodeNames: t.nodeNames.Commit(), requestTimes: t.requestTimes.Commit(),
-		queueCounts: t.queueCounts.Commit(), claims: t.claims.Commit(),
+		queueCounts: t.queueCounts.Commit(), claims: t.claims.Commit(), hookHolds: t.hookHolds.Commit(),
 		cronJobs: t.cronJobs.Commit(), owned: t.owned.Commit(), openChildren: t.openChildren.Commit(),
 		dependents: t.dependents.Commit(), propagations: t.propagations.Commit(), nodeCheckpoints: t.nodeCheckpoints.Commit(),
 		nodeArtifacts: t.nodeArtifacts.Commit(), inputJobs: t.inputJobs.Commit(),
