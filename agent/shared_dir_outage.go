@@ -26,7 +26,7 @@ func (s *taskStart) waitForSharedDir(ctx context.Context) error {
 }
 
 func (s *taskStart) waitOrOmitJobDir(ctx context.Context) error {
-	if s.site.CanOmitJobDir(s.assignment) && s.isSharedDirHung(ctx) {
+	if s.site.CanOmitJobDir(s.assignment) && s.paths.IsUnavailable(ctx, s.site.SharedDir, jobDirPatience) {
 		if err := abandonable((*taskStart).omitJobDir)(s, ctx); err != nil {
 			return err
 		}

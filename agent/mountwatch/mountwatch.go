@@ -60,7 +60,7 @@ func (w *Watcher) Check(ctx context.Context, paths []string, patience time.Durat
 		if !filepath.IsAbs(path) {
 			continue
 		}
-		if blocked := w.checkPath(ctx, filepath.Clean(path), patience); blocked != "" {
+		if blocked, _ := w.checkPath(ctx, filepath.Clean(path), patience); blocked != "" {
 			return blocked
 		}
 	}
@@ -83,7 +83,18 @@ func (w *Watcher) PendingFor(prefix string) time.Duration {
 	return 0
 }
 
-func (w *Watcher) checkPath(ctx context.Context, path string, patience time.Duration) (blocked string) {
+// outageErrors come from a soft or stale NFS mount, or from a FUSE mount without its process.
+var outageErrors = []error{unix.EIO, unix.ESTALE, unix.ENOTCONN, unix.ECONNABORTED, unix.ETIMEDOUT, unix.EHOSTDOWN}
+
+// IsUnavailable reports whether the file system of an absolute path does not respond within
+// patience, or responds with an error that indicates an outage.
+func (w *Watcher) IsUnavailable(ctx context.Context, path string, patience time.Duration) bool {
+	blocked, err := w.checkPath(ctx, filepath.Clean(path), patience)
+	return blocked != "" || slices.Contains(outageErrors, err)
+}
+
+// checkPath returns the first blocked prefix of path, or the error of the first probe that fails.
+func (w *Watcher) checkPath(ctx context.Context, path string, patience time.Duration) (blocked string, err error) {
 	depth := 0
 	for end := 2; end <= len(path) && depth < maxDepth; end++ {
 		if end < len(path) && path[end] != '/' {
@@ -92,17 +103,19 @@ func (w *Watcher) checkPath(ctx context.Context, path string, patience time.Dura
 		depth++
 		p := w.start(path[:end])
 		if p == nil {
-			return ""
+			return "", nil
 		}
 		responded := p.wait(ctx, patience)
-		if ctx.Err() != nil || responded && p.err != nil {
-			return ""
-		}
-		if !responded {
-			return path[:end]
+		switch {
+		case ctx.Err() != nil:
+			return "", nil
+		case !responded:
+			return path[:end], nil
+		case p.err != nil:
+			return "", p.err
 		}
 	}
-	return ""
+	return "", nil
 }
 
 func (p *probe) wait(ctx context.Context, patience time.Duration) (responded bool) {

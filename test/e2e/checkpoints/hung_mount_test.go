@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -15,20 +16,22 @@ import (
 )
 
 // hang mounts a FUSE file system without a server at dir. Every call on it blocks, as on a hard NFS
-// mount during an outage, until the test ends.
-func hang(t *testing.T, dir string) {
+// mount during an outage, until the test ends. After disconnect, every call fails instead.
+func hang(t *testing.T, dir string) (disconnect func()) {
 	device, err := syscall.Open("/dev/fuse", syscall.O_RDWR|syscall.O_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
+	disconnect = sync.OnceFunc(func() { syscall.Close(device) })
 	t.Cleanup(func() {
-		syscall.Close(device)
+		disconnect()
 		_ = syscall.Unmount(dir, syscall.MNT_DETACH)
 	})
 	options := fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0,allow_other", device)
 	if err := syscall.Mount("hung", dir, "fuse", 0, options); err != nil {
 		t.Fatal(err)
 	}
+	return disconnect
 }
 
 func TestStoppedJobsOnHungMountReleaseTheirGPUs(t *testing.T) {
@@ -101,5 +104,21 @@ func TestReplicaStartsWhileSharedDirHangs(t *testing.T) {
 		if view.Job.StartedMs != 0 {
 			t.Errorf("job %s has started, want it to wait for the shared directory", job)
 		}
+	}
+}
+
+func TestReplicaStartsWhileSharedDirFails(t *testing.T) {
+	skipWithoutMounts(t)
+	t.Parallel()
+	c := fixture.Start(t, rig.Config{Servers: 1, Agents: 1, Devices: "1xH100-80GB"})
+	c.Must(os.Chmod(filepath.Dir(c.Dir), 0o755)) // for the user nobody
+	disconnect := hang(t, c.SharedDir())
+	disconnect()
+	for _, user := range []string{"root", "nobody"} {
+		file := filepath.Join(t.TempDir(), "service.yaml")
+		text := fmt.Sprintf("name: %s\nuser: %[1]s\nservice: {health: ['true']}\ncommand: exec sleep 600\n", user)
+		c.Must(os.WriteFile(file, []byte(text), 0o644))
+		c.MustRun("serve", file)
+		c.WaitForStdout("started without its job directory", "why", user, "-o", "json")
 	}
 }
