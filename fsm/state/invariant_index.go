@@ -43,6 +43,7 @@ func checkIndexes(c *invariantChecker) {
 	checkIndexEqual(c, "nodeVolumes", c.s.nodeVolumes, want.nodeVolumes)
 	checkIndexEqual(c, "volumeJobs", c.s.volumeJobs, want.volumeJobs)
 	checkIndexEqual(c, "cronJobs", c.s.cronJobs, want.cronJobs)
+	checkIndexEqual(c, "hookHolds", c.s.hookHolds, want.hookHolds)
 	checkIndexEqual(c, "owned", c.s.owned, want.owned)
 	checkIndexEqual(c, "openCopies", c.s.openChildren, want.openChildren)
 	checkIndexEqual(c, "dependents", c.s.dependents, want.dependents)
