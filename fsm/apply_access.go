@@ -17,7 +17,7 @@ func (a *applier) createAccessKey(c *pb.CreateAccessKey) *pb.Fault {
 	if f := checkRateLimit("key.limit", c.GetKey().GetLimit()); f != nil {
 		return f
 	}
-	return access.CreateKey(a.txn, c.GetKey(), admission.FormatLeafQueues(a.txn, ""))
+	return access.CreateKey(a.txn, c.GetKey(), admission.FormatLeafQueues(a.txn, ""), a.accessTable)
 }
 
 // removeAccessKey revokes an API key, or the key of a job's services.
@@ -65,7 +65,13 @@ func (a *applier) chargeTokens(c *pb.ChargeTokens) *pb.Fault {
 // consumeToken redeems a join token.
 func (a *applier) consumeToken(c *pb.ConsumeToken, r *pb.Result) *pb.Fault {
 	r.ClusterId = a.txn.Cluster().GetClusterId()
-	return access.ConsumeToken(a.txn, c, a.txn.Supports(stateversion.Access))
+	if f := access.ConsumeToken(a.txn, c, a.txn.Supports(stateversion.Access)); f != nil {
+		return f
+	}
+	if c.Role == pb.MemberRole_MEMBER_ROLE_USER { // a login revokes the token's own credential
+		access.DeleteUnauthorizedKeys(a.txn, a.accessTable)
+	}
+	return nil
 }
 
 // changeAccessOrOwner applies a ChangeAccess or GiveJob command.
@@ -73,8 +79,14 @@ func (a *applier) changeAccessOrOwner(c *pb.Command, r *pb.Result) *pb.Fault {
 	if !a.txn.Supports(stateversion.Access) {
 		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support users yet")
 	}
+	var f *pb.Fault
 	if c.GetGiveJob() == nil {
-		return access.ApplyChange(a.txn, c.GetChangeAccess())
+		f = access.ApplyChange(a.txn, c.GetChangeAccess())
+	} else {
+		f = a.giveJob(c.GetGiveJob(), r)
 	}
-	return a.giveJob(c.GetGiveJob(), r)
+	if f == nil {
+		access.DeleteUnauthorizedKeys(a.txn, a.accessTable)
+	}
+	return f
 }

@@ -74,7 +74,7 @@ func (a *applier) checkQueueRemovable(tree *queueTree, i int, name string) *pb.F
 		}
 	}
 	for k := range a.txn.AccessKeys() {
-		if k.Queue == name {
+		if slices.Contains(state.KeyQueues(k), name) {
 			return withField(conflictError("remove the API key first", "API key %s still refers to queue %s", k.Id, name), field)
 		}
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
@@ -66,6 +67,7 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 	if f := a.txn.PutAttempt(next); f != nil {
 		return f
 	}
+	access.DeleteKeysOfAttempt(a.txn, jobID, epoch)
 	if f := a.rejectStepWithUnknownShards(attempt); f != nil {
 		return f
 	}

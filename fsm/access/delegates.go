@@ -17,7 +17,7 @@ type Delegate struct {
 	User       string             // user ID
 	ID         string             // for a destination, the name
 	Credential *pb.CredentialView // set for a token or a login
-	Key        *pb.AccessKey      // set for an API key or a service key
+	Key        *pb.AccessKey      // set for the kinds in KeyKinds
 }
 
 // A RevokeOption is a part of a revocation.
@@ -48,6 +48,7 @@ var (
 	OwnCredential     = &DelegateKind{Name: "credential", EndedBy: RevokeAlways, fields: []string{"JoinToken.person"}, list: listOwnCredentials}
 	CreatedCredential = &DelegateKind{Name: "created_credential", EndedBy: RevokeCreated, fields: []string{"JoinToken.creator", "Credential.creator"}, list: listCreatedCredentials, end: revokeCredentialCommand}
 	APIKey            = &DelegateKind{Name: "api_key", EndedBy: RevokeCreated, fields: []string{"SnapshotRecord.access_key", "AccessKey.user"}, list: listAPIKeys, end: removeKeyCommand}
+	PersonalKey       = &DelegateKind{Name: "personal_key", EndedBy: RevokeAlways, list: listPersonalKeys}
 	ServiceKey        = &DelegateKind{Name: "service_key", EndedBy: RevokeCreated, fields: []string{"ServiceOwner.key"}, list: listServiceKeys, end: removeKeyCommand}
 	Destination       = &DelegateKind{Name: "destination", EndedBy: RevokeCreated, needsLogin: true, fields: []string{"Destination.user", "Notification.user"}, list: listDestinations, end: removeDestinationCommand}
 	Job               = &DelegateKind{Name: "job", EndedBy: RevokeJobs, fields: []string{"Job.user"}, list: listJobs, end: stopJobCommand}
@@ -55,7 +56,10 @@ var (
 )
 
 // DelegateKinds lists all kinds, in the order in which a revocation ends them.
-var DelegateKinds = []*DelegateKind{OwnCredential, CreatedCredential, APIKey, ServiceKey, Destination, Job, CronRun}
+var DelegateKinds = []*DelegateKind{OwnCredential, CreatedCredential, APIKey, PersonalKey, ServiceKey, Destination, Job, CronRun}
+
+// KeyKinds lists the kinds that have a Delegate.Key.
+var KeyKinds = []*DelegateKind{APIKey, PersonalKey, ServiceKey}
 
 // Delegates iterates over the delegates of all users that have one of the given kinds.
 func Delegates(st *state.State, nowMS int64, kinds ...*DelegateKind) iter.Seq[Delegate] {
@@ -116,7 +120,17 @@ func listCreatedCredentials(st *state.State, nowMS int64, add func(Delegate)) {
 
 func listAPIKeys(st *state.State, _ int64, add func(Delegate)) {
 	for key := range st.AccessKeys() {
-		add(Delegate{User: key.User, ID: key.Id, Key: key})
+		if key.Personal == nil {
+			add(Delegate{User: key.User, ID: key.Id, Key: key})
+		}
+	}
+}
+
+func listPersonalKeys(st *state.State, nowMS int64, add func(Delegate)) {
+	for key := range st.AccessKeys() {
+		if key.Personal != nil && !isExpiredKey(key, nowMS) {
+			add(Delegate{User: key.User, ID: key.Id, Key: key})
+		}
 	}
 }
 

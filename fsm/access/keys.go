@@ -9,11 +9,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const maxAccessKeys = 10_000 // API keys per cluster
+const maxAccessKeys = 10_000 // operators' API keys per cluster
+
+const removeKeysHint = "remove unused keys with llmos key rm"
 
 // CreateKey stores an API key that authorizes requests to the services of a queue. queues is a list
-// of example queue names for the error hint.
-func CreateKey(txn *state.Txn, k *pb.AccessKey, queues string) *pb.Fault {
+// of example queue names for the error hint. table returns the current users and roles.
+func CreateKey(txn *state.Txn, k *pb.AccessKey, queues string, table func() *Table) *pb.Fault {
 	switch {
 	case !state.IsValidID(k.GetId()):
 		return invalidFieldError("key.id", "invalid API key ID %q", truncateText(k.GetId()))
@@ -31,20 +33,39 @@ func CreateKey(txn *state.Txn, k *pb.AccessKey, queues string) *pb.Fault {
 		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "key.queue", "use "+queues+", or omit the queue to allow all queues", "there is no queue %q", truncateText(k.Queue))
 	case txn.AccessKey(k.Id) != nil:
 		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "create the key again to get a new ID", "API key %s already exists", k.Id)
-	case txn.AccessKeyCount() >= maxAccessKeys:
-		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "remove unused keys with llmos key rm", "the cluster has reached the limit of %d API keys", txn.AccessKeyCount())
-	}
-	for other := range txn.AccessKeys() {
-		if k.Name != "" && other.Name == k.Name && other.Queue == k.Queue {
-			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "key.name", "choose another name, or remove the existing key first", "API key %s in this queue already has the name %q", other.Id, k.Name)
-		}
 	}
 	stored := state.CopyAccessKey(k)
 	stored.CreatedMs = txn.TimeMS()
 	stored.Control = k.Control && txn.Supports(stateversion.ControlKeys)
+	if !txn.Supports(stateversion.PersonalKeys) {
+		stored.Personal = nil
+	}
+	if stored.Personal != nil {
+		if f := table().admitPersonalKey(txn, stored); f != nil {
+			return f
+		}
+	} else if n := countKeys(txn, func(other *pb.AccessKey) bool { return other.Personal == nil }); n >= maxAccessKeys {
+		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", removeKeysHint, "the cluster has reached the limit of %d API keys", n)
+	}
+	for other := range txn.AccessKeys() {
+		if k.Name != "" && other.Name == k.Name && state.KeyNameScope(other) == state.KeyNameScope(stored) {
+			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "key.name", "choose another name, or remove the existing key first", "API key %s in this queue already has the name %q", other.Id, k.Name)
+		}
+	}
 	txn.PutAccessKey(stored)
-	addEvent(txn, "key.created", "API key %s was created%s for %s", formatKey(k), txn.ByUserSuffix(k.User), formatKeyScope(k))
+	if stored.Personal == nil { // every batch creates a personal key, and would displace other events
+		addEvent(txn, "key.created", "API key %s was created%s for %s", formatKey(k), txn.ByUserSuffix(k.User), formatKeyScope(k))
+	}
 	return nil
+}
+
+func countKeys(txn *state.Txn, matches func(*pb.AccessKey) bool) (n int) {
+	for key := range txn.AccessKeys() {
+		if matches(key) {
+			n++
+		}
+	}
+	return n
 }
 
 func formatKey(k *pb.AccessKey) string {
@@ -82,6 +103,8 @@ func RemoveKey(txn *state.Txn, c *pb.RemoveAccessKey) *pb.Fault {
 		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "id", "to list the API keys, run: llmos key ls", "there is no API key %q", truncateText(c.Id))
 	}
 	txn.DeleteAccessKey(found.Id)
-	addEvent(txn, "key.removed", "API key %s was removed%s", formatKey(found), txn.ByUserSuffix(c.User))
+	if found.Personal == nil {
+		addEvent(txn, "key.removed", "API key %s was removed%s", formatKey(found), txn.ByUserSuffix(c.User))
+	}
 	return nil
 }

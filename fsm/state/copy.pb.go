@@ -21,6 +21,7 @@ func CopyAccessKey(m *pb.AccessKey) *pb.AccessKey {
 		Limit:        m.Limit,
 		Control:      m.Control,
 		JobId:        m.JobId,
+		Personal:     m.Personal,
 	}
 }
 

@@ -54,7 +54,7 @@ var invariants = []struct {
 		"exist and have the same content as at submission", checkArtifacts},
 	{"I26", "a service's replica count is within its range, and its current revision is higher than earlier revisions; a replica belongs to " +
 		"a revision of a service, and is ready if and only if all tasks of its live attempt are running and the first task is ready", checkServices},
-	{"I27", "an API key has a secret and refers to an existing queue; API key names are unique within a queue", checkAccessKeys},
+	{"I27", "an API key has a secret and refers to an existing queue; a task's key ends with the attempt; API key names are unique within their scope", checkAccessKeys},
 	{"I28", "a credential belongs to one user, and user names are unique", checkUsers},
 	{"I29", "a secret is encrypted, has a name and a version, and belongs to its user, the root or an existing queue", checkSecrets},
 	{"I30", "an enrollment is marked as absent exactly while its node is not registered, and a node has the queue limit of its enrollment", checkEnrollments},

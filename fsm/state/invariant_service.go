@@ -84,7 +84,12 @@ func checkAccessKeys(c *invariantChecker) {
 		if len(k.SecretSha256) == 0 || k.Queue != "" && c.s.Queue(k.Queue) == nil {
 			c.fail("API key %s has an invalid secret hash (%d bytes) or queue (%q)", k.Id, len(k.SecretSha256), k.Queue)
 		}
-		if key := string(nulTerminatedKey(k.Queue, k.Name)); k.Name != "" {
+		if p := k.Personal; p.GetJobId() != "" {
+			if a := c.s.Attempt(p.JobId, p.Epoch); a == nil || a.State == pb.AttemptState_ATTEMPT_STATE_ENDED {
+				c.fail("API key %s has outlasted attempt %d of job %s", k.Id, p.Epoch, p.JobId)
+			}
+		}
+		if key := string(nulTerminatedKey(KeyNameScope(k), k.Name)); k.Name != "" {
 			if names[key] != "" {
 				c.fail("API keys %s and %s of queue %q are both named %q", names[key], k.Id, k.Queue, k.Name)
 			}

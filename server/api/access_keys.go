@@ -29,7 +29,8 @@ const (
 // CreateAccessKey creates an API key for gateway clients. Only this response contains the full key,
 // because the cluster stores just a hash of the secret.
 func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAccessKeyRequest) (*pb.CreateAccessKeyResponse, error) {
-	if err := cmp.Or(validateAccessKeyRequest(req), auth.FromContext(ctx).RequirePermission(access.ManageKeys, req.GetQueue(), "")); err != nil {
+	caller := auth.FromContext(ctx)
+	if err := cmp.Or(validateAccessKeyRequest(req), authorizeNewKey(caller, req)); err != nil {
 		return nil, err
 	}
 	st, err := s.b.ConsistentState(ctx)
@@ -54,11 +55,20 @@ func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAcce
 	if l := req.GetLimit(); l.GetRequestsPerMin() > 0 || l.GetTokensPerMin() > 0 {
 		key.Limit = l
 	}
+	if needsPersonalKey(caller, req.GetQueue()) {
+		if err := makeKeyPersonal(ctx, st, key); err != nil {
+			return nil, err
+		}
+	}
 	if _, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_CreateAccessKey{CreateAccessKey: &pb.CreateAccessKey{Key: key}}}); err != nil {
 		return nil, err
 	}
 	s.log.Info("API key created", "key", key.Id, "name", key.Name, "queue", key.Queue, "user", key.User)
-	return &pb.CreateAccessKeyResponse{Key: shown, Record: redactKeyHash(key)}, nil
+	resp := &pb.CreateAccessKeyResponse{Key: shown, Record: redactKeyHash(key)}
+	if caller.ActsForJob() {
+		resp.Gateways = s.b.ClusterStatus(ctx, false).GetGateways()
+	}
+	return resp, nil
 }
 
 func validateAccessKeyRequest(req *pb.CreateAccessKeyRequest) error {
@@ -96,12 +106,12 @@ func (s *clusterService) ListAccessKeys(ctx context.Context, _ *pb.ListAccessKey
 	}
 	resp := &pb.ListAccessKeysResponse{}
 	now := s.nowMS(st)
-	for d := range access.Delegates(st, now, access.APIKey, access.ServiceKey) {
+	for d := range access.Delegates(st, now, access.KeyKinds...) {
 		key := d.Key
 		if d.Kind == access.ServiceKey && keyOwnerHasAccess(ctx, st, key, now) {
 			continue
 		}
-		if auth.FromContext(ctx).IsAllowed(access.ManageKeys, key.Queue, "") {
+		if auth.FromContext(ctx).CanManageKey(key) {
 			resp.Keys = append(resp.Keys, redactKeyHash(key))
 		}
 	}

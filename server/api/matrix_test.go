@@ -30,7 +30,7 @@ var requiredRights = map[string][2]string{
 	"ListRuns": {"viewer", "queue"},
 	// List RPCs omit objects that the caller may not view; see TestListRPCsOmitObjectsThatCallerMayNotView.
 	"ListJobs": {"viewer", "anywhere"}, "ListUsage": {"viewer", "anywhere"}, "ListTransfers": {"viewer", "anywhere"},
-	"ListArtifacts": {"viewer", "anywhere"}, "ListAccessKeys": {"operator", "anywhere"},
+	"ListArtifacts": {"viewer", "anywhere"}, "ListAccessKeys": {"member", "anywhere"},
 	"SubmitJob": {"member", "queue"}, "SubmitJobs": {"member", "queue"}, "PlanJob": {"member", "queue"},
 	"RollbackService": {"operator", "own"}, "PlanReservation": {"viewer", "anywhere"},
 	"StopJobs": {"operator", "own"},
@@ -38,7 +38,7 @@ var requiredRights = map[string][2]string{
 	"ReadContent": {"member", "queue"}, "InspectWorkdir": {"member", "queue"}, "ResolveInput": {"member", "queue"}, "CollectFiles": {"operator", "own"},
 	"PreparePush": {"member", "queue"}, "PublishArtifact": {"member", "queue"}, "ChangeArtifact": {"member", "queue"}, "RemoveArtifact": {"member", "queue"},
 	"SendContent": {"member", "anywhere"}, "FetchContent": {"member", "anywhere"},
-	"SetQueues": {"operator", "queue"}, "CreateAccessKey": {"operator", "queue"}, "RemoveAccessKey": {"operator", "queue"}, "SetRole": {"operator", "queue"},
+	"SetQueues": {"operator", "queue"}, "CreateAccessKey": {"member", "queue"}, "RemoveAccessKey": {"operator", "own"}, "SetRole": {"operator", "queue"},
 	"SetPool": {"admin", "root"}, "RemovePool": {"admin", "root"}, "ListPools": {"viewer", "anywhere"},
 	"CreateReservation": {"operator", "root"}, "RemoveReservation": {"operator", "root"}, "SetSchedulerConfig": {"operator", "root"},
 	"RunNodeHook": {"operator", "root"},
@@ -143,7 +143,11 @@ func TestEveryRPCEnforcesPermissionMatrix(t *testing.T) {
 					}
 					err := callWithRequest(t, conns[c.name], full, m, req)
 					absent := isNotFoundFor(err, queue+"-of-"+owner, "data-"+queue, apiKeyIDFor(queue+"-of-"+owner, c.name)) // A hidden object is reported as not found.
-					if canSee := c.isAllowed([2]string{"viewer", "queue"}, queue, false); absent && canSee {
+					canSee := c.isAllowed([2]string{"viewer", "queue"}, queue, false)
+					if name == "RemoveAccessKey" { // A key is visible only to those who may remove the key.
+						canSee = c.isAllowed(right, queue, owner == c.name)
+					}
+					if absent && canSee {
 						t.Errorf("%s by %s returned %v, want the object to be visible to that user", name, c.name, err)
 					}
 					refused := absent || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED
@@ -190,18 +194,29 @@ func (r *fakeCluster) createQueuesUsersAndJobs() []testUser {
 			spec := simpleSpec(queue+"-of-"+c.name, 1)
 			spec.Queue = queue
 			res := r.applyCommands(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: spec.Name, Spec: spec, User: c.name}}})
-			secret := sha256.Sum256([]byte(queue))
 			r.mustApply(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: res[0].JobId}}})
-			for _, owner := range slices.Compact([]string{c.name, "somebody"}) {
-				key := &pb.AccessKey{Id: apiKeyIDFor(queue+"-of-"+owner, c.name), SecretSha256: secret[:], Queue: queue}
-				r.mustApply(&pb.Command{Op: &pb.Command_CreateAccessKey{CreateAccessKey: &pb.CreateAccessKey{Key: key}}})
-			}
 		}
 		r.registerUser(c) // until now, open access let the user submit to both queues
+		r.createKeysToRemove(c)
 	}
 	r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: "revoked"}}), newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Close{Close: true}}))
 	r.setClockOffset(2 * time.Hour)
 	return callers
+}
+
+// createKeysToRemove creates the API keys that c tries to remove. A member's own key is personal.
+func (r *fakeCluster) createKeysToRemove(c testUser) {
+	for _, queue := range []string{"vision", "language"} {
+		secret := sha256.Sum256([]byte(queue))
+		for _, owner := range slices.Compact([]string{c.name, "somebody"}) {
+			key := &pb.AccessKey{Id: apiKeyIDFor(queue+"-of-"+owner, c.name), SecretSha256: secret[:], Queue: queue}
+			if owner == c.name && c.role == "member" && c.isAllowed([2]string{"member", "queue"}, queue, true) {
+				key.User = c.name
+				key.Personal = &pb.PersonalKey{Login: "u-" + c.name}
+			}
+			r.mustApply(&pb.Command{Op: &pb.Command_CreateAccessKey{CreateAccessKey: &pb.CreateAccessKey{Key: key}}})
+		}
+	}
 }
 
 func newAccessCommand(c *pb.ChangeAccess) *pb.Command {

@@ -3,7 +3,6 @@ package auth
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -151,25 +150,4 @@ func QueueForNewArtifact(ctx context.Context, named, queue string) string {
 		return queue
 	}
 	return named
-}
-
-// ResolveAccessKeyID resolves the ID or name of an API key to the key's ID. Keys that the caller
-// may not manage are treated as missing.
-func ResolveAccessKeyID(ctx context.Context, st *state.State, id string) (string, error) {
-	var found []string
-	for d := range access.Delegates(st, st.TimeMS(), access.APIKey, access.ServiceKey) {
-		key := d.Key
-		if (key.Id == id || key.Name == id) && FromContext(ctx).IsAllowed(access.ManageKeys, key.Queue, "") {
-			found = append(found, key.Id)
-		}
-	}
-	switch {
-	case len(found) == 0:
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no API key %q", id).Hint("to list the API keys, run: llmos key ls").At("id", 0)
-	case len(found) > 1 && !slices.Contains(found, id):
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "API keys %s and %s are both named %q", found[0], found[1], id).Hint("specify the API key by its ID").At("id", 0)
-	case len(found) > 1:
-		return id, nil
-	}
-	return found[0], nil
 }

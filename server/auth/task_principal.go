@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -41,7 +42,16 @@ func ContextAsJobOwner(ctx context.Context, job *pb.Job, task string) (context.C
 // ForTask derives the Principal of a task from the Principal of the task's agent. The task has the
 // permissions of the job's owner, within the job's limit.
 func (p *Principal) ForTask(job *pb.Job, task string) (*Principal, error) {
-	own := &Principal{authorizer: p.authorizer, caller: p.caller, user: job.User, onBehalf: true, task: task, job: job.Id, limit: access.JobLimit(job)}
+	return p.forTaskWithin(job, task, access.JobLimit(job))
+}
+
+// ForTaskInOwnQueue is like ForTask, but the task has permissions only in the job's queue.
+func (p *Principal) ForTaskInOwnQueue(job *pb.Job, task string) (*Principal, error) {
+	return p.forTaskWithin(job, task, &pb.RightsLimit{Queues: []string{state.JobQueue(job.Spec)}})
+}
+
+func (p *Principal) forTaskWithin(job *pb.Job, task string, limit *pb.RightsLimit) (*Principal, error) {
+	own := &Principal{authorizer: p.authorizer, caller: p.caller, user: job.User, onBehalf: true, task: task, job: job.Id, limit: limit}
 	return own, own.currentAccess().revoked
 }
 

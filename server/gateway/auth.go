@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"net"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -30,7 +31,10 @@ func (c caller) keyID() string {
 }
 
 func (c caller) canUseQueue(queue string) bool {
-	return c.key == nil || state.IsQueueWithin(queue, c.key.Queue)
+	if c.key == nil || state.IsQueueWithin(queue, c.key.Queue) {
+		return true
+	}
+	return slices.ContainsFunc(c.key.GetPersonal().GetOtherQueues(), func(above string) bool { return state.IsQueueWithin(queue, above) })
 }
 
 // canUse reports whether the caller may send requests to a service.

@@ -41,6 +41,13 @@ func (r *rateLimitSet) getOrCreate(name, description string, limit *pb.RateLimit
 	return have
 }
 
+// remove discards the rateLimit for name.
+func (r *rateLimitSet) remove(name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.byName, name)
+}
+
 // takeUnreportedUsage returns the local usage of each rate limit since the previous call.
 func (r *rateLimitSet) takeUnreportedUsage() map[string]*pb.RateLimit {
 	r.mu.Lock()

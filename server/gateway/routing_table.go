@@ -87,6 +87,11 @@ func (g *Gateway) SetRoutes(routes *pb.ServiceRoutes) {
 			t.keys[k.Id].rateLimit = g.rateLimits.getOrCreate(k.Id, "the API key "+cmp.Or(k.Name, k.Id), k.Limit)
 		}
 	}
+	for id, k := range old.keys {
+		if k.rateLimit != nil && t.keys[id] == nil {
+			g.rateLimits.remove(id)
+		}
+	}
 	g.table.Store(t)
 	close(old.replaced)
 	for id, s := range old.services {

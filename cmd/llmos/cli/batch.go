@@ -46,6 +46,8 @@ example request is wrapped for readability:
 llmos validates the whole input file before sending any request. Batch requests use the spare
 capacity of the model's replicas, so other clients' requests take priority.
 
+Without --key, the batch uses your login, or the rights of the job in which the command runs.
+
 You can interrupt a batch at any time. Run the same command again to resume the batch and to retry
 the requests that failed because of a replica failure.
 
@@ -93,10 +95,15 @@ func (a *app) runBatch(cmd *cobra.Command, o *batchFlags, input string) error {
 		}
 	}
 	keys := &batchKeySource{session: s, providedKey: o.key, timeout: o.conn.timeout, name: filepath.Base(input)}
+	defer keys.revokeCreatedKey()
 	if len(cfg.Gateways) > 0 {
 		keys.keyOptional = isLoopbackURL(cfg.Gateways[0])
+	} else if s != nil && s.taskSocket != "" { // a task without the submit permission learns the gateways with its key
+		if err := keys.createKey(ctx); err != nil {
+			return err
+		}
+		cfg.Gateways = sortGatewayURLs(keys.createdKey.Gateways)
 	}
-	defer keys.revokeCreatedKey()
 	cfg.GetAPIKey = keys.nextKey
 	t := &batchProgress{colors: a.stderrColorizer(), name: filepath.Base(input), startTime: a.now()}
 	cfg.OnProgress = func(p batch.Progress) { a.showBatchProgress(t, p) }
@@ -122,15 +129,25 @@ func (k *batchKeySource) nextKey(ctx context.Context, refused bool) (string, err
 	if k.providedKey != "" || k.keyOptional && !refused || k.session == nil {
 		return k.providedKey, nil
 	}
+	if k.createdKey == nil || refused {
+		if err := k.createKey(ctx); err != nil {
+			return "", err
+		}
+	}
+	return k.createdKey.Key, nil
+}
+
+// createKey replaces the temporary key.
+func (k *batchKeySource) createKey(ctx context.Context) error {
 	k.revokeCreatedKey()
 	ctx, cancel := context.WithTimeout(ctx, k.timeout)
 	defer cancel()
 	made, err := k.session.CreateAccessKey(ctx, &pb.CreateAccessKeyRequest{Name: truncateText("batch "+newRequestID()[:8]+" "+sanitizeLine(k.name), 40), TtlMs: batchKeyTTL.Milliseconds()})
 	if err != nil {
-		return "", fault.From(err)
+		return fault.From(err)
 	}
 	k.createdKey = made
-	return made.Key, nil
+	return nil
 }
 
 // revokeCreatedKey revokes the temporary key, if any. Errors are ignored because the key expires

@@ -18,7 +18,12 @@ func gatewayURLs(ctx context.Context, s *session) []string {
 	if err != nil {
 		return nil
 	}
-	urls := slices.Clone(status.GetGateways())
+	return sortGatewayURLs(status.GetGateways())
+}
+
+// sortGatewayURLs returns a copy of urls with the preferred gateways first.
+func sortGatewayURLs(urls []string) []string {
+	urls = slices.Clone(urls)
 	slices.SortStableFunc(urls, func(a, b string) int { return gatewayPreference(a) - gatewayPreference(b) })
 	return urls
 }

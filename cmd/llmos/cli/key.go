@@ -17,6 +17,9 @@ OpenAI clients accept the key as their API key. Other HTTP clients send the head
 "Authorization: Bearer KEY". llmos attributes usage to the service's queue and to the user who
 created the key.
 
+Operators manage all API keys of their queues. Members create, list and revoke their own personal
+keys.
+
 To manage the cluster's internal CA, gossip and content keys, see "llmos keys".`
 
 func (a *app) keyCommand() *cobra.Command {
@@ -44,7 +47,10 @@ func (a *app) keyCreateCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create", Short: "Create an API key", Args: requireArgCount(0, 0, "no arguments"),
 		Long: `Create an API key and print the key to standard output. You cannot display the key again, because
-the cluster stores only its hash.`,
+the cluster stores only its hash.
+
+If you are not an operator of the key's queue, you get a personal key. A personal key stops working
+when your login ends or when you lose the member role. In a task, the key ends with the job's attempt.`,
 		Example: "  llmos key create --name web\n" +
 			"  llmos key create --name notebook --queue vision --expires 30d --requests-per-min 60 --tokens-per-min 100k\n" +
 			"  export OPENAI_API_KEY=$(llmos key create -q)",
@@ -72,7 +78,8 @@ the cluster stores only its hash.`,
 	f := cmd.Flags()
 	f.SortFlags = false
 	f.StringVar(&o.name, "name", "", "give the API key a `NAME`, such as the name of the client application")
-	f.StringVar(&o.queue, "queue", "", "restrict the API key to services in `QUEUE` and its child queues (default: all services)")
+	f.StringVar(&o.queue, "queue", "",
+		"restrict the API key to services in `QUEUE` and its child queues (default: all services that you may call)")
 	f.StringVar(&o.expires, "expires", "", "make the API key expire after `DURATION`, such as 30d (default: never)")
 	f.StringVar(&o.requestsPerMin, "requests-per-min", "", "limit the API key to `N` requests per minute (default: no limit)")
 	f.StringVar(&o.tokensPerMin, "tokens-per-min", "", "limit the API key to `N` prompt and completion tokens per minute, such as 100k (default: no limit)")
@@ -113,13 +120,31 @@ func (a *app) formatAPIKeyScope(k *pb.AccessKey) string {
 	if k.GetQueue() != "" {
 		text = "the key grants access to the services in queue " + k.Queue
 	}
+	if len(k.GetPersonal().GetOtherQueues()) > 0 {
+		text = "the key grants access to the services in the queues " + strings.Join(keyQueues(k), ", ")
+	}
 	if k.GetControl() {
 		text += ", including their control endpoints,"
 	}
 	if k.GetExpiresMs() > 0 {
 		text += " and expires " + a.formatFutureTime(k.ExpiresMs)
 	}
+	if k.GetPersonal() != nil {
+		text += "; the key ends with " + formatKeyCreator(k.Personal, "your login")
+	}
 	return strings.TrimSuffix(text, ",")
+}
+
+func keyQueues(k *pb.AccessKey) []string {
+	return append([]string{k.Queue}, k.GetPersonal().GetOtherQueues()...)
+}
+
+// formatKeyCreator names the job that created a personal key, or returns login if a login created it.
+func formatKeyCreator(p *pb.PersonalKey, login string) string {
+	if p.JobId != "" {
+		return "job " + p.JobId
+	}
+	return login
 }
 
 func (a *app) keyListCommand() *cobra.Command {
@@ -155,12 +180,15 @@ func (a *app) apiKeyTable(keys []*pb.AccessKey) *table {
 	t := &table{header: []string{"ID", "NAME", "QUEUE", "USER", "AGE", "EXPIRES", "LIMITS"}, optionalColumns: []int{3, 4}}
 	for _, k := range keys {
 		expires := tableCell{text: "never"}
+		if k.Personal != nil {
+			expires.text = "with " + formatKeyCreator(k.Personal, "login")
+		}
 		if k.ExpiresMs > 0 {
 			if expires.text = "in " + formatDuration(-a.sinceUnixMilli(k.ExpiresMs)); a.sinceUnixMilli(k.ExpiresMs) >= 0 {
 				expires = tableCell{"expired", colorRed}
 			}
 		}
-		scope := cmp.Or(k.Queue, "all")
+		scope := cmp.Or(strings.Join(keyQueues(k), ","), "all")
 		if k.Control {
 			scope += " (control)"
 		}

@@ -56,7 +56,7 @@ func (a *app) showUsers(resp *pb.ListPeopleResponse) {
 		counts := v.Delegates
 		jobs := v.Jobs + counts["cron_run"]
 		tokens := counts["credential"] + counts["created_credential"]
-		keys := counts["api_key"] + counts["service_key"]
+		keys := counts["api_key"] + counts["personal_key"] + counts["service_key"]
 		row(name, fmt.Sprint(jobs), fmt.Sprint(tokens), fmt.Sprint(keys), fmt.Sprint(counts["destination"]), a.formatDate(v.Person.CreatedMs), roles)
 		if v.Person.Inherited {
 			inherited++

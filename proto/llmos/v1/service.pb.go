@@ -1120,8 +1120,10 @@ type AccessKey struct {
 	Limit     *RateLimit `protobuf:"bytes,8,opt,name=limit,proto3" json:"limit,omitempty"`
 	// If true, the key may call an inference engine's control endpoints, such as those that load
 	// adapters, update weights or pause the engine.
-	Control       bool   `protobuf:"varint,9,opt,name=control,proto3" json:"control,omitempty"`
-	JobId         string `protobuf:"bytes,1700,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // If set, the key may use only the services of this job.
+	Control bool   `protobuf:"varint,9,opt,name=control,proto3" json:"control,omitempty"`
+	JobId   string `protobuf:"bytes,1700,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // If set, the key may use only the services of this job.
+	// Set if a member or a task created the key. Unset for an operator's key.
+	Personal      *PersonalKey `protobuf:"bytes,3400,opt,name=personal,proto3" json:"personal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1226,6 +1228,84 @@ func (x *AccessKey) GetJobId() string {
 	return ""
 }
 
+func (x *AccessKey) GetPersonal() *PersonalKey {
+	if x != nil {
+		return x.Personal
+	}
+	return nil
+}
+
+// PersonalKey ties an API key to the login or the attempt that created the key. The key is deleted
+// when that login or attempt ends, or when the user loses the member role in one of the key's queues.
+type PersonalKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Login string                 `protobuf:"bytes,3400,opt,name=login,proto3" json:"login,omitempty"`              // ID of the login or token. Empty if a task created the key.
+	JobId string                 `protobuf:"bytes,3401,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Job whose task created the key.
+	Epoch uint64                 `protobuf:"varint,3402,opt,name=epoch,proto3" json:"epoch,omitempty"`             // Attempt of that job.
+	// Queues that the key may use in addition to AccessKey.queue, sorted.
+	OtherQueues   []string `protobuf:"bytes,3403,rep,name=other_queues,json=otherQueues,proto3" json:"other_queues,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PersonalKey) Reset() {
+	*x = PersonalKey{}
+	mi := &file_llmos_v1_service_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PersonalKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PersonalKey) ProtoMessage() {}
+
+func (x *PersonalKey) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_service_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PersonalKey.ProtoReflect.Descriptor instead.
+func (*PersonalKey) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *PersonalKey) GetLogin() string {
+	if x != nil {
+		return x.Login
+	}
+	return ""
+}
+
+func (x *PersonalKey) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *PersonalKey) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *PersonalKey) GetOtherQueues() []string {
+	if x != nil {
+		return x.OtherQueues
+	}
+	return nil
+}
+
 // RateLimit limits requests across all gateways. The allowance refills at a constant rate, and a
 // burst may use a full minute's allowance.
 type RateLimit struct {
@@ -1238,7 +1318,7 @@ type RateLimit struct {
 
 func (x *RateLimit) Reset() {
 	*x = RateLimit{}
-	mi := &file_llmos_v1_service_proto_msgTypes[10]
+	mi := &file_llmos_v1_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1250,7 +1330,7 @@ func (x *RateLimit) String() string {
 func (*RateLimit) ProtoMessage() {}
 
 func (x *RateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[10]
+	mi := &file_llmos_v1_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1343,7 @@ func (x *RateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimit.ProtoReflect.Descriptor instead.
 func (*RateLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RateLimit) GetRequestsPerMin() int64 {
@@ -1290,7 +1370,7 @@ type CreateAccessKey struct {
 
 func (x *CreateAccessKey) Reset() {
 	*x = CreateAccessKey{}
-	mi := &file_llmos_v1_service_proto_msgTypes[11]
+	mi := &file_llmos_v1_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1302,7 +1382,7 @@ func (x *CreateAccessKey) String() string {
 func (*CreateAccessKey) ProtoMessage() {}
 
 func (x *CreateAccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[11]
+	mi := &file_llmos_v1_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1315,7 +1395,7 @@ func (x *CreateAccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKey.ProtoReflect.Descriptor instead.
 func (*CreateAccessKey) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateAccessKey) GetKey() *AccessKey {
@@ -1336,7 +1416,7 @@ type RemoveAccessKey struct {
 
 func (x *RemoveAccessKey) Reset() {
 	*x = RemoveAccessKey{}
-	mi := &file_llmos_v1_service_proto_msgTypes[12]
+	mi := &file_llmos_v1_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1428,7 @@ func (x *RemoveAccessKey) String() string {
 func (*RemoveAccessKey) ProtoMessage() {}
 
 func (x *RemoveAccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[12]
+	mi := &file_llmos_v1_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1441,7 @@ func (x *RemoveAccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAccessKey.ProtoReflect.Descriptor instead.
 func (*RemoveAccessKey) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RemoveAccessKey) GetId() string {
@@ -1388,7 +1468,7 @@ type ChargeTokens struct {
 
 func (x *ChargeTokens) Reset() {
 	*x = ChargeTokens{}
-	mi := &file_llmos_v1_service_proto_msgTypes[13]
+	mi := &file_llmos_v1_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1480,7 @@ func (x *ChargeTokens) String() string {
 func (*ChargeTokens) ProtoMessage() {}
 
 func (x *ChargeTokens) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[13]
+	mi := &file_llmos_v1_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1493,7 @@ func (x *ChargeTokens) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeTokens.ProtoReflect.Descriptor instead.
 func (*ChargeTokens) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ChargeTokens) GetCharges() []*TokenCharge {
@@ -1438,7 +1518,7 @@ type TokenCharge struct {
 
 func (x *TokenCharge) Reset() {
 	*x = TokenCharge{}
-	mi := &file_llmos_v1_service_proto_msgTypes[14]
+	mi := &file_llmos_v1_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1450,7 +1530,7 @@ func (x *TokenCharge) String() string {
 func (*TokenCharge) ProtoMessage() {}
 
 func (x *TokenCharge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[14]
+	mi := &file_llmos_v1_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1463,7 +1543,7 @@ func (x *TokenCharge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenCharge.ProtoReflect.Descriptor instead.
 func (*TokenCharge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TokenCharge) GetQueue() string {
@@ -1520,7 +1600,7 @@ type ScaleServiceRequest struct {
 
 func (x *ScaleServiceRequest) Reset() {
 	*x = ScaleServiceRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[15]
+	mi := &file_llmos_v1_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1532,7 +1612,7 @@ func (x *ScaleServiceRequest) String() string {
 func (*ScaleServiceRequest) ProtoMessage() {}
 
 func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[15]
+	mi := &file_llmos_v1_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1545,7 +1625,7 @@ func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceRequest.ProtoReflect.Descriptor instead.
 func (*ScaleServiceRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ScaleServiceRequest) GetJobId() string {
@@ -1580,7 +1660,7 @@ type ScaleServiceResponse struct {
 
 func (x *ScaleServiceResponse) Reset() {
 	*x = ScaleServiceResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[16]
+	mi := &file_llmos_v1_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1592,7 +1672,7 @@ func (x *ScaleServiceResponse) String() string {
 func (*ScaleServiceResponse) ProtoMessage() {}
 
 func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[16]
+	mi := &file_llmos_v1_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1605,7 +1685,7 @@ func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceResponse.ProtoReflect.Descriptor instead.
 func (*ScaleServiceResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ScaleServiceResponse) GetJobId() string {
@@ -1624,19 +1704,20 @@ func (x *ScaleServiceResponse) GetIndex() uint64 {
 
 // CreateAccessKeyRequest creates an API key.
 type CreateAccessKeyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Queue         string                 `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
-	TtlMs         int64                  `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // Lifetime of the key. 0 means that the key never expires.
-	Limit         *RateLimit             `protobuf:"bytes,4,opt,name=limit,proto3" json:"limit,omitempty"`
-	Control       bool                   `protobuf:"varint,5,opt,name=control,proto3" json:"control,omitempty"` // See AccessKey.control.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Empty means all queues in which the caller has at least the member role.
+	Queue         string     `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
+	TtlMs         int64      `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // Lifetime of the key. 0 means no limit. A personal key also ends with the login.
+	Limit         *RateLimit `protobuf:"bytes,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	Control       bool       `protobuf:"varint,5,opt,name=control,proto3" json:"control,omitempty"` // See AccessKey.control.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[17]
+	mi := &file_llmos_v1_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1648,7 +1729,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[17]
+	mi := &file_llmos_v1_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1661,7 +1742,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CreateAccessKeyRequest) GetName() string {
@@ -1701,16 +1782,18 @@ func (x *CreateAccessKeyRequest) GetControl() bool {
 
 // CreateAccessKeyResponse returns a new API key.
 type CreateAccessKeyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // The secret key, which is returned only once.
-	Record        *AccessKey             `protobuf:"bytes,2,opt,name=record,proto3" json:"record,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Key    string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // The secret key, which is returned only once.
+	Record *AccessKey             `protobuf:"bytes,2,opt,name=record,proto3" json:"record,omitempty"`
+	// Base URLs of the gateways. Set only for a task, which may not be allowed to call GetStatus.
+	Gateways      []string `protobuf:"bytes,3400,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[18]
+	mi := &file_llmos_v1_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1722,7 +1805,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[18]
+	mi := &file_llmos_v1_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1735,7 +1818,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() string {
@@ -1752,6 +1835,13 @@ func (x *CreateAccessKeyResponse) GetRecord() *AccessKey {
 	return nil
 }
 
+func (x *CreateAccessKeyResponse) GetGateways() []string {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
 // ListAccessKeysRequest lists API keys.
 type ListAccessKeysRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1761,7 +1851,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[19]
+	mi := &file_llmos_v1_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1863,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[19]
+	mi := &file_llmos_v1_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1876,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{20}
 }
 
 // ListAccessKeysResponse returns API keys without secrets.
@@ -1799,7 +1889,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[20]
+	mi := &file_llmos_v1_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1811,7 +1901,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[20]
+	mi := &file_llmos_v1_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1824,7 +1914,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -1844,7 +1934,7 @@ type RemoveAccessKeyRequest struct {
 
 func (x *RemoveAccessKeyRequest) Reset() {
 	*x = RemoveAccessKeyRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[21]
+	mi := &file_llmos_v1_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1946,7 @@ func (x *RemoveAccessKeyRequest) String() string {
 func (*RemoveAccessKeyRequest) ProtoMessage() {}
 
 func (x *RemoveAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[21]
+	mi := &file_llmos_v1_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1959,7 @@ func (x *RemoveAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveAccessKeyRequest) GetId() string {
@@ -1889,7 +1979,7 @@ type RemoveAccessKeyResponse struct {
 
 func (x *RemoveAccessKeyResponse) Reset() {
 	*x = RemoveAccessKeyResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[22]
+	mi := &file_llmos_v1_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +1991,7 @@ func (x *RemoveAccessKeyResponse) String() string {
 func (*RemoveAccessKeyResponse) ProtoMessage() {}
 
 func (x *RemoveAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[22]
+	mi := &file_llmos_v1_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +2004,7 @@ func (x *RemoveAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RemoveAccessKeyResponse) GetIndex() uint64 {
@@ -1935,7 +2025,7 @@ type WatchRoutesRequest struct {
 
 func (x *WatchRoutesRequest) Reset() {
 	*x = WatchRoutesRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[23]
+	mi := &file_llmos_v1_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2037,7 @@ func (x *WatchRoutesRequest) String() string {
 func (*WatchRoutesRequest) ProtoMessage() {}
 
 func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[23]
+	mi := &file_llmos_v1_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2050,7 @@ func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesRequest.ProtoReflect.Descriptor instead.
 func (*WatchRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WatchRoutesRequest) GetAfterIndex() uint64 {
@@ -1986,7 +2076,7 @@ type ServiceRoutes struct {
 
 func (x *ServiceRoutes) Reset() {
 	*x = ServiceRoutes{}
-	mi := &file_llmos_v1_service_proto_msgTypes[24]
+	mi := &file_llmos_v1_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1998,7 +2088,7 @@ func (x *ServiceRoutes) String() string {
 func (*ServiceRoutes) ProtoMessage() {}
 
 func (x *ServiceRoutes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[24]
+	mi := &file_llmos_v1_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2011,7 +2101,7 @@ func (x *ServiceRoutes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceRoutes.ProtoReflect.Descriptor instead.
 func (*ServiceRoutes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ServiceRoutes) GetIndex() uint64 {
@@ -2073,7 +2163,7 @@ type ServiceRoute struct {
 
 func (x *ServiceRoute) Reset() {
 	*x = ServiceRoute{}
-	mi := &file_llmos_v1_service_proto_msgTypes[25]
+	mi := &file_llmos_v1_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2175,7 @@ func (x *ServiceRoute) String() string {
 func (*ServiceRoute) ProtoMessage() {}
 
 func (x *ServiceRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[25]
+	mi := &file_llmos_v1_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2188,7 @@ func (x *ServiceRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceRoute.ProtoReflect.Descriptor instead.
 func (*ServiceRoute) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ServiceRoute) GetJobId() string {
@@ -2204,7 +2294,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_llmos_v1_service_proto_msgTypes[26]
+	mi := &file_llmos_v1_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2216,7 +2306,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[26]
+	mi := &file_llmos_v1_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2229,7 +2319,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Endpoint) GetJobId() string {
@@ -2337,7 +2427,7 @@ type ReportTrafficRequest struct {
 
 func (x *ReportTrafficRequest) Reset() {
 	*x = ReportTrafficRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[27]
+	mi := &file_llmos_v1_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2349,7 +2439,7 @@ func (x *ReportTrafficRequest) String() string {
 func (*ReportTrafficRequest) ProtoMessage() {}
 
 func (x *ReportTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[27]
+	mi := &file_llmos_v1_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2362,7 +2452,7 @@ func (x *ReportTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportTrafficRequest.ProtoReflect.Descriptor instead.
 func (*ReportTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReportTrafficRequest) GetGatewayId() string {
@@ -2455,7 +2545,7 @@ type Death struct {
 
 func (x *Death) Reset() {
 	*x = Death{}
-	mi := &file_llmos_v1_service_proto_msgTypes[28]
+	mi := &file_llmos_v1_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +2557,7 @@ func (x *Death) String() string {
 func (*Death) ProtoMessage() {}
 
 func (x *Death) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[28]
+	mi := &file_llmos_v1_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +2570,7 @@ func (x *Death) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Death.ProtoReflect.Descriptor instead.
 func (*Death) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Death) GetJobId() string {
@@ -2545,7 +2635,7 @@ type ServiceTraffic struct {
 
 func (x *ServiceTraffic) Reset() {
 	*x = ServiceTraffic{}
-	mi := &file_llmos_v1_service_proto_msgTypes[29]
+	mi := &file_llmos_v1_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2557,7 +2647,7 @@ func (x *ServiceTraffic) String() string {
 func (*ServiceTraffic) ProtoMessage() {}
 
 func (x *ServiceTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[29]
+	mi := &file_llmos_v1_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2570,7 +2660,7 @@ func (x *ServiceTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceTraffic.ProtoReflect.Descriptor instead.
 func (*ServiceTraffic) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ServiceTraffic) GetJobId() string {
@@ -2653,7 +2743,7 @@ type ReplicaTraffic struct {
 
 func (x *ReplicaTraffic) Reset() {
 	*x = ReplicaTraffic{}
-	mi := &file_llmos_v1_service_proto_msgTypes[30]
+	mi := &file_llmos_v1_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2665,7 +2755,7 @@ func (x *ReplicaTraffic) String() string {
 func (*ReplicaTraffic) ProtoMessage() {}
 
 func (x *ReplicaTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[30]
+	mi := &file_llmos_v1_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2678,7 +2768,7 @@ func (x *ReplicaTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaTraffic.ProtoReflect.Descriptor instead.
 func (*ReplicaTraffic) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ReplicaTraffic) GetJobId() string {
@@ -2777,7 +2867,7 @@ type ReportTrafficResponse struct {
 
 func (x *ReportTrafficResponse) Reset() {
 	*x = ReportTrafficResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[31]
+	mi := &file_llmos_v1_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2789,7 +2879,7 @@ func (x *ReportTrafficResponse) String() string {
 func (*ReportTrafficResponse) ProtoMessage() {}
 
 func (x *ReportTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[31]
+	mi := &file_llmos_v1_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2802,7 +2892,7 @@ func (x *ReportTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportTrafficResponse.ProtoReflect.Descriptor instead.
 func (*ReportTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReportTrafficResponse) GetGateways() int32 {
@@ -2851,7 +2941,7 @@ type ServiceView struct {
 
 func (x *ServiceView) Reset() {
 	*x = ServiceView{}
-	mi := &file_llmos_v1_service_proto_msgTypes[32]
+	mi := &file_llmos_v1_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2863,7 +2953,7 @@ func (x *ServiceView) String() string {
 func (*ServiceView) ProtoMessage() {}
 
 func (x *ServiceView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[32]
+	mi := &file_llmos_v1_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2876,7 +2966,7 @@ func (x *ServiceView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceView.ProtoReflect.Descriptor instead.
 func (*ServiceView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ServiceView) GetOutstanding() int32 {
@@ -2948,7 +3038,7 @@ type NameConflict struct {
 
 func (x *NameConflict) Reset() {
 	*x = NameConflict{}
-	mi := &file_llmos_v1_service_proto_msgTypes[33]
+	mi := &file_llmos_v1_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2960,7 +3050,7 @@ func (x *NameConflict) String() string {
 func (*NameConflict) ProtoMessage() {}
 
 func (x *NameConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[33]
+	mi := &file_llmos_v1_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2973,7 +3063,7 @@ func (x *NameConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameConflict.ProtoReflect.Descriptor instead.
 func (*NameConflict) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NameConflict) GetName() string {
@@ -3009,7 +3099,7 @@ type AdapterName struct {
 
 func (x *AdapterName) Reset() {
 	*x = AdapterName{}
-	mi := &file_llmos_v1_service_proto_msgTypes[34]
+	mi := &file_llmos_v1_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3111,7 @@ func (x *AdapterName) String() string {
 func (*AdapterName) ProtoMessage() {}
 
 func (x *AdapterName) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[34]
+	mi := &file_llmos_v1_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3124,7 @@ func (x *AdapterName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdapterName.ProtoReflect.Descriptor instead.
 func (*AdapterName) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AdapterName) GetName() string {
@@ -3064,7 +3154,7 @@ type ChangeAdapterNames struct {
 
 func (x *ChangeAdapterNames) Reset() {
 	*x = ChangeAdapterNames{}
-	mi := &file_llmos_v1_service_proto_msgTypes[35]
+	mi := &file_llmos_v1_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3076,7 +3166,7 @@ func (x *ChangeAdapterNames) String() string {
 func (*ChangeAdapterNames) ProtoMessage() {}
 
 func (x *ChangeAdapterNames) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[35]
+	mi := &file_llmos_v1_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3089,7 +3179,7 @@ func (x *ChangeAdapterNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAdapterNames.ProtoReflect.Descriptor instead.
 func (*ChangeAdapterNames) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ChangeAdapterNames) GetJobId() string {
@@ -3210,7 +3300,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12!\n" +
 	"\freplicas_min\x18\x02 \x01(\x05R\vreplicasMin\x12!\n" +
 	"\freplicas_max\x18\x03 \x01(\x05R\vreplicasMax\x12\x12\n" +
-	"\x04user\x18\x04 \x01(\tR\x04user\"\xab\x02\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\"\xe5\x02\n" +
 	"\tAccessKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\fsecretSha256\x12\x12\n" +
@@ -3223,7 +3313,18 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"expires_ms\x18\a \x01(\x03R\texpiresMs\x12)\n" +
 	"\x05limit\x18\b \x01(\v2\x13.llmos.v1.RateLimitR\x05limit\x12\x1e\n" +
 	"\acontrol\x18\t \x01(\bB\x04\xc0\xf3\x18\aR\acontrol\x12\x1c\n" +
-	"\x06job_id\x18\xa4\r \x01(\tB\x04\xc0\xf3\x18\bR\x05jobId\"[\n" +
+	"\x06job_id\x18\xa4\r \x01(\tB\x04\xc0\xf3\x18\bR\x05jobId\x128\n" +
+	"\bpersonal\x18\xc8\x1a \x01(\v2\x15.llmos.v1.PersonalKeyB\x04\xc0\xf3\x18\n" +
+	"R\bpersonal\"\x8f\x01\n" +
+	"\vPersonalKey\x12\x1b\n" +
+	"\x05login\x18\xc8\x1a \x01(\tB\x04\xc0\xf3\x18\n" +
+	"R\x05login\x12\x1c\n" +
+	"\x06job_id\x18\xc9\x1a \x01(\tB\x04\xc0\xf3\x18\n" +
+	"R\x05jobId\x12\x1b\n" +
+	"\x05epoch\x18\xca\x1a \x01(\x04B\x04\xc0\xf3\x18\n" +
+	"R\x05epoch\x12(\n" +
+	"\fother_queues\x18\xcb\x1a \x03(\tB\x04\xc0\xf3\x18\n" +
+	"R\votherQueues\"[\n" +
 	"\tRateLimit\x12(\n" +
 	"\x10requests_per_min\x18\x01 \x01(\x03R\x0erequestsPerMin\x12$\n" +
 	"\x0etokens_per_min\x18\x02 \x01(\x03R\ftokensPerMin\"8\n" +
@@ -3253,10 +3354,11 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x05queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x03R\x05ttlMs\x12)\n" +
 	"\x05limit\x18\x04 \x01(\v2\x13.llmos.v1.RateLimitR\x05limit\x12\x18\n" +
-	"\acontrol\x18\x05 \x01(\bR\acontrol\"X\n" +
+	"\acontrol\x18\x05 \x01(\bR\acontrol\"u\n" +
 	"\x17CreateAccessKeyResponse\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12+\n" +
-	"\x06record\x18\x02 \x01(\v2\x13.llmos.v1.AccessKeyR\x06record\"\x17\n" +
+	"\x06record\x18\x02 \x01(\v2\x13.llmos.v1.AccessKeyR\x06record\x12\x1b\n" +
+	"\bgateways\x18\xc8\x1a \x03(\tR\bgateways\"\x17\n" +
 	"\x15ListAccessKeysRequest\"A\n" +
 	"\x16ListAccessKeysResponse\x12'\n" +
 	"\x04keys\x18\x01 \x03(\v2\x13.llmos.v1.AccessKeyR\x04keys\"/\n" +
@@ -3405,7 +3507,7 @@ func file_llmos_v1_service_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_llmos_v1_service_proto_goTypes = []any{
 	(RolloutState)(0),               // 0: llmos.v1.RolloutState
 	(ScaleMetricState)(0),           // 1: llmos.v1.ScaleMetricState
@@ -3419,38 +3521,39 @@ var file_llmos_v1_service_proto_goTypes = []any{
 	(*ChangeReplicas)(nil),          // 9: llmos.v1.ChangeReplicas
 	(*ScaleService)(nil),            // 10: llmos.v1.ScaleService
 	(*AccessKey)(nil),               // 11: llmos.v1.AccessKey
-	(*RateLimit)(nil),               // 12: llmos.v1.RateLimit
-	(*CreateAccessKey)(nil),         // 13: llmos.v1.CreateAccessKey
-	(*RemoveAccessKey)(nil),         // 14: llmos.v1.RemoveAccessKey
-	(*ChargeTokens)(nil),            // 15: llmos.v1.ChargeTokens
-	(*TokenCharge)(nil),             // 16: llmos.v1.TokenCharge
-	(*ScaleServiceRequest)(nil),     // 17: llmos.v1.ScaleServiceRequest
-	(*ScaleServiceResponse)(nil),    // 18: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyRequest)(nil),  // 19: llmos.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil), // 20: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),   // 21: llmos.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),  // 22: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyRequest)(nil),  // 23: llmos.v1.RemoveAccessKeyRequest
-	(*RemoveAccessKeyResponse)(nil), // 24: llmos.v1.RemoveAccessKeyResponse
-	(*WatchRoutesRequest)(nil),      // 25: llmos.v1.WatchRoutesRequest
-	(*ServiceRoutes)(nil),           // 26: llmos.v1.ServiceRoutes
-	(*ServiceRoute)(nil),            // 27: llmos.v1.ServiceRoute
-	(*Endpoint)(nil),                // 28: llmos.v1.Endpoint
-	(*ReportTrafficRequest)(nil),    // 29: llmos.v1.ReportTrafficRequest
-	(*Death)(nil),                   // 30: llmos.v1.Death
-	(*ServiceTraffic)(nil),          // 31: llmos.v1.ServiceTraffic
-	(*ReplicaTraffic)(nil),          // 32: llmos.v1.ReplicaTraffic
-	(*ReportTrafficResponse)(nil),   // 33: llmos.v1.ReportTrafficResponse
-	(*ServiceView)(nil),             // 34: llmos.v1.ServiceView
-	(*NameConflict)(nil),            // 35: llmos.v1.NameConflict
-	(*AdapterName)(nil),             // 36: llmos.v1.AdapterName
-	(*ChangeAdapterNames)(nil),      // 37: llmos.v1.ChangeAdapterNames
-	nil,                             // 38: llmos.v1.ServiceRoutes.QueuesEntry
-	nil,                             // 39: llmos.v1.ReportTrafficRequest.SpentEntry
-	nil,                             // 40: llmos.v1.ReportTrafficResponse.SpentEntry
-	(*WeightsSpec)(nil),             // 41: llmos.v1.WeightsSpec
-	(*ReplicaWeights)(nil),          // 42: llmos.v1.ReplicaWeights
-	(*WeightVersion)(nil),           // 43: llmos.v1.WeightVersion
+	(*PersonalKey)(nil),             // 12: llmos.v1.PersonalKey
+	(*RateLimit)(nil),               // 13: llmos.v1.RateLimit
+	(*CreateAccessKey)(nil),         // 14: llmos.v1.CreateAccessKey
+	(*RemoveAccessKey)(nil),         // 15: llmos.v1.RemoveAccessKey
+	(*ChargeTokens)(nil),            // 16: llmos.v1.ChargeTokens
+	(*TokenCharge)(nil),             // 17: llmos.v1.TokenCharge
+	(*ScaleServiceRequest)(nil),     // 18: llmos.v1.ScaleServiceRequest
+	(*ScaleServiceResponse)(nil),    // 19: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyRequest)(nil),  // 20: llmos.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil), // 21: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),   // 22: llmos.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),  // 23: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyRequest)(nil),  // 24: llmos.v1.RemoveAccessKeyRequest
+	(*RemoveAccessKeyResponse)(nil), // 25: llmos.v1.RemoveAccessKeyResponse
+	(*WatchRoutesRequest)(nil),      // 26: llmos.v1.WatchRoutesRequest
+	(*ServiceRoutes)(nil),           // 27: llmos.v1.ServiceRoutes
+	(*ServiceRoute)(nil),            // 28: llmos.v1.ServiceRoute
+	(*Endpoint)(nil),                // 29: llmos.v1.Endpoint
+	(*ReportTrafficRequest)(nil),    // 30: llmos.v1.ReportTrafficRequest
+	(*Death)(nil),                   // 31: llmos.v1.Death
+	(*ServiceTraffic)(nil),          // 32: llmos.v1.ServiceTraffic
+	(*ReplicaTraffic)(nil),          // 33: llmos.v1.ReplicaTraffic
+	(*ReportTrafficResponse)(nil),   // 34: llmos.v1.ReportTrafficResponse
+	(*ServiceView)(nil),             // 35: llmos.v1.ServiceView
+	(*NameConflict)(nil),            // 36: llmos.v1.NameConflict
+	(*AdapterName)(nil),             // 37: llmos.v1.AdapterName
+	(*ChangeAdapterNames)(nil),      // 38: llmos.v1.ChangeAdapterNames
+	nil,                             // 39: llmos.v1.ServiceRoutes.QueuesEntry
+	nil,                             // 40: llmos.v1.ReportTrafficRequest.SpentEntry
+	nil,                             // 41: llmos.v1.ReportTrafficResponse.SpentEntry
+	(*WeightsSpec)(nil),             // 42: llmos.v1.WeightsSpec
+	(*ReplicaWeights)(nil),          // 43: llmos.v1.ReplicaWeights
+	(*WeightVersion)(nil),           // 44: llmos.v1.WeightVersion
 }
 var file_llmos_v1_service_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.ServiceSpec.startup:type_name -> llmos.v1.Probe
@@ -3459,42 +3562,43 @@ var file_llmos_v1_service_proto_depIdxs = []int32{
 	5,  // 3: llmos.v1.ServiceSpec.rollout:type_name -> llmos.v1.RolloutSpec
 	6,  // 4: llmos.v1.ServiceSpec.scale:type_name -> llmos.v1.ScaleSpec
 	7,  // 5: llmos.v1.ServiceSpec.traffic:type_name -> llmos.v1.TrafficSpec
-	41, // 6: llmos.v1.ServiceSpec.weights:type_name -> llmos.v1.WeightsSpec
+	42, // 6: llmos.v1.ServiceSpec.weights:type_name -> llmos.v1.WeightsSpec
 	11, // 7: llmos.v1.ServiceOwner.key:type_name -> llmos.v1.AccessKey
-	42, // 8: llmos.v1.ReplicaStatus.weights:type_name -> llmos.v1.ReplicaWeights
+	43, // 8: llmos.v1.ReplicaStatus.weights:type_name -> llmos.v1.ReplicaWeights
 	0,  // 9: llmos.v1.ChangeReplicas.rollout:type_name -> llmos.v1.RolloutState
-	12, // 10: llmos.v1.AccessKey.limit:type_name -> llmos.v1.RateLimit
-	11, // 11: llmos.v1.CreateAccessKey.key:type_name -> llmos.v1.AccessKey
-	16, // 12: llmos.v1.ChargeTokens.charges:type_name -> llmos.v1.TokenCharge
-	12, // 13: llmos.v1.CreateAccessKeyRequest.limit:type_name -> llmos.v1.RateLimit
-	11, // 14: llmos.v1.CreateAccessKeyResponse.record:type_name -> llmos.v1.AccessKey
-	11, // 15: llmos.v1.ListAccessKeysResponse.keys:type_name -> llmos.v1.AccessKey
-	27, // 16: llmos.v1.ServiceRoutes.routes:type_name -> llmos.v1.ServiceRoute
-	11, // 17: llmos.v1.ServiceRoutes.keys:type_name -> llmos.v1.AccessKey
-	38, // 18: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
-	2,  // 19: llmos.v1.ServiceRoute.service:type_name -> llmos.v1.ServiceSpec
-	28, // 20: llmos.v1.ServiceRoute.endpoints:type_name -> llmos.v1.Endpoint
-	35, // 21: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
-	36, // 22: llmos.v1.ServiceRoute.adapter_names:type_name -> llmos.v1.AdapterName
-	43, // 23: llmos.v1.Endpoint.weights:type_name -> llmos.v1.WeightVersion
-	31, // 24: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
-	16, // 25: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
-	39, // 26: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
-	30, // 27: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
-	37, // 28: llmos.v1.ReportTrafficRequest.adapter_changes:type_name -> llmos.v1.ChangeAdapterNames
-	30, // 29: llmos.v1.Death.before:type_name -> llmos.v1.Death
-	32, // 30: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
-	40, // 31: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
-	30, // 32: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
-	1,  // 33: llmos.v1.ServiceView.scale_metric:type_name -> llmos.v1.ScaleMetricState
-	12, // 34: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
-	12, // 35: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	12, // 36: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	37, // [37:37] is the sub-list for method output_type
-	37, // [37:37] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	13, // 10: llmos.v1.AccessKey.limit:type_name -> llmos.v1.RateLimit
+	12, // 11: llmos.v1.AccessKey.personal:type_name -> llmos.v1.PersonalKey
+	11, // 12: llmos.v1.CreateAccessKey.key:type_name -> llmos.v1.AccessKey
+	17, // 13: llmos.v1.ChargeTokens.charges:type_name -> llmos.v1.TokenCharge
+	13, // 14: llmos.v1.CreateAccessKeyRequest.limit:type_name -> llmos.v1.RateLimit
+	11, // 15: llmos.v1.CreateAccessKeyResponse.record:type_name -> llmos.v1.AccessKey
+	11, // 16: llmos.v1.ListAccessKeysResponse.keys:type_name -> llmos.v1.AccessKey
+	28, // 17: llmos.v1.ServiceRoutes.routes:type_name -> llmos.v1.ServiceRoute
+	11, // 18: llmos.v1.ServiceRoutes.keys:type_name -> llmos.v1.AccessKey
+	39, // 19: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
+	2,  // 20: llmos.v1.ServiceRoute.service:type_name -> llmos.v1.ServiceSpec
+	29, // 21: llmos.v1.ServiceRoute.endpoints:type_name -> llmos.v1.Endpoint
+	36, // 22: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
+	37, // 23: llmos.v1.ServiceRoute.adapter_names:type_name -> llmos.v1.AdapterName
+	44, // 24: llmos.v1.Endpoint.weights:type_name -> llmos.v1.WeightVersion
+	32, // 25: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
+	17, // 26: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
+	40, // 27: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
+	31, // 28: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
+	38, // 29: llmos.v1.ReportTrafficRequest.adapter_changes:type_name -> llmos.v1.ChangeAdapterNames
+	31, // 30: llmos.v1.Death.before:type_name -> llmos.v1.Death
+	33, // 31: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
+	41, // 32: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
+	31, // 33: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
+	1,  // 34: llmos.v1.ServiceView.scale_metric:type_name -> llmos.v1.ScaleMetricState
+	13, // 35: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
+	13, // 36: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	13, // 37: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	38, // [38:38] is the sub-list for method output_type
+	38, // [38:38] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_service_proto_init() }
@@ -3512,7 +3616,7 @@ func file_llmos_v1_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_service_proto_rawDesc), len(file_llmos_v1_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   39,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

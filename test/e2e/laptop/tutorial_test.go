@@ -119,7 +119,7 @@ func TestTutorialServesTheBestRun(t *testing.T) {
 			return append(onHost(name), "env", "HF_ENDPOINT="+hub.URL), ips[name]
 		},
 	}, 30*time.Minute)
-	token, err := c.Run(c.Ctx, "token", "create", "--for", "me", "--role", "operator", "--queue", "default", "--quiet")
+	token, err := c.Run(c.Ctx, "token", "create", "--for", "me", "--role", "member", "--queue", "default", "--quiet")
 	if err != nil {
 		t.Fatal(err)
 	}

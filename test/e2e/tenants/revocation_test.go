@@ -137,6 +137,11 @@ var delegateMakers = map[*access.DelegateKind]func(*ownerTestbed) (checkEnded fu
 		c.waitForKeyStatus(resp.Key, http.StatusOK)
 		return func() { c.waitForKeyStatus(resp.Key, http.StatusUnauthorized) }
 	},
+	access.PersonalKey: func(c *ownerTestbed) func() {
+		key := c.createKey(c.olga)
+		c.waitForKeyStatus(key, http.StatusOK)
+		return func() { c.waitForKeyStatus(key, http.StatusUnauthorized) }
+	},
 	access.ServiceKey: func(c *ownerTestbed) func() {
 		key := c.startRun()
 		c.waitForKeyStatus(key, http.StatusOK)
@@ -187,8 +192,8 @@ func TestRevocationEndsEverythingThatActsForUser(t *testing.T) {
 			t.Errorf("the list of users has no %s of olga", kind.Name)
 		}
 	}
-	if out := c.mustRunCLI(nil, "user", "ls"); !regexp.MustCompile(`olga +11 +4 +2 +1 `).MatchString(out) {
-		t.Errorf("llmos user ls printed this table, want 11 jobs, 4 tokens, 2 keys and 1 destination for olga:\n%s", out)
+	if out := c.mustRunCLI(nil, "user", "ls"); !regexp.MustCompile(`olga +11 +4 +3 +1 `).MatchString(out) {
+		t.Errorf("llmos user ls printed this table, want 11 jobs, 4 tokens, 3 keys and 1 destination for olga:\n%s", out)
 	}
 	out := c.mustRunCLI(nil, "user", "revoke", "olga", "--stop-jobs", "--revoke-created")
 	if !strings.Contains(out, "deleted notification destinations: hook\n") {

@@ -87,6 +87,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 		p.checkJobChange(change.Old, c.State().Job(cmp.Or(change.Old, change.New).Id))
 	}
 	c.checkBill(before)
+	c.checkPersonalKeys()
 	p.moves.checkEntry(before, commands)
 	p.updates.checkEntry(c, before, commands)
 	p.hooks.checkEntry(before)

@@ -42,6 +42,7 @@ type users struct {
 	c            *cluster
 	runs         int
 	pushes       int
+	keys         int
 	serviceGPUs  int      // of each standalone service
 	competes     bool     // long jobs compete for the quota of ownerQueue
 	stoppedShell string   // ID
@@ -111,6 +112,7 @@ var userActions = []struct {
 	{"stop-trainer", 40 * time.Second, (*users).stopTrainer},
 	{"change-something", 30 * time.Second, (*users).changeSomething},
 	{"submit-refused", 4 * time.Minute, (*users).submitJobWithFailingProlog},
+	{"create-key", time.Minute, (*users).createPersonalKey},
 	{"revoke", 6 * time.Minute, (*users).revokeBob},
 }
 
