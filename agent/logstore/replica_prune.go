@@ -10,12 +10,13 @@ import (
 	"time"
 
 	"llmos/agent/resourcepolicy"
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
 // Default log retention limits for a queue.
 const (
-	defaultRetention  = 7 * 24 * time.Hour
+	defaultRetention  = limits.DefaultLogRetentionMS * time.Millisecond
 	defaultQueueBytes = 10 << 30
 )
 

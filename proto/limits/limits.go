@@ -100,6 +100,9 @@ const (
 	ProgressNameBytes = 64
 )
 
+// DefaultLogRetentionMS is how long task logs are kept if their queue sets no retention.
+const DefaultLogRetentionMS = 7 * 24 * 60 * 60 * 1000
+
 // Limits on queues, reservations and join tokens.
 const (
 	Queues        = 1000                      // fsm

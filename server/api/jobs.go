@@ -216,6 +216,7 @@ func (s *clusterService) buildJobView(st *state.State, job *pb.Job) *pb.JobView 
 		v.Replicas = s.replicaViews(st, job)
 	}
 	v.ServiceIds = jobreport.OwnedServiceIDs(s.b.Archive(), s.b.LocalState(), job)
+	v.LogsExpireMs = jobreport.LogsExpireMS(s.b.LocalState(), job)
 	return v
 }
 

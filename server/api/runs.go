@@ -85,7 +85,9 @@ func (s *clusterService) buildRun(st *state.State, job *pb.Job, sweep *pb.ArrayS
 		v.Progress = s.b.JobProgress(job.Id)
 		v.Stalls = s.b.StalledRanks(job.Id)
 	}
-	return jobreport.NewRun(job, sweep, jobreport.JobMetrics(st, job, v.Progress), s.findProblem(v))
+	run := jobreport.NewRun(job, sweep, jobreport.JobMetrics(st, job, v.Progress), s.findProblem(v))
+	run.LogsExpireMs = jobreport.LogsExpireMS(s.b.LocalState(), job)
+	return run
 }
 
 // findProblem returns the problem of the job in v, or nil. v must have its progress and stalls.

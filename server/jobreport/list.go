@@ -13,6 +13,7 @@ import (
 	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/archive"
+	"llmos/server/jobspec"
 )
 
 const (
@@ -315,7 +316,8 @@ func buildArchivedJobView(st *state.State, e *state.ArchivedJob) *pb.JobView {
 // newJobFilter combines visible with the request's filters.
 func newJobFilter(st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job) bool) func(*pb.Job) bool {
 	if len(req.GetState()) == 0 && len(req.GetLabel()) == 0 && req.GetUser() == "" &&
-		req.GetQueue() == "" && req.GetName() == "" && req.GetFinishedSinceMs() <= 0 {
+		req.GetQueue() == "" && req.GetName() == "" && req.GetFinishedSinceMs() <= 0 &&
+		!req.GetOmitHelpers() && !req.GetOmitNested() {
 		return visible
 	}
 	user := req.GetUser()
@@ -332,6 +334,21 @@ func newJobFilter(st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job
 			strings.Contains(state.JobName(job.Spec), req.GetName()) &&
 			(job.FinishedMs == 0 || job.FinishedMs >= req.GetFinishedSinceMs()) &&
 			joblabels.Match(job, req.GetLabel()) &&
+			(!req.GetOmitHelpers() || !isHelper(job)) &&
+			(!req.GetOmitNested() || !isNested(job)) &&
 			visible(job)
 	}
+}
+
+// isHelper reports whether llmos submitted job for its own purposes.
+func isHelper(job *pb.Job) bool {
+	return job.GetStandby().GetOf() != "" || jobspec.IsEnvironmentBuild(job.Spec) || jobspec.IsEngineProbe(job.Spec)
+}
+
+// isNested reports whether job is a service of another job, or a child job that succeeded.
+func isNested(job *pb.Job) bool {
+	if job.GetServing().GetOwner() != nil {
+		return true
+	}
+	return job.State == pb.JobState_JOB_STATE_SUCCEEDED && job.Parent != ""
 }

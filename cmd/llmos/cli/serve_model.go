@@ -197,7 +197,8 @@ func (p *modelPreparer) findEngine(ctx context.Context, service *pb.JobSpec, eng
 			delete(role.Env, name)
 		}
 	}
-	probe := &pb.JobSpec{GenerateName: "find-engine", Kind: pb.JobKind_JOB_KIND_BATCH, Queue: service.Queue, Priority: service.Priority, Reservation: service.Reservation,
+	probe := &pb.JobSpec{GenerateName: jobspec.EngineProbeName, Kind: pb.JobKind_JOB_KIND_BATCH,
+		Queue: service.Queue, Priority: service.Priority, Reservation: service.Reservation,
 		Framework: pb.Framework_FRAMEWORK_NONE, TimeLimitMs: engineProbeTimeLimit.Milliseconds(), Placement: &pb.PlacementSpec{Where: service.GetPlacement().GetWhere()}, Roles: []*pb.RoleSpec{role}}
 	if own.Resources.Gpus > 0 { // the probe needs a node with GPUs, but must not wait for a free one
 		jobspec.AddNodeCondition(probe, "gpu_model")

@@ -714,7 +714,11 @@ type JobView struct {
 	// IDs of the services that the job owns, including archived services. Not set by ListJobs.
 	ServiceIds []string `protobuf:"bytes,1700,rep,name=service_ids,json=serviceIds,proto3" json:"service_ids,omitempty"`
 	// Slurm's reason code for a pending job, such as Priority. Set only by ListJobs with slurm.
-	SlurmReason   string `protobuf:"bytes,2300,opt,name=slurm_reason,json=slurmReason,proto3" json:"slurm_reason,omitempty"`
+	SlurmReason string `protobuf:"bytes,2300,opt,name=slurm_reason,json=slurmReason,proto3" json:"slurm_reason,omitempty"`
+	// For a finished job that has logs: the Unix time in milliseconds at which the queue's log
+	// retention ends. The job's metric series expire with the logs. Size limits can remove the logs
+	// earlier. Not set by ListJobs.
+	LogsExpireMs  int64 `protobuf:"varint,3420,opt,name=logs_expire_ms,json=logsExpireMs,proto3" json:"logs_expire_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -887,6 +891,13 @@ func (x *JobView) GetSlurmReason() string {
 		return x.SlurmReason
 	}
 	return ""
+}
+
+func (x *JobView) GetLogsExpireMs() int64 {
+	if x != nil {
+		return x.LogsExpireMs
+	}
+	return 0
 }
 
 // Problem is something that llmos observed in a job whose state alone looks healthy.
@@ -1165,7 +1176,12 @@ type ListJobsRequest struct {
 	Label []string `protobuf:"bytes,2200,rep,name=label,proto3" json:"label,omitempty"`
 	// Return only the jobs that match this filter, as Slurm's commands list them. The list omits
 	// services and cron jobs. A page has an array job only together with an element of the array.
-	Slurm         *SlurmJobFilter `protobuf:"bytes,2300,opt,name=slurm,proto3" json:"slurm,omitempty"`
+	Slurm *SlurmJobFilter `protobuf:"bytes,2300,opt,name=slurm,proto3" json:"slurm,omitempty"`
+	// Omit the jobs that llmos submits for its own purposes: environment builds, searches for an
+	// inference engine, and warm spares.
+	OmitHelpers bool `protobuf:"varint,3420,opt,name=omit_helpers,json=omitHelpers,proto3" json:"omit_helpers,omitempty"`
+	// Omit the services that belong to a job, and the cron runs and array elements that succeeded.
+	OmitNested    bool `protobuf:"varint,3421,opt,name=omit_nested,json=omitNested,proto3" json:"omit_nested,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1317,6 +1333,20 @@ func (x *ListJobsRequest) GetSlurm() *SlurmJobFilter {
 		return x.Slurm
 	}
 	return nil
+}
+
+func (x *ListJobsRequest) GetOmitHelpers() bool {
+	if x != nil {
+		return x.OmitHelpers
+	}
+	return false
+}
+
+func (x *ListJobsRequest) GetOmitNested() bool {
+	if x != nil {
+		return x.OmitNested
+	}
+	return false
 }
 
 // SlurmJobFilter selects jobs by the options of squeue, sacct and scancel. A job must match one entry
@@ -5182,6 +5212,7 @@ type Run struct {
 	Problem       *Problem               `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
 	StartedMs     int64                  `protobuf:"varint,7,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
 	FinishedMs    int64                  `protobuf:"varint,8,opt,name=finished_ms,json=finishedMs,proto3" json:"finished_ms,omitempty"`
+	LogsExpireMs  int64                  `protobuf:"varint,3420,opt,name=logs_expire_ms,json=logsExpireMs,proto3" json:"logs_expire_ms,omitempty"` // See JobView.logs_expire_ms.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5268,6 +5299,13 @@ func (x *Run) GetStartedMs() int64 {
 func (x *Run) GetFinishedMs() int64 {
 	if x != nil {
 		return x.FinishedMs
+	}
+	return 0
+}
+
+func (x *Run) GetLogsExpireMs() int64 {
+	if x != nil {
+		return x.LogsExpireMs
 	}
 	return 0
 }
@@ -7451,7 +7489,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\rGetJobRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x122\n" +
-	"\x11before_request_id\x18\xea\x17 \x01(\tB\x05\x80\x99\x19\x80 R\x0fbeforeRequestId\"\xcb\x06\n" +
+	"\x11before_request_id\x18\xea\x17 \x01(\tB\x05\x80\x99\x19\x80 R\x0fbeforeRequestId\"\xf2\x06\n" +
 	"\aJobView\x12\x1f\n" +
 	"\x03job\x18\x01 \x01(\v2\r.llmos.v1.JobR\x03job\x12+\n" +
 	"\aattempt\x18\x02 \x01(\v2\x11.llmos.v1.AttemptR\aattempt\x12$\n" +
@@ -7475,7 +7513,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x12children_gpu_milli\x18\xc2\f \x01(\x03R\x10childrenGpuMilli\x12 \n" +
 	"\vservice_ids\x18\xa4\r \x03(\tR\n" +
 	"serviceIds\x12\"\n" +
-	"\fslurm_reason\x18\xfc\x11 \x01(\tR\vslurmReason\"p\n" +
+	"\fslurm_reason\x18\xfc\x11 \x01(\tR\vslurmReason\x12%\n" +
+	"\x0elogs_expire_ms\x18\xdc\x1a \x01(\x03R\flogsExpireMs\"p\n" +
 	"\aProblem\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.llmos.v1.ProblemKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x12\n" +
@@ -7494,7 +7533,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04step\x18\x03 \x01(\x03R\x04step\x12\x1d\n" +
 	"\n" +
 	"front_step\x18\x04 \x01(\x03R\tfrontStep\x12\x15\n" +
-	"\x05cause\x18\xb4\x06 \x01(\tR\x05cause\"\xa9\x04\n" +
+	"\x05cause\x18\xb4\x06 \x01(\tR\x05cause\"\xef\x04\n" +
 	"\x0fListJobsRequest\x12\x10\n" +
 	"\x03all\x18\x01 \x01(\bR\x03all\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x14\n" +
@@ -7513,7 +7552,10 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\vstored_only\x18\x8a\x0e \x01(\bR\n" +
 	"storedOnly\x12#\n" +
 	"\x05label\x18\x98\x11 \x03(\tB\f\x80\x99\x19\x80\x80\x04\x88\x99\x19\x80\x80\x04R\x05label\x12/\n" +
-	"\x05slurm\x18\xfc\x11 \x01(\v2\x18.llmos.v1.SlurmJobFilterR\x05slurm\"\xe9\x02\n" +
+	"\x05slurm\x18\xfc\x11 \x01(\v2\x18.llmos.v1.SlurmJobFilterR\x05slurm\x12\"\n" +
+	"\fomit_helpers\x18\xdc\x1a \x01(\bR\vomitHelpers\x12 \n" +
+	"\vomit_nested\x18\xdd\x1a \x01(\bR\n" +
+	"omitNested\"\xe9\x02\n" +
 	"\x0eSlurmJobFilter\x12!\n" +
 	"\x05users\x18\x01 \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\x80\x04R\x05users\x12#\n" +
 	"\x06owners\x18\x02 \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\x80\x04R\x06owners\x12!\n" +
@@ -7803,7 +7845,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04goal\x18\x03 \x01(\x0e2\x14.llmos.v1.MetricGoalR\x04goal\x12\x1e\n" +
 	"\vbest_job_id\x18\x04 \x01(\tR\tbestJobId\x12'\n" +
 	"\x0fparameter_names\x18\x05 \x03(\tR\x0eparameterNames\x12!\n" +
-	"\fmetric_names\x18\x06 \x03(\tR\vmetricNames\"\xfc\x02\n" +
+	"\fmetric_names\x18\x06 \x03(\tR\vmetricNames\"\xa3\x03\n" +
 	"\x03Run\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -7816,7 +7858,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
 	"started_ms\x18\a \x01(\x03R\tstartedMs\x12\x1f\n" +
 	"\vfinished_ms\x18\b \x01(\x03R\n" +
-	"finishedMs\x1a=\n" +
+	"finishedMs\x12%\n" +
+	"\x0elogs_expire_ms\x18\xdc\x1a \x01(\x03R\flogsExpireMs\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"0\n" +
