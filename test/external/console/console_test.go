@@ -131,6 +131,14 @@ func TestWebConsoleDiagnosesAndComparesRuns(t *testing.T) {
 	runScriptOnDevCluster(t, "runs")
 }
 
+func TestWebConsoleChartsEveryMetric(t *testing.T) {
+	runScriptOnDevCluster(t, "metrics")
+}
+
+func TestWebConsoleOrdersAndFiltersThousandsOfJobs(t *testing.T) {
+	runScriptOnDevCluster(t, "job_list")
+}
+
 func TestWebConsoleShowsModelsAndDatasets(t *testing.T) {
 	runScriptOnDevCluster(t, "artifacts")
 }

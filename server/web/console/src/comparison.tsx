@@ -1,14 +1,16 @@
-// Compares the runs of a job array, or selected jobs, by a metric.
+// Compares the runs of a job array, or selected jobs, by their metrics.
 import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
 import { type Refused, path } from './api';
+import { ChartSelection, chartedMetrics } from './chart_selection';
 import { ChildJobs } from './child_jobs';
 import { count, plain, value, whole } from './format';
 import { type Live, type News, slowly, useLive } from './live';
-import { Failure, Missing, Text } from './parts';
+import { ExpiryNote } from './metric_retention';
+import { Failure, Missing, Option, Text } from './parts';
 import { choose, chosen, go } from './route';
-import { RunChart } from './run_chart';
+import { type ChartLine, RunCharts } from './run_chart';
 import { useRunCurves } from './run_curves';
 import { drawnRuns, maxDrawnRuns, runMark, useLineStyles } from './run_selection';
 import { RunTable, bestValue } from './run_table';
@@ -48,13 +50,9 @@ function BestRun({ list }: { list: RunList }): JSX.Element | null {
   </p>;
 }
 
-/** Shows a checkbox that is stored in the URL. */
-function Option({ name, label }: { name: string; label: string }): JSX.Element {
-  return <label><input type="checkbox" checked={!!chosen(name)} onChange={(e) => go(choose({ [name]: e.currentTarget.checked ? '1' : '' }), true)} /> {label}</label>;
-}
-
 function Controls({ list }: { list: RunList }): JSX.Element {
   return <div class="filters">
+    <span class="faint">Rank by:</span>
     <select aria-label="Metric" value={list.metric} onChange={(e) => go(choose({ metric: e.currentTarget.value, goal: '', page: '' }), true)}>
       {[...new Set([...list.metric_names, list.metric])].map((name) => <option key={name} value={name}>{plain(name)}</option>)}
     </select>
@@ -68,12 +66,26 @@ function Controls({ list }: { list: RunList }): JSX.Element {
 }
 
 /** Loads and draws the curves. As a separate component, it updates without rendering the table again. */
-function Chart({ list, drawn, styles }: { list: RunList; drawn: Run[]; styles: ReadonlyMap<string, string> }): JSX.Element {
-  const curves = useRunCurves(drawn, list.metric);
-  const lines = drawn.map((run) => ({
-    run, curve: curves.get(run.job_id), style: styles.get(run.job_id) ?? '', isBest: run.job_id === list.best_job_id, parameters: parameterText(list, run),
+function Charts({ list, drawn, styles }: { list: RunList; drawn: Run[]; styles: ReadonlyMap<string, string> }): JSX.Element {
+  const metrics = chartedMetrics(list);
+  const curves = useRunCurves(drawn, metrics);
+  const linesOf = (metric: string): ChartLine[] => drawn.map((run) => ({
+    run,
+    curve: curves.get(run.job_id)?.byMetric.get(metric),
+    style: styles.get(run.job_id) ?? '',
+    isBest: run.job_id === list.best_job_id,
+    parameters: parameterText(list, run),
   }));
-  return <RunChart lines={lines} metric={list.metric} logarithmic={!!chosen('log')} fullRange={!!chosen('outliers')} />;
+  const scale = { logarithmic: !!chosen('log'), fullRange: !!chosen('outliers') };
+  return <RunCharts charts={metrics.map((metric) => ({ metric, lines: linesOf(metric), ...scale }))} />;
+}
+
+/** Shows when the first of the runs loses its curves. */
+function FirstExpiry({ runs }: { runs: Run[] }): JSX.Element | null {
+  const expiring = runs.filter((run) => Number(run.logs_expire_ms));
+  const [first] = expiring.toSorted((a, b) => Number(a.logs_expire_ms) - Number(b.logs_expire_ms));
+  if (!first) return null;
+  return <ExpiryNote subject={`The earliest charts (${first.job_id})`} expireMS={Number(first.logs_expire_ms)} />;
 }
 
 function Runs({ list }: { list: RunList }): JSX.Element {
@@ -88,8 +100,12 @@ function Runs({ list }: { list: RunList }): JSX.Element {
     <BestRun list={list} />
     {list.metric ? <>
       <Controls list={list} />
-      <Chart list={list} drawn={drawn} styles={styles} />
-      {drawn.length < list.runs.length && <p class="faint">The chart shows {whole(drawn.length)} of {count(list.runs.length, 'run')}. Select up to {maxDrawnRuns} runs in the table.</p>}
+      <ChartSelection list={list} />
+      <Charts list={list} drawn={drawn} styles={styles} />
+      <FirstExpiry runs={drawn} />
+      {drawn.length < list.runs.length && <p class="faint">
+        The charts show {whole(drawn.length)} of {count(list.runs.length, 'run')}. Select up to {maxDrawnRuns} runs in the table.
+      </p>}
     </> : <p class="faint">No run has reported a metric.</p>}
     <RunTable list={list} styles={styles} />
   </section>;

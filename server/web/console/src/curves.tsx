@@ -1,15 +1,17 @@
 // Curves of what a job measures: its loss, its speed, its devices.
 import type { JSX } from 'preact';
-import { useEffect, useRef, useState } from 'preact/hooks';
+import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
 import type uPlot from 'uplot';
 
 import { Refused, call, path } from './api';
-import { measured, moment, span } from './format';
+import { measured, moment, now, span, whole } from './format';
 import { findMetric } from './health';
+import { type Curve, curvesOf, reportedCurves, usageCurves } from './job_curves';
+import { ExpiryNote, MetricTable } from './metric_retention';
 import { front, isParent } from './model';
-import { Text } from './parts';
+import { Choice, Filter, Text } from './parts';
 import { choose, chosen } from './route';
-import type { JobView, Series, SeriesAnswer } from './types';
+import type { JobView, SeriesAnswer } from './types';
 
 const pointsMost = 500; // of a curve
 const pointsLeast = 50;
@@ -17,33 +19,11 @@ const pointsOfAll = 2000; // the cluster answers for up to 64 ranks at once, so 
 const lookEvery = 5000; // at the series of a job that runs, and more seldom with many ranks
 const keptMost = 2000; // values that a page remembers of a job, where the cluster keeps none
 
-type Values = (number | null)[]; // null parts one attempt from the next
+const titles = new Map([['loss', 'Loss'], ['tokens_per_s', 'Tokens per second']]);
+const measuredTitles = new Map([['gpu', 'GPU utilization'], ['gpu_memory', 'GPU memory'], ['memory', 'Memory'], ['cpu', 'CPU'],
+  ['traffic.requests_per_s', 'Requests per second'], ['traffic.first_byte_ms', 'Latency (mean time to first byte)']]);
 
-export interface Curve { name: string; unit: string; from: number; at: number[]; value: Values; least: Values; most: Values; traffic?: boolean }
-
-const titles: Record<string, string> = { loss: 'Loss', tokens_per_s: 'Tokens per second', gpu: 'GPU utilization', gpu_memory: 'GPU memory', memory: 'Memory', cpu: 'CPU',
-  'traffic.requests_per_s': 'Requests per second', 'traffic.first_byte_ms': 'Latency (mean time to first byte)' };
-
-/** A curve for each name: of the first rank that has it, over all attempts. */
-function drawn(answer: SeriesAnswer): Curve[] {
-  const curves = new Map<string, Curve & { rank: number }>();
-  for (const s of [...answer.series].sort((a: Series, b: Series) => a.rank - b.rank || Number(a.epoch) - Number(b.epoch))) {
-    if (s.name.startsWith('eval:') && Number(s.epoch) === 0) continue; // evaluations are shown by step
-    const banded = s.least?.length === s.value.length && s.most?.length === s.value.length;
-    const least = banded ? s.least ?? [] : s.value;
-    const most = banded ? s.most ?? [] : s.value;
-    const known = curves.get(s.name);
-    if (!known) {
-      curves.set(s.name, { name: s.name, unit: s.unit, rank: s.rank, from: Number(answer.from_ms), at: [...s.at_s], value: [...s.value], least: [...least], most: [...most] });
-    } else if (known.rank === s.rank && s.at_s.length > 0) {
-      known.at.push(((known.at.at(-1) ?? 0) + (s.at_s[0] ?? 0)) / 2, ...s.at_s);
-      known.value.push(null, ...s.value);
-      known.least.push(null, ...least);
-      known.most.push(null, ...most);
-    }
-  }
-  return [...curves.values()].filter((c) => c.at.length > 1 && c.name !== 'step' && c.name !== 'steps'); // the bar shows these
-}
+const titleOf = (curve: Curve): string => (curve.unit || curve.traffic ? measuredTitles : titles).get(curve.name) ?? curve.name;
 
 /** What this page has seen of a job, for clusters that keep no series. */
 function useSeen(view: JobView): Curve[] {
@@ -65,7 +45,7 @@ function useSeen(view: JobView): Curve[] {
 
 let noSeries = false; // the servers know none; asked once
 
-interface Kept { rank: string; curves: Curve[]; why: string }
+interface Kept { rank: string; answer: SeriesAnswer | null; why: string }
 
 /** The series that the cluster keeps of a job, or of one of its ranks; null: it keeps none, or has not answered. */
 function useKept(view: JobView, rank: string): Kept | null {
@@ -78,11 +58,11 @@ function useKept(view: JobView, rank: string): Kept | null {
     if (noSeries) return;
     const gone = new AbortController();
     call<SeriesAnswer>('GET', `/jobs/${path(id)}/series?points=${points}${rank && `&rank=${path(rank)}`}`, { signal: gone.signal })
-      .then((answer) => setKept({ rank, curves: drawn(answer), why: '' }))
+      .then((answer) => setKept({ rank, answer, why: '' }))
       .catch((err: unknown) => {
         if (!(err instanceof Refused) || err.passing) return;
         if (err.fault.message.startsWith('there is no GET')) noSeries = true;
-        else setKept((old) => (old?.rank === rank && old.curves.length > 0 ? old : { rank, curves: [], why: err.message }));
+        else setKept((old) => (old?.rank === rank && old.answer?.series.length ? old : { rank, answer: null, why: err.message }));
       });
     return () => gone.abort();
   }, [id, stamp, rank]);
@@ -90,6 +70,9 @@ function useKept(view: JobView, rank: string): Kept | null {
 }
 
 const height = 150;
+
+// A job can have hundreds of metrics, so a chart is drawn only when it is this near to the window.
+const drawMargin = '1500px';
 
 const dark = matchMedia('(prefers-color-scheme: dark)');
 
@@ -116,37 +99,45 @@ function Plot({ curve }: { curve: Curve }): JSX.Element {
   useEffect(() => {
     let resize: ResizeObserver | undefined;
     let gone = false;
-    void import('./plot').then(({ draw }) => {
+    const near = new IntersectionObserver((entries) => {
+      if (!entries.some((entry) => entry.isIntersecting)) return;
+      near.disconnect();
+      void create();
+    }, { rootMargin: drawMargin });
+    const create = async (): Promise<void> => {
+      const { draw } = await import('./plot');
       if (gone || !box.current) return;
-      const made = draw(box.current, newest.current, height, curve.unit, banded, !!curve.traffic);
+      const made = draw(box.current, newest.current, height, banded, curve);
       plot.current = made;
       resize = new ResizeObserver(([entry]) => { if (entry) made.setSize({ width: Math.floor(entry.contentRect.width), height }); });
       resize.observe(box.current);
-    });
-    return () => { gone = true; resize?.disconnect(); plot.current?.destroy(); plot.current = null; };
-  }, [banded, isDark]);
-  useEffect(() => { plot.current?.setData(data); });
+    };
+    if (box.current) near.observe(box.current);
+    return () => { gone = true; near.disconnect(); resize?.disconnect(); plot.current?.destroy(); plot.current = null; };
+  }, [banded, isDark, curve.byStep]);
+  useEffect(() => { plot.current?.setData(data); }, [curve]);
   return <div class="plot" ref={box} />;
 }
 
 /** A curve with its newest value, and the same as a table for those who do not see it. */
 export function Figure({ curve, nonFinite = '' }: { curve: Curve; nonFinite?: string }): JSX.Element {
   const said = (v: number | null | undefined): string => (v === null || v === undefined ? '–' : measured(v, curve.unit));
-  const name = titles[curve.name] ?? curve.name;
+  const name = <Text of={titleOf(curve)} />;
+  const position = (at: number): string =>
+    (curve.byStep ? whole(at) : curve.traffic ? moment(curve.from + at * 1000, true) : span(at * 1000));
   const every = Math.ceil(curve.at.length / 20);
   return <figure>
-    <figcaption>{name} <b class={nonFinite && 'bad-text'}>{nonFinite || said(curve.value.findLast((v) => v !== null))}</b> {!curve.traffic && <span class="faint">first value: {said(curve.value[0])}</span>}</figcaption>
+    <figcaption>{name} <b class={nonFinite && 'bad-text'}>{nonFinite || said(curve.value.findLast((v) => v !== null))}</b> {!curve.traffic && curve.at.length > 1 && <span class="faint">first value: {said(curve.value[0])}</span>}</figcaption>
     <Plot curve={curve} />
     <details><summary>Show as table</summary>
-      <table><thead><tr><th scope="col">{curve.traffic ? 'Time' : 'Elapsed time'}</th><th scope="col" class="number">{name}</th></tr></thead>
-        <tbody>{curve.at.filter((_, i) => i % every === 0).map((at, i) => <tr key={at}><td>{curve.traffic ? moment(curve.from + at * 1000, true) : span(at * 1000)}</td><td class="number">{said(curve.value[i * every])}</td></tr>)}</tbody>
+      <table><thead><tr><th scope="col">{curve.byStep ? 'Step' : curve.traffic ? 'Time' : 'Elapsed time'}</th><th scope="col" class="number">{name}</th></tr></thead>
+        <tbody>{curve.at.filter((_, i) => i % every === 0).map((at, i) => <tr key={i}><td>{position(at)}</td><td class="number">{said(curve.value[i * every])}</td></tr>)}</tbody>
       </table>
     </details>
   </figure>;
 }
 
-const first = ['loss', 'gpu', 'tokens_per_s', 'gpu_memory', 'memory', 'cpu'];
-const order = (name: string): number => (first.includes(name) ? first.indexOf(name) : first.length);
+const minMetricsForFilter = 10;
 
 export function Curves({ view }: { view: JobView }): JSX.Element | null {
   return isParent(view.job.spec) ? null : <Drawn view={view} />;
@@ -156,13 +147,41 @@ function Drawn({ view }: { view: JobView }): JSX.Element | null {
   const one = view.tasks.length > 1 ? chosen('rank') : '';
   const seen = useSeen(view);
   const kept = useKept(view, one);
-  const curves = (kept?.curves.length ? kept.curves : one ? [] : seen).sort((a, b) => order(a.name) - order(b.name)).slice(0, 6);
+  const preferSteps = chosen('axis') !== 'time';
+  const stored = useMemo(() => (kept?.answer ? curvesOf(kept.answer, preferSteps) : []), [kept, preferSteps]);
+  const curves = stored.length > 0 || one ? stored : seen;
+  const reported = reportedCurves(curves);
+  const usage = usageCurves(curves);
   const summary = !one || Number(one) === view.metrics?.rank ? view.metrics : view.progress.find((p) => p.rank === Number(one))?.metrics;
-  if (curves.length === 0 && !one) return null;
-  return <section>
-    <h2>Metrics {one ? <span class="faint">for rank <Text of={one} /></span> : view.tasks.length > 1 && <span class="faint">from the lowest rank that reports each metric; select another rank below</span>}</h2>
-    {one && <p><a href={choose({ rank: '' })}>Clear rank selection</a></p>}
-    {curves.length === 0 && <p class="faint">{kept ? <Text of={kept.why || 'No metrics reported yet.'} /> : 'Loading metrics…'}</p>}
-    <div class="curves">{curves.map((c) => <Figure key={c.name} curve={c} nonFinite={findMetric(summary, c.name)?.non_finite ?? ''} />)}</div>
-  </section>;
+  const expireMS = Number(view.logs_expire_ms ?? 0);
+  // A metric has no curve if its log has expired, or if the metric has no finite value.
+  const uncharted = kept ? summary?.metrics.filter((m) => !reported.some((c) => c.name === m.name)) ?? [] : [];
+  const total = reported.length + uncharted.length;
+  if (total + usage.length === 0 && !one) return null;
+  const matches = ({ name }: { name: string }): boolean => name.toLowerCase().includes(chosen('find').toLowerCase());
+  const hasSteps = kept?.answer?.series.some((s) => s.step?.some((step) => step > 0));
+  const expiry = <ExpiryNote subject="The charts" expireMS={expireMS} />;
+  return <>
+    {(total > 0 || one) && <section class="metrics">
+      <h2>Metrics {one ? <span class="faint">for rank <Text of={one} /></span> : view.tasks.length > 1 && <span class="faint">from the lowest rank that reports each metric; select another rank below</span>}</h2>
+      {one && <p><a href={choose({ rank: '' })}>Clear rank selection</a></p>}
+      {expiry}
+      {kept?.why && (!expireMS || expireMS > now()) && <p class="faint">Cannot load the charts: <Text of={kept.why} /></p>}
+      {total === 0 && !kept?.why && <p class="faint">{kept ? 'No metrics reported yet.' : 'Loading metrics…'}</p>}
+      <div class="filters">
+        {(total >= minMetricsForFilter || chosen('find')) && <Filter name="find" label="Filter metrics" />}
+        {hasSteps && <Choice name="axis" label="Horizontal axis" options={[['', 'By step'], ['time', 'By elapsed time']]} />}
+      </div>
+      {total > 0 && ![...reported, ...uncharted].some(matches) && <p class="faint">No metrics match the filter.</p>}
+      <div class="curves">
+        {reported.filter(matches).map((c) => <Figure key={c.name} curve={c} nonFinite={findMetric(summary, c.name)?.non_finite ?? ''} />)}
+      </div>
+      <MetricTable metrics={uncharted.filter(matches)} />
+    </section>}
+    {usage.length > 0 && <section class="resources">
+      <h2>Resource usage <span class="faint">by elapsed time</span></h2>
+      {total === 0 && !one && expiry}
+      <div class="curves">{usage.map((c) => <Figure key={c.name} curve={c} />)}</div>
+    </section>}
+  </>;
 }

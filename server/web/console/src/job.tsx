@@ -10,6 +10,7 @@ import { Failures, ProblemText } from './diagnosis';
 import { ago, bytes, count, now, span, whole, word } from './format';
 import { isDiverged, shownState } from './health';
 import { JobSource, gitLabels } from './job_source';
+import { labelLink } from './label_filter';
 import { anything, hurry, oneJob, slowly, useLive } from './live';
 import { Curves } from './curves';
 import { Evaluations } from './evaluations';
@@ -102,7 +103,8 @@ function Facts({ view }: { view: JobView }): JSX.Element {
     ['Queue', <Text of={spec.queue || 'default'} />], ['User', <User id={job.user} />], ['Priority', String(spec.priority)],
     ['Submitted', <Moment ms={job.submitted_ms} />], ...(Number(job.epoch) ? [['Attempt', `${attemptsOf(job)}${job.retries_left ? ` (${count(job.retries_left, 'retry', 'retries')} left)` : ''}`] as [string, string]] : []),
     ...(parent ? [['Parent job', <a href={`/jobs/${path(parent)}`}><Text of={parent} /></a>] as [string, JSX.Element]] : []),
-    ...Object.entries(spec.labels).filter(([k]) => !Object.values(gitLabels).includes(k)).slice(0, 20).map(([k, v]): [string, JSX.Element] => [k, <Text of={v} />]),
+    ...Object.entries(spec.labels).filter(([k]) => !Object.values(gitLabels).includes(k)).slice(0, 20).map(([k, v]): [string, JSX.Element] => [k,
+      <a href={labelLink(k, v)} title="List the jobs with this label"><Text of={v || '""'} /></a>]),
   ];
   return <dl class="facts">{facts.map(([name, text]) => <div key={name}><dt><Text of={name} /></dt><dd>{text}</dd></div>)}</dl>;
 }

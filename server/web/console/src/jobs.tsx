@@ -5,15 +5,15 @@ import { useRef } from 'preact/hooks';
 import { only, path } from './api';
 import { capitalize, count, whole } from './format';
 import { shownState } from './health';
+import { readJobs, useJobList } from './job_list';
 import { CompareButton, SelectJob } from './job_selection';
+import { ActiveLabels, LabelInput } from './label_filter';
 import { anyJob, slowly, status, useLive } from './live';
-import { ended, front, gpusText, isReplica, isService, ownerOf, part, rowFields, sentence, stateOf, tone, when } from './model';
-import { Bar, Choice, Filter, Missing, Moment, State, Text } from './parts';
-import { choose, chosen } from './route';
+import { ended, front, gpusText, isReplica, isService, part, sentence, stateOf, tone, when } from './model';
+import { Bar, Choice, Filter, Missing, Moment, Option, State, Text } from './parts';
+import { choose, chosen, chosenAll } from './route';
 import type { JobView, Jobs, QueueView } from './types';
 import { Message, User, currentUser, userName } from './users';
-
-const page = 100; // rows; the server has the rest
 
 export const states: Record<string, string[]> = {
   unfinished: ['PENDING', 'RUNNING', 'STOPPING', 'SCHEDULED'],
@@ -22,23 +22,15 @@ export const states: Record<string, string[]> = {
 
 export const stateOptions: [string, string][] = [['', 'All states'], ...Object.keys(states).map((s): [string, string] => [s, capitalize(s)])];
 
-/** Returns the ListJobs parameters for the name, queue and user filters. */
+/** Returns the ListJobs parameters for all filters except the state. */
 function filters(more: Record<string, string>): URLSearchParams {
   const q = new URLSearchParams({ brief: 'true', gathered: 'true', ...more });
   const user = chosen('user');
   if (user) q.set('user', user === 'me' ? currentUser() || user : user);
   for (const name of ['name', 'queue']) if (chosen(name)) q.set(name, chosen(name));
+  for (const label of chosenAll('label')) q.append('label', label);
+  if (!chosen('helpers')) q.set('omit_helpers', 'true');
   return q;
-}
-
-/** The question to the server, from what the address says. */
-function query(): string {
-  const q = filters({ newest: 'true', limit: String(page) });
-  const wanted = states[chosen('state')];
-  if (wanted) for (const s of wanted) q.append('state', 'JOB_STATE_' + s);
-  else q.set('all', 'true');
-  if (chosen('before')) q.set('before', chosen('before'));
-  return only(`/jobs?${q}`, ...rowFields);
 }
 
 const countedMost = 1000;
@@ -50,7 +42,7 @@ const countedMost = 1000;
 function StateCount({ state }: { state: string }): JSX.Element | null {
   const q = filters({ state, limit: String(countedMost) });
   const partial = useRef(false);
-  const { data } = useLive<Jobs>(only(`/jobs?${q}`, 'more', 'jobs.job.state', 'jobs.job.parent', 'jobs.job.spec.service'), (c) => (partial.current ? slowly(c) : anyJob(c)));
+  const { data } = useLive<Jobs>(only(`/jobs?${q}`, 'more', 'jobs.job.state', 'jobs.job.parent', 'jobs.job.spec.service'), (c) => (partial.current ? slowly(c) : anyJob(c)), readJobs);
   partial.current = !!data?.more;
   if (!data) return null;
   return <a href={choose({ state, before: '' })}>
@@ -102,29 +94,33 @@ export function JobTable({ jobs, caption, selectable = false }: { jobs: JobView[
 }
 
 export function JobsPage(): JSX.Element {
-  const { data, error } = useLive<Jobs>(query(), anyJob);
+  const filtered = ['state', 'user', 'queue', 'name', 'label'].some((name) => chosen(name));
+  const omitNested = !filtered && !chosen('helpers'); // the parent's page lists the nested jobs
+  const { data, error } = useJobList(filters(omitNested ? { omit_nested: 'true' } : {}), states[chosen('state')], chosen('before'));
   const queues = useLive<{ queues: QueueView[] }>('/queues?stale=true', (c) => c.queues).data?.queues ?? [];
-  const filtered = ['state', 'user', 'queue', 'name', 'before'].some((name) => chosen(name));
   const user = chosen('user');
-  const oldest = data?.jobs[0]?.job.id ?? '';
-  const jobs = (data?.jobs ?? []).filter((v) => !isReplica(v.job) && (filtered || !ownerOf(v.job)) && (filtered || !v.job.parent || stateOf(v.job) !== 'succeeded')).reverse(); // their parent has them
   return <main>
     <h1>Jobs</h1>
     <Room />
     <div class="filters">
       <Filter name="name" label="Filter by name" />
+      <LabelInput />
       <Choice name="state" label="State" options={stateOptions} />
       <Choice name="user" label="User" options={[['', 'All users'], ['me', 'My jobs'], ...(user && user !== 'me' ? [[user, userName(user)] as [string, string]] : [])]} />
       {(queues.length > 1 || chosen('queue')) && <Choice name="queue" label="Queue" options={[['', 'All queues'], ...queues.map((q): [string, string] => [q.queue.name, q.queue.name])]} />}
+      <Option name="helpers" label="Show helper jobs" />
       <CompareButton />
     </div>
+    <ActiveLabels />
     {!data ? <Missing error={error} what="jobs" />
       : data.jobs.length === 0 ? <div class="empty">
-        {filtered ? <p>No jobs match the filters. <a href="/">Clear filters</a></p>
+        {filtered || chosen('before') ? <p>No jobs match the filters. <a href="/">Clear filters</a></p>
           : <><p>No jobs yet.</p><p><a class="button main" href="/new">Submit a job</a></p><p class="faint">Or run: <code>llmos run -- echo hello</code></p></>}
       </div>
-      : <JobTable jobs={jobs} caption="Jobs, newest first" selectable />}
-    {data?.more && <p class="more"><a href={choose({ before: oldest })}>Older jobs</a></p>}
-    {chosen('before') && <p class="more"><a href={choose({ before: '' })}>Newest jobs</a></p>}
+      : <JobTable jobs={data.jobs} caption="Running, pending and finished jobs, each newest first" selectable />}
+    {(chosen('before') || data?.next) && <p class="more">
+      {chosen('before') && <a href={choose({ before: '' })}>First page</a>}
+      {data?.next && <a href={choose({ before: data.next })}>Next page</a>}
+    </p>}
   </main>;
 }

@@ -122,6 +122,12 @@ export function Choice({ name, label, options }: { name: string; label: string; 
   </select>;
 }
 
+/** Shows a checkbox that is stored in the URL. */
+export function Option({ name, label }: { name: string; label: string }): JSX.Element {
+  const toggle = (): void => go(choose({ [name]: chosen(name) ? '' : '1', before: '' }), true);
+  return <label><input type="checkbox" checked={!!chosen(name)} onChange={toggle} /> {label}</label>;
+}
+
 /** `/` goes to the filter; j and k move over the rows, and Enter opens one. */
 export function keys(e: KeyboardEvent): void {
   const at = e.target as HTMLElement;

@@ -16,10 +16,13 @@ export function go(url: string, replace = false): void {
 }
 
 /** The present address with some of its choices changed; an empty one is left out. */
-export function choose(changes: Record<string, string>): string {
+export function choose(changes: Record<string, string | string[]>): string {
   const query = new URLSearchParams(place.value.query);
   for (const [name, value] of Object.entries(changes)) {
-    if (value) query.set(name, value);
+    if (Array.isArray(value)) {
+      query.delete(name);
+      for (const each of value) query.append(name, each);
+    } else if (value) query.set(name, value);
     else query.delete(name);
   }
   const text = query.toString();
@@ -27,6 +30,8 @@ export function choose(changes: Record<string, string>): string {
 }
 
 export const chosen = (name: string): string => place.value.query.get(name) ?? '';
+
+export const chosenAll = (name: string): string[] => place.value.query.getAll(name).filter(Boolean);
 
 /** Lets links within the console open without a new page. */
 export function followLinks(): void {

@@ -1,6 +1,6 @@
-// Draws the curves of several runs in one chart, with a legend.
+// Draws the curves of several runs in one chart for each metric, with a shared legend.
 import type { JSX, RefObject } from 'preact';
-import { useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import { type Range, extent, linearTicks, logTicks, padRange, rangeWithoutOutliers, tickLabels } from './axis';
 import { plain, value, whole } from './format';
@@ -9,10 +9,11 @@ import type { Point, RunCurve } from './run_curves';
 import { runMark } from './run_selection';
 import type { Run } from './run_types';
 
-const height = 340;
+const singleChartHeight = 340;
+const gridChartHeight = 250;
 const inset = { top: 20, right: 16, bottom: 38 };
 const labelCharWidth = 7;
-const maxYTicks = 8;
+const pixelsPerYTick = 40;
 const pixelsPerXTick = 80;
 const markTextWidth = 70;
 const markTextHeight = 14;
@@ -29,6 +30,11 @@ export interface ChartLine {
 }
 
 interface ChartProps { lines: ChartLine[]; metric: string; logarithmic: boolean; fullRange: boolean }
+
+/** The chart under the pointer, and the step at the pointer. */
+interface Cursor { metric: string; step: number }
+
+interface SharedState { height: number; hovered: string; cursorStep: number | null; onCursor: (cursor: Cursor | null) => void }
 
 export function useWidth(box: RefObject<HTMLElement | null>): number {
   const [width, setWidth] = useState(600);
@@ -73,15 +79,14 @@ function LegendEntry({ line, step, clipped, onHover }: { line: ChartLine; step: 
   </li>;
 }
 
-export function RunChart(props: ChartProps): JSX.Element {
-  const { lines, metric, logarithmic } = props;
+function RunChart(props: ChartProps & SharedState): JSX.Element {
+  const { lines, metric, logarithmic, height, hovered, cursorStep, onCursor } = props;
   const box = useRef<HTMLDivElement>(null);
   const width = useWidth(box);
-  const [hovered, setHovered] = useState('');
-  const [cursorStep, setCursorStep] = useState<number | null>(null);
+  const clipID = useId();
 
   const [low, high] = valueRange(props);
-  const yTicks = (logarithmic ? logTicks : linearTicks)([low, high], maxYTicks);
+  const yTicks = (logarithmic ? logTicks : linearTicks)([low, high], Math.floor(height / pixelsPerYTick));
   const yLabels = tickLabels(yTicks, '');
   const left = 14 + labelCharWidth * Math.max(3, ...yLabels.map((label) => label.length));
   const right = Math.max(left + 1, width - inset.right);
@@ -97,7 +102,7 @@ export function RunChart(props: ChartProps): JSX.Element {
   };
   const moveCursor = (e: PointerEvent): void => {
     const step = Math.round(lastStep * (e.clientX - (box.current?.getBoundingClientRect().left ?? 0) - left) / (right - left));
-    setCursorStep(step >= 0 && step <= lastStep ? step : null);
+    onCursor(step >= 0 && step <= lastStep ? { metric, step } : null);
   };
 
   const markTexts: { x: number; y: number }[] = [];
@@ -117,26 +122,46 @@ export function RunChart(props: ChartProps): JSX.Element {
     const classes = ['run-line', line.style, line.isBest ? 'best' : '', hovered && hovered !== line.run.job_id ? 'dimmed' : ''];
     return <g key={line.run.job_id} class={classes.join(' ')} data-run={line.run.job_id}>
       <title>{plain(line.run.job_id)}</title>
-      <path clip-path="url(#run-chart-area)" d={`M${points.map((p) => `${x(p.step).toFixed(1)} ${y(p.value).toFixed(1)}`).join('L')}`} />
+      <path clip-path={`url(#${clipID})`} d={`M${points.map((p) => `${x(p.step).toFixed(1)} ${y(p.value).toFixed(1)}`).join('L')}`} />
       {points.length === 1 && <circle cx={x(end.step)} cy={y(end.value)} r={3} />}
       {mark && drawMark(mark, last)}
     </g>;
   };
 
   return <figure class="run-chart" aria-busy={lines.some((line) => !line.curve)}>
+    <figcaption><Text of={metric} /></figcaption>
     <div ref={box}>
-      <svg height={height} role="img" aria-label={`${plain(metric)} by step`} onPointerMove={moveCursor} onPointerLeave={() => setCursorStep(null)}>
-        <clipPath id="run-chart-area"><rect x={left} y={inset.top} width={right - left} height={bottom - inset.top} /></clipPath>
+      <svg height={height} role="img" aria-label={`${plain(metric)} by step`}
+        onPointerMove={moveCursor} onPointerLeave={() => onCursor(null)}>
+        <clipPath id={clipID}><rect x={left} y={inset.top} width={right - left} height={bottom - inset.top} /></clipPath>
         {yTicks.map((tick, i) => <g key={i} class="tick y"><line x1={left} x2={right} y1={y(tick)} y2={y(tick)} /><text x={left - 8} y={y(tick) + 4} text-anchor="end">{yLabels[i]}</text></g>)}
         {xTicks.map((tick, i) => <g key={i} class="tick"><line x1={x(tick)} x2={x(tick)} y1={inset.top} y2={bottom} /><text x={x(tick)} y={bottom + 16} text-anchor="middle">{xLabels[i]}</text></g>)}
         <text x={(left + right) / 2} y={height - 4} text-anchor="middle">{cursorStep === null ? 'Step' : `Step ${whole(cursorStep)}`}</text>
-        {cursorStep !== null && <line class="cursor" x1={x(cursorStep)} x2={x(cursorStep)} y1={inset.top} y2={bottom} />}
+        {cursorStep !== null && cursorStep <= lastStep
+          && <line class="cursor" x1={x(cursorStep)} x2={x(cursorStep)} y1={inset.top} y2={bottom} />}
         {lines.toSorted((a, b) => Number(a.isBest || !!runMark(a.run)) - Number(b.isBest || !!runMark(b.run))).map(drawLine)}
       </svg>
     </div>
+  </figure>;
+}
+
+/** The legend describes the chart under the pointer, or else the first chart. */
+export function RunCharts({ charts }: { charts: ChartProps[] }): JSX.Element | null {
+  const [hovered, setHovered] = useState('');
+  const [cursor, setCursor] = useState<Cursor | null>(null);
+  const described = charts.find((chart) => chart.metric === cursor?.metric) ?? charts[0];
+  if (!described) return null;
+  const [low, high] = valueRange(described);
+  const cursorStep = cursor?.step ?? null;
+  const height = charts.length > 1 ? gridChartHeight : singleChartHeight;
+  return <div class="run-charts">
+    <div class="chart-grid">
+      {charts.map((chart) => <RunChart key={chart.metric} {...chart}
+        height={height} hovered={hovered} cursorStep={cursorStep} onCursor={setCursor} />)}
+    </div>
     <ul class="run-legend" aria-label="Legend">
-      {lines.map((line) => <LegendEntry key={line.run.job_id} line={line} step={cursorStep} onHover={setHovered}
+      {described.lines.map((line) => <LegendEntry key={line.run.job_id} line={line} step={cursorStep} onHover={setHovered}
         clipped={(line.curve?.points ?? []).some((p) => p.value < low || p.value > high)} />)}
     </ul>
-  </figure>;
+  </div>;
 }

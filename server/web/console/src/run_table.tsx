@@ -2,6 +2,7 @@
 import type { JSX } from 'preact';
 
 import { path } from './api';
+import { chartedMetrics } from './chart_selection';
 import { now, plain, span, value, whole } from './format';
 import { findMetric, latestText, stateWithProblem } from './health';
 import { tone } from './model';
@@ -13,7 +14,6 @@ import { Pager, SortHeader, type SortKey, chosenPage, compareKeys } from './tabl
 import { Message } from './users';
 
 const pageSize = 25;
-const maxOtherMetrics = 4;
 
 interface Column {
   /** The value of the URL's sort parameter. */
@@ -70,7 +70,7 @@ function columnsOf(list: RunList): Column[] {
     { id: 'state', title: 'State', class: '', key: stateOfRun, cell: (run) => <State name={stateOfRun(run)} /> },
     ...list.parameter_names.map(parameterColumn),
     ...(list.metric ? [numberColumn('best', `Best ${list.metric}`, (run) => bestValue(list, run), value), latestColumn(list.metric)] : []),
-    ...list.metric_names.filter((other) => other !== list.metric).slice(0, maxOtherMetrics).map(latestColumn),
+    ...chartedMetrics(list).slice(1).map(latestColumn),
     numberColumn('step', 'Step', (run) => (run.metrics ? Number(run.metrics.step) : undefined), whole),
     numberColumn('duration', 'Duration', duration, span),
   ];

@@ -18,6 +18,7 @@ export interface Run {
   problem: Problem | null;
   started_ms: string;
   finished_ms: string;
+  logs_expire_ms?: string;
 }
 
 export interface RunList { runs: Run[]; metric: string; goal: string; best_job_id: string; parameter_names: string[]; metric_names: string[] }

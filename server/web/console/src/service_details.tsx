@@ -2,7 +2,8 @@
 import type { JSX } from 'preact';
 
 import { change, path } from './api';
-import { Figure, type Curve } from './curves';
+import { Figure } from './curves';
+import type { Curve } from './job_curves';
 import { oneJob, useLive } from './live';
 import { LogTail } from './logs';
 import { tasksOf } from './model';

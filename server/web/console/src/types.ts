@@ -73,7 +73,7 @@ export interface JobView {
   job: Job; attempt: Attempt | null; tasks: Task[]; allocations: Allocation[]; progress: Progress[]; events: Event[]; index: string;
   waiting_reason: string; expected_start_ms: string; expected_end_ms: string; service: ServiceView | null; replicas: ReplicaView[];
   stalls: Stall[]; copies_running: number; env_hidden?: boolean; problem?: Problem | null; metrics?: MetricSummary | null; children_gpu_milli?: string;
-  service_ids?: string[];
+  service_ids?: string[]; logs_expire_ms?: string;
 }
 
 export interface Jobs { jobs: JobView[]; more: boolean }

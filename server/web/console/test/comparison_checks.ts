@@ -6,10 +6,12 @@ import type { Page, Request } from 'playwright-core';
 import { check, pictures, portray } from './browser';
 import { bestIndex, checkEqual, crashedIndex, divergedIndex, explodedIndex } from './run_fixtures';
 
-/** Waits until the chart has loaded exactly n curves. */
-const waitForCurves = (page: Page, n: number): Promise<unknown> => page.waitForFunction((want) => document.querySelectorAll('.run-chart[aria-busy=false] .run-line').length === want, n);
+/** Waits until the first chart has loaded exactly n curves. */
+const waitForCurves = (page: Page, n: number): Promise<unknown> =>
+  page.waitForFunction((want) => document.querySelectorAll('.run-chart:first-child[aria-busy=false] .run-line').length === want, n);
 
-const yTicks = async (page: Page): Promise<number[]> => (await page.locator('.tick.y text').allTextContents()).map((label) => Number(label.replaceAll(',', '')));
+const yTicks = async (page: Page): Promise<number[]> =>
+  (await page.locator('.run-chart:first-child .tick.y text').allTextContents()).map((label) => Number(label.replaceAll(',', '')));
 
 const runIDs = (page: Page): Promise<string[]> => page.locator('table.runs td.run a').allInnerTexts();
 
@@ -25,7 +27,8 @@ export async function checkSweepPage(page: Page, home: string, id: string): Prom
   for (const [index, mark] of [[divergedIndex, 'diverged'], [crashedIndex, 'failed']]) {
     const run = `${id}_${index}`;
     const name = page.getByText(run, { exact: true });
-    checkEqual(`the mark on the curve of ${run}`, await page.locator(`[data-run="${run}"] .end-mark`).textContent(), mark);
+    const endMark = page.locator(`.run-chart:first-child [data-run="${run}"] .end-mark`);
+    checkEqual(`the mark on the curve of ${run}`, await endMark.textContent(), mark);
     checkEqual(`the mark of ${run} in the legend`, (await page.locator('.run-legend li', { has: name }).locator('.bad-text').innerText()).trim(), mark);
     checkEqual(`the state of ${run} in the table`, await page.locator('table.runs tr', { has: name }).locator('.state').innerText(), mark);
   }
@@ -34,7 +37,7 @@ export async function checkSweepPage(page: Page, home: string, id: string): Prom
   const top = Math.max(...await yTicks(page));
   check(top >= 2 && top < 10, `the highest tick with exploding runs is ${top}, want 2 to 10`);
   await page.locator('.run-legend li', { hasText: `${id}_${explodedIndex}` }).getByText('exceeds the axis').waitFor();
-  await page.locator('section', { has: page.locator('.run-chart') }).screenshot({ path: join(pictures, 'comparison.png') }); // for the manual
+  await page.locator('section', { has: page.locator('.run-charts') }).screenshot({ path: join(pictures, 'comparison.png') }); // for the manual
   await portray(page, 'sweep');
 }
 

@@ -16,7 +16,7 @@ roles:
   - name: worker
     count: 4
     command: |
-      i=0; while [ $i -lt 2000 ]; do i=$((i+1)); echo "@llmos step=$i steps=2000 loss=$((900/(i+9))).$((i%10))"; echo "needle $i of $RANK"; sleep 0.25; done
+      i=0; while [ $i -lt 2000 ]; do i=$((i+1)); echo "@llmos step=$i steps=2000 loss=$((900/(i+9))).$((i%10)) accuracy=$((900*i/(i+60)))e-3 learning_rate=$((2000-i))e-7"; echo "needle $i of $RANK"; sleep 0.25; done
     resources: {gpus: 1, cpu: 0.1, memory: 64Mi}
 `;
 
@@ -193,7 +193,7 @@ await checkCronPage(page, home);
 
 // Stopped, by a dialog that says what ends.
 await page.goto(home + 'jobs/charts-1');
-await page.locator('.plot canvas').nth(1).waitFor();
+await page.locator('.resources canvas').first().waitFor();
 await page.screenshot({ path: join(pictures, 'job-overview.png') }); // for the manual
 await page.getByRole('button', { name: 'Stop' }).click();
 await page.getByText('Stops 4 tasks on 1 node').waitFor();

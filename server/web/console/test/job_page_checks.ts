@@ -1,14 +1,9 @@
 // Checks the diagnosis, the links, the git commit and the axes on a job's page.
-import { execFile } from 'node:child_process';
-import { promisify } from 'node:util';
-
 import type { Page } from 'playwright-core';
 
 import type { JobView } from '../src/types';
-import { ask, check, env, portray } from './browser';
-import { checkEqual } from './run_fixtures';
-
-const shell = async (script: string): Promise<string> => (await promisify(execFile)('sh', ['-ec', script], { cwd: env('PROJECT_DIR') })).stdout.trim();
+import { ask, check, portray } from './browser';
+import { checkEqual, shell } from './run_fixtures';
 
 export async function checkDivergedJob(page: Page, home: string, id: string): Promise<void> {
   const problem = 'diverged: loss has been NaN since step 12';
@@ -84,6 +79,8 @@ export async function checkAxes(page: Page, home: string, id: string): Promise<v
     const labels = await page.locator('figure', { hasText: title }).locator('canvas[data-labels*=" "]').getAttribute('data-labels');
     checkEqual(`the axis of ${title}`, labels?.trim(), want);
   }
+  const usage = await page.locator('.metrics + .resources figcaption bdi').allTextContents();
+  checkEqual('the charts below the metrics', usage, ['GPU utilization', 'Memory', 'CPU']);
   await portray(page, 'axes', ['light']);
   await page.unrouteAll();
 }

@@ -1,7 +1,10 @@
-// Submits the jobs that runs.ts looks at, and has helpers for its checks.
+// Submits the jobs that the tests of runs look at, and has helpers for their checks.
+import { execFile } from 'node:child_process';
+import { promisify } from 'node:util';
+
 import type { Page } from 'playwright-core';
 
-import { check } from './browser';
+import { check, env } from './browser';
 
 export const divergedIndex = 11;
 export const crashedIndex = 4;
@@ -22,7 +25,8 @@ const sweepProgram = `BEGIN {
   }
 }`;
 
-const role = (command: string[], gpus = 0): object => ({ name: 'worker', count: 1, command, resources: { cpu_milli: 50, memory_bytes: 64 << 20, gpus } });
+export const role = (command: string[], gpus = 0): object =>
+  ({ name: 'worker', count: 1, command, resources: { cpu_milli: 50, memory_bytes: 64 << 20, gpus } });
 
 export const sweepSpec: object = {
   name: 'sweep',
@@ -52,13 +56,22 @@ export const divergingSpec: object = { name: 'diverges', roles: [role(['sh', '-c
 export const gpuArraySpec: object = { name: 'six', roles: [role(['sleep', '3600'], 1)], array: { count: 6 } };
 export const gpuServiceSpec: object = { name: 'two', kind: 'JOB_KIND_SERVICE', roles: [{ ...role(['sleep', '3600'], 1), ports: ['http'] }], service: { replicas_min: 2, replicas_max: 2 } };
 
-/** Submits a job through the HTTP API, and returns the job's ID. */
-export async function submit(page: Page, spec: object): Promise<string> {
-  const text = await page.evaluate(async (body) => (await fetch('/api/v1/jobs', { method: 'POST', headers: { 'Content-Type': 'application/json' }, body })).text(), JSON.stringify({ spec }));
-  const id = (JSON.parse(text) as { job_id?: string }).job_id;
-  if (!id) throw new Error(`POST /api/v1/jobs returned ${text}, want a job ID`);
-  return id;
+/** Runs a shell script in the test's project directory, and returns its output. */
+export async function shell(script: string): Promise<string> {
+  return (await promisify(execFile)('sh', ['-ec', script], { cwd: env('PROJECT_DIR') })).stdout.trim();
 }
+
+/** Sends a request to the HTTP API, and returns the response. */
+export function post<T>(page: Page, path: string, request: object): Promise<T> {
+  return page.evaluate(async ({ url, body }) => {
+    const response = await fetch(url, { method: 'POST', headers: { 'Content-Type': 'application/json' }, body });
+    if (!response.ok) throw new Error(`POST ${url} returned ${await response.text()}`);
+    return response.json() as Promise<T>;
+  }, { url: `/api/v1${path}`, body: JSON.stringify(request) });
+}
+
+/** Submits a job through the HTTP API, and returns the job's ID. */
+export const submit = async (page: Page, spec: object): Promise<string> => (await post<{ job_id: string }>(page, '/jobs', { spec })).job_id;
 
 export function checkEqual(what: string, got: unknown, want: unknown): void {
   check(JSON.stringify(got) === JSON.stringify(want), `${what} = ${JSON.stringify(got)}, want ${JSON.stringify(want)}`);

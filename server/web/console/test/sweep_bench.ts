@@ -39,7 +39,8 @@ async function measureLoad(): Promise<Load> {
       check();
     });
     await new Promise(requestAnimationFrame);
-    return [performance.now(), document.querySelectorAll('.run-line').length, document.querySelectorAll('.run-legend li').length];
+    const lines = document.querySelectorAll('.run-chart:first-child .run-line');
+    return [performance.now(), lines.length, document.querySelectorAll('.run-legend li').length];
   });
   if (curves === 0 || curves !== selected) throw new Error(`the chart has ${curves} curves, want ${selected}`);
   return { elapsed, browserCPU: await browserCPU() - browserBefore, clusterCPU: clusterCPU() - clusterBefore };
