@@ -37,6 +37,8 @@ var partialCopies = map[string]string{
 	"adoptArtifactVersion":  "a node's report is trusted only for the fields that its proof covers",
 	"storeExtractedWeights": "a node's report is trusted only for the fields that describe the content",
 	"createTokenForUser":    "each optional field is validated before it is stored",
+	"createVolume":          "the state machine sets the ID and the owner, which a request must not choose",
+	"putVolumeVersion":      "a node's report is trusted only for the fields that describe the content",
 }
 
 // TestStateMachineDoesNotCopyRecordsByHand keeps a new field from being dropped on its way into the

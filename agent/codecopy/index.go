@@ -99,7 +99,7 @@ func (x *index) isUnchanged(name string, state fileState, identity fileIdentity)
 
 // isNoResult reports whether a path is a cache, or is stored in another way.
 func (x *index) isNoResult(name string) bool {
-	if path.Base(name) == "__pycache__" || name == taskconventions.WrittenFilesLayout {
+	if path.Base(name) == "__pycache__" || name == taskconventions.WrittenFilesLayout || name == taskconventions.WrittenPackagesDir {
 		return true
 	}
 	if _, wasInstalled := x.Files[name]; wasInstalled {

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"llmos/agent/checkpoint"
+	"llmos/agent/content/taskdir"
 	"llmos/agent/envbuild"
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
@@ -53,7 +54,10 @@ func (mgr *Manager) installEnvironment(ctx context.Context, a *pb.Assignment, in
 		return err
 	}
 	spec.Env = envbuild.Activate(spec.Env, t.Base, root)
-	return envbuild.Connect(t)
+	if err := envbuild.Connect(t); err != nil || !taskdir.IsInteractive(a) {
+		return err
+	}
+	return envbuild.TrackChanges(mgr.site.TaskDir(a.GetTask().GetId()), t, root)
 }
 
 // prepareOverlay creates the layers of a task's overlay in dir, and unpacks the environment if the node

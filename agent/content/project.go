@@ -42,7 +42,7 @@ func (mgr *Manager) InstallProject(ctx context.Context, a *pb.Assignment, inputs
 			return fmt.Errorf("cannot install the code from %s: %w", in.GetName(), err)
 		}
 	}
-	if err := mgr.restoreWrittenFiles(a, inputsDir); err != nil {
+	if err := mgr.restoreWrittenFiles(ctx, a, inputsDir); err != nil {
 		return err
 	}
 	return mgr.prepareBuild(a, spec)

@@ -10,6 +10,7 @@ import (
 
 	"llmos/agent/codecopy"
 	"llmos/agent/content/taskdir"
+	"llmos/agent/envbuild"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/transport/chunk"
@@ -18,8 +19,8 @@ import (
 // This file gives the files that a task has written to a later task, or to a user.
 
 // restoreWrittenFiles moves the staged files of an earlier attempt or job into the working directory
-// of a shell or notebook.
-func (mgr *Manager) restoreWrittenFiles(a *pb.Assignment, inputsDir string) error {
+// and the environment of a shell or notebook.
+func (mgr *Manager) restoreWrittenFiles(ctx context.Context, a *pb.Assignment, inputsDir string) error {
 	if !taskdir.IsInteractive(a) {
 		return nil
 	}
@@ -30,6 +31,9 @@ func (mgr *Manager) restoreWrittenFiles(a *pb.Assignment, inputsDir string) erro
 			return err
 		}
 		staged := filepath.Join(inputsDir, taskconventions.WrittenFilesInput)
+		if err := restorePackages(ctx, dir, filepath.Join(staged, taskconventions.WrittenPackagesDir)); err != nil {
+			return fmt.Errorf("cannot restore the installed packages: %w", err)
+		}
 		options := codecopy.RestoreOptions{UID: uid, GID: gid}
 		if a.GetCheckpoint() != nil {
 			_, options.CheckpointDir = mgr.Task(a).LocateCheckpointDir()
@@ -42,6 +46,22 @@ func (mgr *Manager) restoreWrittenFiles(a *pb.Assignment, inputsDir string) erro
 		}
 	}
 	return codecopy.MarkInteractive(dir)
+}
+
+// restorePackages applies and removes the staged changes to the environment, if there are any.
+func restorePackages(ctx context.Context, taskDir, staged string) error {
+	if info, err := os.Lstat(staged); err != nil || !info.IsDir() {
+		return nil
+	}
+	saved, err := os.OpenRoot(staged)
+	if err != nil {
+		return err
+	}
+	defer saved.Close()
+	if err := envbuild.RestoreChanges(ctx, taskDir, saved); err != nil {
+		return err
+	}
+	return os.RemoveAll(staged)
 }
 
 // WrittenFileStore stores the files that tasks have written. *save.Results implements it.

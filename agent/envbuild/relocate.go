@@ -114,20 +114,7 @@ func Relocate(dir, at string, owner Owner) error {
 		if written += len(data) + bytes.Count(data, []byte(r.Workdir))*len(workdir); written > maxRewrittenBytes {
 			return errors.New("too many files of the environment contain its path")
 		}
-		text := replacer.Replace(string(data))
-		if text == string(data) {
-			continue
-		}
-		if err := root.Remove(name); err != nil {
-			return err
-		}
-		if err := root.WriteFile(name, []byte(text), 0o600); err != nil {
-			return err
-		}
-		if err := root.Chmod(name, mode&0o755|0o444); err != nil {
-			return err
-		}
-		if err := owner.chown(root, name); err != nil {
+		if err := owner.replaceText(root, name, data, mode, replacer); err != nil {
 			return err
 		}
 	}
@@ -140,6 +127,24 @@ func Relocate(dir, at string, owner Owner) error {
 		}
 	}
 	return nil
+}
+
+// replaceText replaces a file that has the given data and mode with a new file, unless nothing changes.
+func (o Owner) replaceText(root *os.Root, name string, data []byte, mode fs.FileMode, replacer *strings.Replacer) error {
+	text := replacer.Replace(string(data))
+	if text == string(data) {
+		return nil
+	}
+	if err := root.Remove(name); err != nil {
+		return err
+	}
+	if err := root.WriteFile(name, []byte(text), 0o600); err != nil {
+		return err
+	}
+	if err := root.Chmod(name, mode&0o755|0o444); err != nil {
+		return err
+	}
+	return o.chown(root, name)
 }
 
 // readLimited returns the content and permissions of a regular file of at most maxTextFileBytes.

@@ -27,6 +27,9 @@ func (t *TaskSocket) handleGetWorkdir() (*pb.TaskWorkdir, error) {
 		w.Paths = append(w.Paths, stable)
 	}
 	w.Paths = append(w.Paths, exec.HomeDir(dir))
+	if project := taskenv.ProjectInVolume(t.task); project != "" {
+		w.Paths = []string{filepath.Join(site.Volume(t.task, 0).Path(), project)}
+	}
 	if site.Node != nil {
 		w.Platform = site.Node().GetTaskPlatform()
 	}
@@ -41,6 +44,10 @@ func (t *TaskSocket) changedCodeWarnings(ctx context.Context) []string {
 	isCode := func(in *pb.AssignedInput) bool { return in.GetUse() == pb.InputUse_INPUT_USE_CODE }
 	if !slices.ContainsFunc(t.task.GetInputs(), isCode) {
 		return nil
+	}
+	if taskenv.ProjectInVolume(t.task) != "" {
+		return []string{"a job that inherits this task's code gets the files with which the workspace was created; " +
+			"to submit the current files, run: $LLMOS_PROGRAM run FILE"}
 	}
 	dir := t.api.Site.TaskDir(t.task.GetTask().GetId())
 	changed, err := codecopy.FindChange(ctx, dir, t.resultPaths(dir))

@@ -16,7 +16,6 @@ import (
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
-	"llmos/proto/util/atomicfile"
 	"llmos/proto/util/removeall"
 )
 
@@ -26,8 +25,10 @@ import (
 // The entries of a volume's root that tasks cannot replace.
 const (
 	environmentDir = "env"
-	installedFile  = "installed" // exists once the code and the environment are complete
+	installedFile  = "installed" // has an envbuild.Location once the code and the environment are complete
 )
+
+const maxLocationBytes = 64 << 10
 
 func isProjectInput(in *pb.AssignedInput) bool {
 	return in.GetUse() != pb.InputUse_INPUT_USE_UNSPECIFIED || in.GetPath() == taskconventions.WorkspaceInput
@@ -59,6 +60,9 @@ func (m *Manager) PrepareHome(ctx context.Context, a *pb.Assignment, spec *exec.
 	}
 	environment := filepath.Join(v.Root, environmentDir)
 	if _, err := os.Lstat(environment); err == nil && !taskenv.RunsInContainer(a) {
+		if err := h.moveEnvironment(spec.Workdir); err != nil {
+			return nil, fmt.Errorf("cannot prepare the environment in volume %s: %w", v.Name, err)
+		}
 		spec.Env = envbuild.Activate(spec.Env, environment, h.environmentPath)
 		spec.VisiblePaths = append(spec.VisiblePaths, environment)
 		if m.site.CanMountWorkdir {
@@ -119,7 +123,27 @@ func (h home) install(ctx context.Context, a *pb.Assignment, workdir string) err
 	if err := d.sync(); err != nil {
 		return err
 	}
-	return atomicfile.Write(filepath.Join(h.root, installedFile), nil, 0o644)
+	return writeJSON(filepath.Join(h.root, installedFile), envbuild.Location{Root: h.environmentPath, Workdir: workdir})
+}
+
+// moveEnvironment adjusts the environment if the previous task has seen it at another path.
+func (h home) moveEnvironment(workdir string) error {
+	record := filepath.Join(h.root, installedFile)
+	var earlier envbuild.Location
+	if info, err := os.Lstat(record); err != nil || !info.Mode().IsRegular() || info.Size() > maxLocationBytes {
+		return fmt.Errorf("%s is not a small regular file", installedFile)
+	}
+	if err := readJSON(record, &earlier); err != nil {
+		return err
+	}
+	current := envbuild.Location{Root: h.environmentPath, Workdir: workdir}
+	if earlier == current {
+		return nil
+	}
+	if err := envbuild.Move(filepath.Join(h.root, environmentDir), earlier, current, h.owner); err != nil {
+		return err
+	}
+	return writeJSON(record, current)
 }
 
 func (h home) installEnvironment(t envbuild.Task) error {

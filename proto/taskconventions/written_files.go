@@ -15,6 +15,8 @@ const (
 	// WrittenFilesLayout is the file, among stored written files, that lists links, empty directories
 	// and deleted files.
 	WrittenFilesLayout = ".llmos-layout.json"
+	// WrittenPackagesDir is the directory, among stored written files, with the changes to the environment.
+	WrittenPackagesDir = ".llmos-packages"
 	// WrittenFilesRetention is how long written files are kept after their job has finished.
 	WrittenFilesRetention = 7 * 24 * time.Hour
 

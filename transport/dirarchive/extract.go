@@ -25,7 +25,7 @@ type Target int
 const (
 	// NewDir is an empty directory.
 	NewDir Target = iota
-	// UpperLayer is the empty upper layer of an overlay, which can represent deletions.
+	// UpperLayer is the upper layer of an overlay that is not mounted. It can represent deletions.
 	UpperLayer
 	// ExistingDir is a directory whose entries the archive replaces or deletes.
 	ExistingDir
@@ -156,7 +156,7 @@ func (x *extractor) extractEntry(h *tar.Header, data io.Reader) error {
 // removeReplacedEntry makes room for an entry of the open parent directory. It reports whether an existing
 // directory stays.
 func (x *extractor) removeReplacedEntry(name string, h *tar.Header) (keepsDir bool, err error) {
-	if x.Target != ExistingDir {
+	if x.Target == NewDir {
 		return false, nil
 	}
 	info, err := x.parent.Lstat(name)

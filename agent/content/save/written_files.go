@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/agent/codecopy"
 	"llmos/agent/content/taskdir"
+	"llmos/agent/envbuild"
 	"llmos/agent/exec"
 	"llmos/agent/ondemand"
 	"llmos/proto/fault"
@@ -30,6 +32,7 @@ const (
 	maxBatchBytes       = 256 << 20
 	maxInteractiveFiles = 200_000
 	maxInteractiveBytes = 4 << 30
+	maxPackageBytes     = 8 << 30
 )
 
 // SaveWrittenFiles stores the files that an ended task has written, up to the limits, and waits until
@@ -63,7 +66,12 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	if taskdir.IsInteractive(a) && saves.memoryLink != "" { // the files would replace the next attempt's link
 		excluded = append(excluded, saves.memoryLink)
 	}
-	omitted, err := res.storeWithinLimits(ctx, a, excluded, saving)
+	packages, packageNotice := scanPackages(ctx, dir)
+	if packages != nil {
+		defer packages.Close()
+	}
+	lossNotice = joinNotices(lossNotice, packageNotice)
+	omitted, err := res.storeWithinLimits(ctx, a, excluded, packages, saving)
 	// Leftover files would keep the next job with such a request off the node.
 	if omitted.Bytes > maxBatchBytes && a.GetRole().GetResources().GetDiskBytes() > 0 && end.UnsavedResults == "" && !codecopy.IsTracked(dir) {
 		notice = fmt.Sprintf("%s of written files were deleted with the job's requested disk space; to keep such files, declare an output", humanize.Bytes(omitted.Bytes))
@@ -78,6 +86,21 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 		}
 	}
 	return joinNotices(lossNotice, res.describeOmittedFiles(a, omitted, err))
+}
+
+// scanPackages returns the changes that a shell or notebook has made to its environment, or a notice about
+// their loss. Both can be empty.
+func scanPackages(ctx context.Context, taskDir string) (*envbuild.Changes, string) {
+	const notice = "llmos did not keep the packages that were installed in the job, because %s; to keep them, use: llmos workspace"
+	packages, err := envbuild.ScanChanges(ctx, taskDir)
+	switch {
+	case err != nil:
+		return nil, fmt.Sprintf(notice, "it cannot read them: "+err.Error())
+	case packages != nil && packages.Bytes > maxPackageBytes:
+		packages.Close()
+		return nil, fmt.Sprintf(notice, "they exceed "+humanize.LimitBytes(maxPackageBytes))
+	}
+	return packages, ""
 }
 
 func joinNotices(first, second string) string {
@@ -187,7 +210,10 @@ func storedOutputPaths(a *pb.Assignment, end exec.Exit) (paths []string) {
 	return paths
 }
 
-func (res *Results) storeWithinLimits(ctx context.Context, a *pb.Assignment, excluded []string, saving func()) (codecopy.Omitted, error) {
+// storeWithinLimits stores the written files together with packages, which may be nil.
+func (res *Results) storeWithinLimits(
+	ctx context.Context, a *pb.Assignment, excluded []string, packages *envbuild.Changes, saving func(),
+) (codecopy.Omitted, error) {
 	task := a.GetTask()
 	written, err := codecopy.Scan(res.manager.Site().TaskDir(task.GetId()), excluded)
 	if err != nil {
@@ -196,11 +222,11 @@ func (res *Results) storeWithinLimits(ctx context.Context, a *pb.Assignment, exc
 	defer written.Close()
 	written.Limit(writtenFileLimits(a))
 	// If the user has deleted the restored files, an empty version must replace them.
-	if written.IsEmpty() && !slices.ContainsFunc(a.GetInputs(), taskdir.IsWrittenFilesInput) {
+	if written.IsEmpty() && packages == nil && !slices.ContainsFunc(a.GetInputs(), taskdir.IsWrittenFilesInput) {
 		return written.Omitted, nil
 	}
 	saving()
-	m, err := res.addWrittenFiles(ctx, written, taskdir.IsInteractive(a))
+	m, err := res.addWrittenFiles(ctx, written, packages, taskdir.IsInteractive(a))
 	if err != nil {
 		return written.Omitted, err
 	}
@@ -219,12 +245,21 @@ func (res *Results) storeWithinLimits(ctx context.Context, a *pb.Assignment, exc
 }
 
 // addWrittenFiles adds a copy of the files to the store, and pins the content for the caller.
-func (res *Results) addWrittenFiles(ctx context.Context, written *codecopy.Written, withLayout bool) (*chunk.Manifest, error) {
-	return res.manager.Store.AddGenerated(ctx, "files", written.Bytes(), func(dest string) error {
+func (res *Results) addWrittenFiles(
+	ctx context.Context, written *codecopy.Written, packages *envbuild.Changes, withLayout bool,
+) (*chunk.Manifest, error) {
+	size := written.Bytes()
+	if packages != nil {
+		size += packages.Bytes
+	}
+	return res.manager.Store.AddGenerated(ctx, "files", size, func(dest string) error {
 		if err := written.CopyTo(ctx, dest); err != nil || !withLayout {
 			return err
 		}
-		return written.WriteLayout(dest)
+		if err := written.WriteLayout(dest); err != nil || packages == nil {
+			return err
+		}
+		return packages.CopyTo(ctx, filepath.Join(dest, taskconventions.WrittenPackagesDir))
 	})
 }
 
@@ -272,5 +307,5 @@ func (res *Results) LostPaths(taskID string) []string {
 // AddWrittenFiles adds a copy of the listed files to the store, and pins the content for the
 // caller.
 func (res *Results) AddWrittenFiles(ctx context.Context, written *codecopy.Written) (*chunk.Manifest, error) {
-	return res.addWrittenFiles(ctx, written, false)
+	return res.addWrittenFiles(ctx, written, nil, false)
 }

@@ -28,7 +28,9 @@ func (a *app) downloadWrittenFiles(ctx context.Context, s *session, timeout time
 	if err := mergeAttempts(ctx, files, dest, download); err != nil {
 		return err
 	}
-	_ = os.Remove(filepath.Join(dest, taskconventions.WrittenFilesLayout)) // exists only for a shell or notebook
+	// These exist only for a shell or notebook.
+	_ = os.Remove(filepath.Join(dest, taskconventions.WrittenFilesLayout))
+	_ = os.RemoveAll(filepath.Join(dest, taskconventions.WrittenPackagesDir))
 	a.reportDownload(dest)
 	a.printWarnings(files.Warnings)
 	if files.Incomplete {

@@ -34,7 +34,8 @@ func (a *app) commandsByGroup() map[string][]commandFactory {
 		"run": {
 			{"run", a.runCommand}, {"plan", a.planCommand}, {"stop", a.stopCommand}, {"update", a.updateCommand},
 			{"wait", a.waitCommand}, {"signal", a.signalCommand}, {"give", a.giveCommand}, {"shell", a.shellCommand},
-			{"notebook", a.notebookCommand}, {"exec", a.execCommand}, {"attach", a.attachCommand}, {"forward", a.forwardCommand},
+			{"workspace", a.workspaceCommand}, {"notebook", a.notebookCommand},
+			{"exec", a.execCommand}, {"attach", a.attachCommand}, {"forward", a.forwardCommand},
 			{"ssh-config", a.sshConfigCommand}, {"ssh-proxy", a.sshProxyCommand}, {"sftp-server", a.sftpServerCommand},
 			{"build-env", a.buildEnvCommand}, {"prepare-project", a.prepareProjectCommand},
 		},

@@ -44,15 +44,27 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 		},
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runShell(cmd, f, args) },
 	}
+	f.addFlags(cmd)
+	f.run.addContinueFlag(cmd)
+	f.run.spec.addInteractiveFlags(cmd.Flags())
+	return cmd
+}
+
+func (f *shellFlags) addFlags(cmd *cobra.Command) {
 	f.run.conn.addFlags(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	cmd.SetUsageFunc(printJobCommandUsage)
 	flags.DurationVar(&f.idle, "idle", defaultShellIdleTimeout, "stop the shell's job after `DURATION` with no user, CPU or GPU activity")
 	flags.BoolVar(&f.keep, "keep", false, "keep the job running after the shell exits")
-	f.run.addContinueFlag(cmd)
-	f.run.spec.addInteractiveFlags(flags)
-	return cmd
+}
+
+func (f *shellFlags) checkIdleTimeout() error {
+	if f.idle < time.Second {
+		return invalidInputf("invalid --idle %s: must be at least 1s", f.idle).
+			Hint("use a longer duration, or omit --idle for the default of %s", defaultShellIdleTimeout)
+	}
+	return nil
 }
 
 func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
@@ -60,8 +72,8 @@ func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
 	if err != nil {
 		return err
 	}
-	if f.idle < time.Second {
-		return invalidInputf("invalid --idle %s: must be at least 1s", f.idle).Hint("use a longer duration, or omit --idle for the default of %s", defaultShellIdleTimeout)
+	if err := f.checkIdleTimeout(); err != nil {
+		return err
 	}
 	spec.Roles[0].IdleAfterMs = f.idle.Milliseconds()
 	ctx := cmd.Context()
@@ -73,6 +85,11 @@ func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
 	if spec, err = a.prepareInteractiveJob(cmd, s, &f.run, spec); err != nil {
 		return err
 	}
+	return a.startShell(ctx, s, f, spec, args)
+}
+
+// startShell submits a shell job, and runs a shell or the command args in the job.
+func (a *app) startShell(ctx context.Context, s *session, f *shellFlags, spec *pb.JobSpec, args []string) error {
 	f.run.requestID = newRequestID()
 	resp, err := a.submitJob(ctx, s, &f.run, f.run.requestID, spec)
 	if err != nil {
@@ -83,6 +100,7 @@ func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
 		a.stopOrDetachShellJob(s, job, true)
 		return err
 	}
+	a.eprintf("%s is running; exit the shell to stop the job\n", job)
 	err = a.execInTask(ctx, s, &pb.ExecStart{JobId: job, Command: args, EndsJob: !f.keep}, true)
 	if !taskattach.IsJobEnding(err) {
 		a.stopOrDetachShellJob(s, job, execExitedOnItsOwn(ctx, err) && !f.keep)
@@ -116,7 +134,6 @@ func (a *app) waitForShellJobStart(ctx context.Context, s *session, job string) 
 	})
 	switch {
 	case errors.Is(err, errJobStarted):
-		a.eprintf("%s is running; exit the shell to stop the job\n", job)
 		return nil
 	case ctx.Err() != nil:
 		return exitStatus(exitInterrupted)

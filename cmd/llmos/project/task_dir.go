@@ -19,6 +19,8 @@ var homeFilePatterns = parsePatterns(".*_history\n.lesshst\n.viminfo\n.wget-hsts
 // TaskDir is the private directory of the task in which the CLI runs. A nil *TaskDir contains nothing.
 type TaskDir struct {
 	Root string
+	// IsBelowHome is true in a workspace, where programs keep their state outside Root.
+	IsBelowHome bool
 
 	views     []fs.FileInfo // the directory at each of its paths
 	installed map[string]*pb.InstalledFile
@@ -81,7 +83,7 @@ func (t *TaskDir) ignores(name string, isDir bool) bool {
 		return false
 	case slices.Contains(t.results, name):
 		return true
-	case strings.Contains(name, "/") || t.IsInstalled(name):
+	case t.IsBelowHome || strings.Contains(name, "/") || t.IsInstalled(name):
 		return false
 	case isDir:
 		return strings.HasPrefix(name, ".")

@@ -63,6 +63,11 @@ func RemoveSharedGitLabels(spec *pb.JobSpec) {
 			return
 		}
 	}
+	RemoveGitLabels(spec)
+}
+
+// RemoveGitLabels removes the labels that describe the commit of a job's code.
+func RemoveGitLabels(spec *pb.JobSpec) {
 	delete(spec.Labels, gitCommitLabel)
 	delete(spec.Labels, gitDirtyLabel)
 }

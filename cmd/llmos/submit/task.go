@@ -47,6 +47,9 @@ func (p *Preparer) currentTask(ctx context.Context) *submittingTask {
 		t.err = err
 	}
 	t.dir = project.NewTaskDir(described)
+	if volumes := t.role.GetVolumes(); t.dir != nil && len(volumes) > 0 {
+		t.dir.IsBelowHome = volumes[0].Project != ""
+	}
 	t.platform = described.GetPlatform()
 	return t
 }

@@ -1,0 +1,234 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+
+	"llmos/cmd/llmos/cmdutil"
+	"llmos/cmd/llmos/submit"
+	"llmos/fsm/admission"
+	"llmos/proto/client"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/server/jobspec"
+)
+
+// This file implements `llmos workspace`, which runs a shell whose home directory is a personal volume.
+
+// workspaceFlags holds the flags of `llmos workspace`.
+type workspaceFlags struct {
+	shellFlags
+	size string
+}
+
+// flagsWithoutUseInWorkspace lists the job flags that the workspace's name and volume replace.
+var flagsWithoutUseInWorkspace = []string{"name", "workdir", "code", "save", "tasks", "no-environment"}
+
+func (a *app) workspaceCommand() *cobra.Command {
+	f := &workspaceFlags{}
+	cmd := &cobra.Command{
+		Use: "workspace NAME [-- COMMAND [ARGUMENT...]]", Short: "Open a shell whose files and packages outlive the job",
+		Long: `Create or reopen a workspace, and open a shell in it. A workspace is a shell job whose home directory
+is your personal volume NAME.
+
+A new workspace gets a copy of the current directory with its git history, and the project's Python
+environment. From then on, the workspace keeps its own files and packages, and can reopen on any
+node. It also keeps its settings, such as --gpus, until you pass other values.
+
+While the workspace runs, SSH reaches it at NAME.llmos; see "llmos ssh-config". To list, download or
+delete workspaces, use "llmos volume".`,
+		Example: "  llmos workspace dev --gpus 1\n  llmos workspace dev --gpus 0 -- git status\n  llmos workspace dev --keep -- true",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if dash := cmd.ArgsLenAtDash(); dash != 1 && (dash >= 0 || len(args) != 1) {
+				return invalidInputf("%s requires one name, and -- before a command", cmd.CommandPath()).Hint("run: llmos workspace NAME -- COMMAND")
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, args []string) error { return a.runWorkspace(cmd, f, args[0], args[1:]) },
+	}
+	f.addFlags(cmd)
+	cmd.Flags().StringVar(&f.size, "size", "100Gi", "limit the files of a new workspace to `SIZE`")
+	f.run.spec.addInteractiveFlags(cmd.Flags())
+	for _, name := range flagsWithoutUseInWorkspace {
+		cmd.Flags().Lookup(name).Hidden = true
+	}
+	return cmd
+}
+
+func (a *app) runWorkspace(cmd *cobra.Command, f *workspaceFlags, name string, command []string) error {
+	if !taskconventions.IsValidVolumeName(name) {
+		return invalidInputf("invalid workspace name %s", fault.Quoted(name)).Hint(admission.VolumeNameHint)
+	}
+	rejected := slices.Concat(flagsWithoutUseInWorkspace, multiJobFlags)
+	if err := cmdutil.RejectFlags(cmd.Flags(), "with llmos workspace", "omit the flag, or use: llmos shell", rejected...); err != nil {
+		return err
+	}
+	if err := f.checkIdleTimeout(); err != nil {
+		return err
+	}
+	s, err := a.openSession(cmd.Context(), &f.run.conn)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	volume, job, err := findWorkspace(cmd.Context(), s, f, name)
+	if err != nil {
+		return s.diagnoseError(err)
+	}
+	if job != nil {
+		return a.joinWorkspace(cmd, s, job, command)
+	}
+	var spec *pb.JobSpec
+	if volume.GetWorkspace() == nil {
+		spec, err = a.createWorkspace(cmd, s, f, name, volume)
+	} else {
+		spec, err = a.specForExistingWorkspace(cmd, s, f, volume)
+	}
+	if err != nil {
+		return s.diagnoseError(err)
+	}
+	return a.startShell(cmd.Context(), s, &f.shellFlags, spec, command)
+}
+
+// findWorkspace returns the volume of a workspace, and the workspace's pending or running job. Both can be nil.
+func findWorkspace(ctx context.Context, s *session, f *workspaceFlags, name string) (*pb.Volume, *pb.Job, error) {
+	view, _, err := getVolume(ctx, s, f.run.conn.timeout, name, cmp.Or(f.run.spec.schedule.queue, s.contextQueue()))
+	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		return nil, nil, nil
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	d := view.Volume.Definition
+	if !d.Personal {
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a shared volume of queue %s, not a workspace", name, d.Queue).
+			Hint("choose another name, or mount the volume with: llmos shell --volume %s", name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
+	defer cancel()
+	for _, ref := range []string{view.Volume.Writer.GetJobId(), name} { // a pending job is not the writer yet
+		if ref == "" {
+			continue
+		}
+		found, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: ref}, client.DiscardNotices())
+		if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+			return nil, nil, err
+		}
+		job := found.GetJob()
+		isActive := job != nil && !client.Finished(job.State) && job.State != pb.JobState_JOB_STATE_STOPPING
+		if isActive && homeVolumeOf(job.Spec).GetId() == d.Id && isInteractiveSpec(job.Spec) {
+			return view.Volume, job, nil
+		}
+	}
+	return view.Volume, nil, nil
+}
+
+// homeVolumeOf returns the volume that is the home directory of a job, or nil.
+func homeVolumeOf(spec *pb.JobSpec) *pb.VolumeMount {
+	if volumes := spec.Roles[0].Volumes; len(volumes) > 0 && volumes[0].Project != "" {
+		return volumes[0]
+	}
+	return nil
+}
+
+// joinWorkspace opens another shell in the job of a workspace. That shell's exit does not stop the job.
+func (a *app) joinWorkspace(cmd *cobra.Command, s *session, job *pb.Job, command []string) error {
+	flags := slices.DeleteFunc(append(specFlagNames(), "idle", "size"), func(name string) bool { return name == "queue" })
+	err := cmdutil.RejectFlags(cmd.Flags(), "while the workspace is open in job "+job.Id, "stop the job first: llmos stop "+job.Id, flags...)
+	if err != nil {
+		return err
+	}
+	if err := a.waitForShellJobStart(cmd.Context(), s, job.Id); err != nil {
+		return err
+	}
+	a.eprintf("the workspace is already open; to stop it, run: llmos stop %s\n", job.Id)
+	return a.execInTask(cmd.Context(), s, &pb.ExecStart{JobId: job.Id, Command: command}, true)
+}
+
+// specForExistingWorkspace returns the spec of the workspace's last job, modified by the flags.
+func (a *app) specForExistingWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags, v *pb.Volume) (*pb.JobSpec, error) {
+	name := v.Definition.Name
+	flags := cmd.Flags()
+	err := cmdutil.RejectFlags(flags, "with an existing workspace, which keeps its code and packages",
+		"install the packages in the workspace", projectFlagNames...)
+	if err != nil {
+		return nil, err
+	}
+	if err := cmdutil.RejectFlags(flags, "with an existing workspace", "run: llmos volume resize "+name+" SIZE", "size"); err != nil {
+		return nil, err
+	}
+	spec := proto.CloneOf(v.Workspace)
+	role := spec.Roles[0]
+	if !isInteractiveSpec(spec) || len(role.Ports) > 0 { // a notebook or a batch job has used the volume as its home
+		spec = &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Queue: spec.Queue, Priority: jobspec.DefaultPriority, Roles: spec.Roles}
+		spec.May = []string{jobspec.PermissionSubmit}
+		role.Command = taskconventions.ShellCommand()
+		role.Ports = nil
+		role.IdleAfterMs = 0
+	}
+	spec.Name = ""
+	spec.GenerateName = name
+	spec.After = nil
+	spec.DeadlineMs = 0
+	spec.Hold = false
+	if flags.Changed("idle") || role.IdleAfterMs == 0 {
+		role.IdleAfterMs = f.idle.Milliseconds()
+	}
+	if err := a.dropMissingInputs(cmd.Context(), s, f, spec); err != nil {
+		return nil, err
+	}
+	submit.RemoveGitLabels(spec)
+	if err := a.applyFlagsToRerunSpec(flags, &f.run.spec, spec); err != nil {
+		return nil, err
+	}
+	if homeVolumeOf(spec).GetName() != name {
+		return nil, errHomeVolumeFlag(name)
+	}
+	if !flags.Changed("input") {
+		return spec, nil
+	}
+	return spec, a.newJobPreparer(s, &f.run.spec, f.run.conn.timeout).PrepareInputs(cmd.Context(), spec)
+}
+
+func errHomeVolumeFlag(name string) error {
+	return invalidInputf("--volume cannot change the home directory of workspace %s", name).Hint("use --volume only for other volumes")
+}
+
+// dropMissingInputs removes the inputs and volumes that no longer exist, so that the workspace can always
+// open. The workspace has its own copy of the code and the environment, so only other losses get a warning.
+func (a *app) dropMissingInputs(ctx context.Context, s *session, f *workspaceFlags, spec *pb.JobSpec) error {
+	ctx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
+	defer cancel()
+	role := spec.Roles[0]
+	var inputs []*pb.InputSpec
+	for _, in := range role.Inputs {
+		list, err := s.listArtifacts(ctx, in.Artifact.GetName(), spec.Queue)
+		switch {
+		case err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND:
+			return err
+		case err == nil && findArtifactVersion(list.Artifacts[0], in.Artifact) != nil:
+			inputs = append(inputs, in)
+		case !jobspec.IsProjectInput(in):
+			a.eprintf("warning: the workspace opens without the input %s, which no longer exists\n", jobspec.FormatArtifact(in.Artifact))
+		}
+	}
+	role.Inputs = inputs
+	volumes := role.Volumes[:1:1]
+	for _, m := range role.Volumes[1:] {
+		switch _, _, err := getVolume(ctx, s, f.run.conn.timeout, m.Name, spec.Queue); {
+		case err == nil:
+			volumes = append(volumes, m)
+		case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND:
+			a.eprintf("warning: the workspace opens without the volume %s, which no longer exists\n", m.Name)
+		default:
+			return err
+		}
+	}
+	role.Volumes = volumes
+	return nil
+}

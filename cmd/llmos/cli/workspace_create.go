@@ -1,0 +1,134 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"llmos/cmd/llmos/project"
+	"llmos/cmd/llmos/submit"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
+	"llmos/server/jobspec"
+	"llmos/transport/clienttransfer"
+)
+
+// This file creates a workspace from the current directory.
+
+// defaultProjectDir is the working directory of a workspace that starts without code.
+const defaultProjectDir = "project"
+
+// createWorkspace uploads the current directory, and returns the spec of the workspace's first job. It
+// creates the workspace's volume if existing is nil.
+func (a *app) createWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags, name string, existing *pb.Volume) (*pb.JobSpec, error) {
+	limit, err := parseVolumeSize(f.size)
+	if err != nil {
+		return nil, err
+	}
+	dir, err := a.workspaceSourceDir()
+	if err != nil {
+		return nil, err
+	}
+	flags := &f.run.spec
+	flags.sources.NoEnvironment = true
+	if dir != "" {
+		flags.project.code = string(jobspec.CodeUpload)
+	}
+	spec, err := a.specForInteractiveJob(cmd.Flags(), flags, "workspace", taskconventions.ShellCommand())
+	if err != nil {
+		return nil, err
+	}
+	spec.GenerateName = name
+	role := spec.Roles[0]
+	role.IdleAfterMs = f.idle.Milliseconds()
+	if slices.ContainsFunc(role.Volumes, func(m *pb.VolumeMount) bool { return m.Name == name || m.Project != "" }) {
+		return nil, errHomeVolumeFlag(name)
+	}
+	p := a.newJobPreparer(s, flags, f.run.conn.timeout)
+	p.WaitForBuilds = true
+	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
+		return nil, err
+	}
+	p.ResolveQueue(cmd.Context(), spec)
+	home := &pb.VolumeMount{Name: name, Project: defaultProjectDir}
+	if dir != "" && taskconventions.IsValidProjectDir(filepath.Base(dir)) {
+		home.Project = filepath.Base(dir)
+	}
+	role.Workdir = ""
+	role.Volumes = slices.Insert(role.Volumes, 0, home)
+	if err := validateSpec(spec, nil); err != nil || existing != nil {
+		return spec, err
+	}
+	req := &pb.CreateVolumeRequest{Name: name, Queue: spec.Queue, Personal: true, LimitBytes: limit}
+	if err := a.uploadGitHistory(cmd.Context(), s, dir, home.Project, req); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(cmd.Context(), f.run.conn.timeout)
+	defer cancel()
+	if _, err := s.CreateVolume(ctx, req); err != nil {
+		return nil, err
+	}
+	a.eprintf("created workspace %s, with a limit of %s\n", name, humanize.LimitBytes(limit))
+	return spec, nil
+}
+
+// workspaceSourceDir returns the directory that a new workspace copies. It returns "" in the user's home directory.
+func (a *app) workspaceSourceDir() (string, error) {
+	dir, err := a.getwd()
+	if err != nil {
+		return "", invalidInputf("cannot determine the working directory: %w", err)
+	}
+	if home, _ := os.UserHomeDir(); project.IsHomeOrAbove(dir, cmp.Or(a.getenv("HOME"), home)) {
+		return "", nil
+	}
+	return dir, nil
+}
+
+// uploadGitHistory makes the repository of dir, if it has one, the first content of the volume that req creates.
+func (a *app) uploadGitHistory(ctx context.Context, s *session, dir, projectDir string, req *pb.CreateVolumeRequest) error {
+	if dir == "" {
+		return nil
+	}
+	if has, top := project.HasGitHistory(dir); !has {
+		if top != "" {
+			a.eprintf("note: the workspace gets no git history; for that, create a workspace in %s\n", sanitizeLine(top))
+		}
+		return nil
+	}
+	tmp, err := os.MkdirTemp("", "llmos-workspace-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(tmp)
+	archive := filepath.Join(tmp, taskconventions.VolumeContentName)
+	if err := os.Mkdir(archive, 0o700); err != nil {
+		return err
+	}
+	if err := project.ArchiveGitHistory(ctx, dir, path.Join(taskconventions.VolumeDataDir, projectDir, ".git"), archive); err != nil {
+		return fmt.Errorf("cannot copy the git history of %s: %w", dir, err)
+	}
+	bar := a.newTransferProgressBar()
+	defer bar.clear()
+	files, err := clienttransfer.PreparePush(ctx, archive, taskconventions.VolumeContentName, nil, bar.readCounter())
+	if err != nil {
+		return err
+	}
+	// The name only selects a node. No artifact is published.
+	upload := &pb.PublishArtifactRequest{Name: submit.SnapshotArtifactName(req.Queue, dir), AsQueue: req.Queue, Queue: req.Queue}
+	sent, err := sendLocalFiles(ctx, s, archive, files, upload, bar)
+	if err != nil {
+		return err
+	}
+	bar.clear()
+	a.eprintf("uploaded the git history (sent %s)\n", humanize.Bytes(sent))
+	req.NodeId = upload.NodeId
+	req.ManifestSha256 = upload.ManifestSha256
+	return nil
+}
