@@ -236,8 +236,9 @@ func (a *app) dataUsageCommand() *cobra.Command {
 	var as asQueueFlag
 	var format outputFormat
 	cmd := &cobra.Command{
-		Use: "du", Short: "Show the disk usage of artifacts", Args: requireArgCount(0, 0, "no arguments"),
-		Long: `Show the disk usage of the artifacts that you can access, by artifact and by node.
+		Use: "du", Short: "Show the disk usage of artifacts and volumes", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Show the disk usage of the artifacts that you can access, by artifact and by node. If you can
+see volumes, also show their usage by queue.
 
 Identical files are stored and counted once. Files that belong to a single artifact count as that
 artifact's own usage. Files that several artifacts contain count as shared usage.`,
@@ -260,10 +261,14 @@ artifact's own usage. Files that several artifacts contain count as shared usage
 						return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: as.queue, Index: list.Index, Manifest: manifest, Files: !manifest})
 					})
 				})
+				if used.Volumes, err = fetchVolumeUsage(ctx, s); err != nil {
+					return err
+				}
 				if format.json {
 					return a.printJSONValue(used)
 				}
 				a.showDataUsage(used, nodes)
+				a.showVolumeUsage(used.Volumes)
 				return nil
 			})
 		},

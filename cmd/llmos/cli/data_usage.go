@@ -29,6 +29,8 @@ type diskUsage struct {
 	Total     int64            `json:"total_bytes"`       // bytes in distinct files
 	Nodes     map[string]int64 `json:"node_bytes"`        // bytes by node ID
 	Unknown   int              `json:"unlisted_versions"` // versions without a file list; each counts as one unique file
+
+	Volumes []queueVolumeUsage `json:"volumes"`
 }
 
 // computeDiskUsage sums the disk usage of the listed artifacts. The files function returns the file

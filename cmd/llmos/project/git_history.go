@@ -16,6 +16,7 @@ import (
 // HasGitHistory reports whether dir is the top of a git work tree. If dir is further down in a work tree,
 // top is the top of that tree.
 func HasGitHistory(dir string) (has bool, top string) {
+	dir = realPath(dir)
 	top = findRepository(dir)
 	return top == dir, top
 }
@@ -23,6 +24,7 @@ func HasGitHistory(dir string) (has bool, top string) {
 // ArchiveGitHistory writes the .git directory of the work tree dir into the existing directory dest, in the
 // format of package dirarchive. prefix is the path of .git in the archive.
 func ArchiveGitHistory(ctx context.Context, dir, prefix, dest string) error {
+	dir = realPath(dir)
 	gitDir := filepath.Join(dir, ".git")
 	if !isSelfContained(gitDir) {
 		clone, err := os.MkdirTemp("", "llmos-git-")

@@ -101,6 +101,7 @@ func (c *tenantCluster) createBlueObjects() *blueTeam {
 	if len(blue.dirs) < 6 || len(blue.digests) != 3 {
 		c.T.Fatalf("blue has the directories %v and %d artifacts, want at least 6 directories and 3 artifacts", blue.dirs, len(blue.digests))
 	}
+	c.addBlueVolume(blue)
 	return blue
 }
 
@@ -118,6 +119,11 @@ func (c *tenantCluster) describeBlueObjects(blue *blueTeam) string {
 	artifacts, err := bea.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{AsQueue: "blue"})
 	c.Must(err)
 	add(artifacts.Artifacts)
+	volumes, err := bea.api.ListVolumes(c.Ctx, &pb.ListVolumesRequest{Queue: "blue"})
+	c.Must(err)
+	for _, v := range volumes.Volumes {
+		add(v.Volume.Definition, v.Volume.Lease, v.Volume.Version)
+	}
 	secrets, err := pb.NewSecretServiceClient(bea.conn).ListSecrets(c.Ctx, &pb.ListSecretsRequest{Queue: "blue"})
 	c.Must(err)
 	add(secrets.Secrets)

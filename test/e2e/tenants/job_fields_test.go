@@ -90,6 +90,13 @@ var pathFields = map[string][]fieldSetter{
 			addOutput(s, filepath.Join("mnt", filepath.Base(filepath.Dir(dir)), filepath.Base(dir), "file"))
 		},
 	},
+	"VolumeMount.path": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
+		r.Volumes = []*pb.VolumeMount{{Name: "own", Path: dir + "/new"}}
+	}},
+	"VolumeMount.project": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
+		r.Volumes = []*pb.VolumeMount{{Name: "own", Project: traversalPath(dir)}}
+		setShellCommand(r, readAndWriteScript, ".")
+	}},
 	"MountSpec.target": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
 		r.Mounts = []*pb.MountSpec{{Source: "/run/lock", Target: dir + "/new"}}
 	}},
@@ -111,6 +118,10 @@ var referenceFields = map[string][]fieldSetter{
 	}},
 	"ArtifactRef.name": {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) {
 		r.Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: id}, Path: "in"}}
+	}},
+	"VolumeMount.name": {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) { r.Volumes = []*pb.VolumeMount{{Name: id}} }},
+	"VolumeMount.id": {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) {
+		r.Volumes = []*pb.VolumeMount{{Name: "database", Id: id}}
 	}},
 	"WeightsSpec.follow": {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { serveWeights(s, &pb.WeightsSpec{Follow: id}) }},
 	"WeightsSpec.job":    {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { serveWeights(s, &pb.WeightsSpec{Job: id}) }},

@@ -64,6 +64,12 @@ func validRequestsForRedObjects(node string) map[string]proto.Message {
 		"FetchContent":    &pb.FetchContentRequest{NodeId: node, Url: "file:///"},
 		"ChangeArtifact":  &pb.ChangeArtifactRequest{Change: &pb.ChangeArtifact{Artifact: own, Tags: []string{"tag"}}}, "RemoveArtifact": &pb.RemoveArtifactRequest{Artifact: scratch},
 
+		"CreateVolume":  &pb.CreateVolumeRequest{Name: "seeded", Queue: "red", NodeId: node, ManifestSha256: make([]byte, 32)},
+		"ListVolumes":   &pb.ListVolumesRequest{},
+		"ResizeVolume":  &pb.ResizeVolumeRequest{Name: "own", LimitBytes: 1 << 30},
+		"RecoverVolume": &pb.RecoverVolumeRequest{Name: "own"},
+		"RemoveVolume":  &pb.RemoveVolumeRequest{Name: "scratch"},
+
 		"AddDestination": &pb.AddDestinationRequest{Name: "hook", Kind: pb.DestinationKind_DESTINATION_KIND_WEBHOOK, Address: "http://127.0.0.1:1/hook", Queue: "red",
 			Events: []pb.NotifyEvent{pb.NotifyEvent_NOTIFY_EVENT_FAILED}},
 		"ListDestinations": &pb.ListDestinationsRequest{}, "TestDestination": &pb.TestDestinationRequest{Name: "hook"}, "RemoveDestination": &pb.RemoveDestinationRequest{Name: "hook"},
@@ -97,6 +103,7 @@ var endlessRPCs = []string{"WatchJob", "WatchChanges"}
 var extraRoutes = map[string][]string{
 	"/api/v1/jobs/{job_id}/outputs/{artifact}": {"/api/v1/jobs/export/outputs/weights", "/api/v1/jobs/done/outputs/weights"},
 	"/api/v1/jobs/{job_id}/ranks/{rank}":       {"/api/v1/jobs/work/ranks/0"},
+	"/api/v1/volumes/{name}/files":             {"/api/v1/volumes/database/files", "/api/v1/volumes/database/files?queue=blue"},
 	"/api/v1/usage:csv":                        {"/api/v1/usage:csv", "/api/v1/usage:csv?queue=blue"},
 }
 
@@ -138,6 +145,8 @@ func (c *tenantCluster) startRedJobs() {
 	rita := c.users["rita"]
 	_, err := pb.NewSecretServiceClient(rita.conn).SetSecret(c.Ctx, &pb.SetSecretRequest{Queue: "red", Name: "own", Value: []byte("value")})
 	c.Must(err)
+	c.mustRunCLI(rita, "volume", "create", "own")
+	c.mustRunCLI(rita, "volume", "create", "scratch")
 	done := c.shellJobSpec("done", "red", "echo red | tee own scratch")
 	done.Roles[0].Outputs = []*pb.OutputSpec{{Path: "own", Artifact: "own"}, {Path: "scratch", Artifact: "scratch"}}
 	if v := c.waitForJobAs(rita, c.submitJob(rita, done), isFinished); v.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {

@@ -1,0 +1,58 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
+)
+
+// This file adds volumes to `llmos data du`.
+
+// queueVolumeUsage is the disk usage of the volumes of one queue, without its child queues.
+type queueVolumeUsage struct {
+	Queue   string `json:"queue"`
+	Volumes int    `json:"volumes"`
+	Used    int64  `json:"used_bytes"` // size of the files when they were last stored
+	Disks   int64  `json:"disk_bytes"` // the last node's directory and all stored copies
+}
+
+// fetchVolumeUsage returns the usage of the volumes that the user can see, sorted by queue.
+func fetchVolumeUsage(ctx context.Context, s *session) ([]queueVolumeUsage, error) {
+	usage := []queueVolumeUsage{}
+	list, err := listAllVolumes(ctx, s, "")
+	if kind := fault.Kind(err); kind == pb.ErrorKind_ERROR_KIND_CONFLICT || kind == pb.ErrorKind_ERROR_KIND_DENIED {
+		return usage, nil // the server is from a release without volumes, or the caller may list none
+	}
+	for _, view := range list.GetVolumes() {
+		v := view.Volume
+		if len(usage) == 0 || usage[len(usage)-1].Queue != v.Definition.Queue {
+			usage = append(usage, queueVolumeUsage{Queue: v.Definition.Queue})
+		}
+		u := &usage[len(usage)-1]
+		u.Volumes++
+		u.Used += v.UsedBytes
+		if v.NodeId != "" {
+			u.Disks += v.UsedBytes
+		}
+		for _, version := range view.Versions {
+			u.Disks += version.SizeBytes * int64(len(version.NodeIds))
+		}
+	}
+	return usage, err
+}
+
+func (a *app) showVolumeUsage(usage []queueVolumeUsage) {
+	if len(usage) == 0 {
+		return
+	}
+	t := &table{header: []string{"QUEUE", "VOLUMES", "USED", "ON DISKS"}, rightAligned: map[int]bool{1: true, 2: true, 3: true}}
+	for _, u := range usage {
+		t.addRow(plainCell(sanitizeLine(u.Queue)), plainCell(fmt.Sprint(u.Volumes)),
+			plainCell(humanize.CompactBytes(u.Used)), plainCell(humanize.CompactBytes(u.Disks)))
+	}
+	a.printf("\n")
+	a.printTable(t)
+}
