@@ -116,7 +116,9 @@ func DeleteUnauthorizedKeys(txn *state.Txn, table func() *Table) {
 
 // DeleteKeysOfAttempt deletes the personal keys that the tasks of an attempt created.
 func DeleteKeysOfAttempt(txn *state.Txn, jobID string, epoch uint64) {
-	deletePersonalKeys(txn, func(k *pb.AccessKey) bool { return k.Personal.JobId == jobID && k.Personal.Epoch == epoch })
+	for _, id := range txn.AccessKeysOfAttempt(jobID, epoch) {
+		txn.DeleteAccessKey(id)
+	}
 }
 
 func deletePersonalKeys(txn *state.Txn, matches func(*pb.AccessKey) bool) {

@@ -34,7 +34,16 @@ func (t *Txn) AccessKey(id string) *pb.AccessKey { return t.accessKeys.record([]
 func (t *Txn) AccessKeys() iter.Seq[*pb.AccessKey] { return t.accessKeys.recordsWithPrefix(nil) }
 
 // PutAccessKey stores an API key.
-func (t *Txn) PutAccessKey(k *pb.AccessKey) { t.accessKeys.putRecord([]byte(k.Id), k) }
+func (t *Txn) PutAccessKey(k *pb.AccessKey) {
+	t.unindexAccessKey(t.AccessKey(k.Id))
+	t.accessKeys.putRecord([]byte(k.Id), k)
+	t.indexAccessKey(k)
+}
+
+// AccessKeysOfAttempt returns the IDs of the API keys that the tasks of an attempt created.
+func (t *Txn) AccessKeysOfAttempt(jobID string, epoch uint64) []string {
+	return t.attemptKeys.ValuesWithPrefix(attemptKey(jobID, epoch), -1)
+}
 
 // AccessKeysExpiredBefore returns the IDs of up to limit API keys that expired before ms.
 func (t *Txn) AccessKeysExpiredBefore(ms int64, limit int) []string {
@@ -42,4 +51,31 @@ func (t *Txn) AccessKeysExpiredBefore(ms int64, limit int) []string {
 }
 
 // DeleteAccessKey deletes an API key.
-func (t *Txn) DeleteAccessKey(id string) { t.accessKeys.removeRecord([]byte(id)) }
+func (t *Txn) DeleteAccessKey(id string) {
+	t.unindexAccessKey(t.AccessKey(id))
+	t.accessKeys.removeRecord([]byte(id))
+}
+
+func (t *Txn) indexAccessKey(k *pb.AccessKey) {
+	if k.GetPersonal().GetJobId() != "" {
+		t.attemptKeys.Put(attemptIndexKey(k), k.Id)
+	}
+}
+
+func (t *Txn) unindexAccessKey(k *pb.AccessKey) {
+	if k.GetPersonal().GetJobId() != "" {
+		t.attemptKeys.Remove(attemptIndexKey(k))
+	}
+}
+
+func attemptIndexKey(k *pb.AccessKey) []byte {
+	return append(attemptKey(k.Personal.JobId, k.Personal.Epoch), k.Id...)
+}
+
+func (r *Restorer) addAccessKey(k *pb.AccessKey) error {
+	if err := loadRecord(r, &r.txn.accessKeys, []byte(k.GetId()), k); err != nil {
+		return err
+	}
+	r.txn.indexAccessKey(k)
+	return nil
+}

@@ -36,6 +36,7 @@ func checkIndexes(c *invariantChecker) {
 	checkIndexEqual(c, "tallies", c.s.taskCounts, want.taskCounts)
 	checkIndexEqual(c, "nodeTasks", c.s.nodeTasks, want.nodeTasks)
 	checkIndexEqual(c, "nodeNames", c.s.nodeNames, want.nodeNames)
+	checkIndexEqual(c, "attemptKeys", c.s.attemptKeys, want.attemptKeys)
 	checkIndexEqual(c, "requestTimes", c.s.requestTimes, want.requestTimes)
 	checkIndexEqual(c, "queueCounts", c.s.queueCounts, want.queueCounts)
 	checkIndexEqual(c, "claims", c.s.claims, want.claims)

@@ -151,7 +151,7 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 	case *pb.SnapshotRecord_ArtifactVersion:
 		return r.addArtifactVersion(rec.ArtifactVersion)
 	case *pb.SnapshotRecord_AccessKey:
-		return loadRecord(r, &t.accessKeys, []byte(rec.AccessKey.GetId()), rec.AccessKey)
+		return r.addAccessKey(rec.AccessKey)
 	case *pb.SnapshotRecord_Person:
 		return loadRecord(r, &t.users, []byte(rec.Person.GetId()), rec.Person)
 	case *pb.SnapshotRecord_AccessPolicy:

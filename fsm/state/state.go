@@ -79,6 +79,7 @@ type indexes struct {
 	taskCounts     *btree.Tree[taskCounts] // unfinished attempt -> task counts
 	nodeTasks      *btree.Tree[*pb.Task]   // node ID, task key -> task with an allocation on the node
 	nodeNames      *btree.Tree[string]     // node name, node ID -> node ID
+	attemptKeys    *btree.Tree[string]     // attempt, key ID -> ID of an API key that the attempt created
 	requestTimes   *btree.Tree[string]     // time, idempotency key -> key eligible for garbage collection
 
 	queueCounts  *btree.Tree[QueueCount] // queue name -> counts of unfinished jobs
@@ -139,8 +140,9 @@ func New() *State {
 			outputWriters: btree.New[string](),
 			nodeTasks:     btree.New[*pb.Task](), nodeNames: btree.New[string](), requestTimes: btree.New[string](),
 			queueCounts: btree.New[QueueCount](), claims: btree.New[string](),
-			hookHolds: btree.New[string](),
-			cronJobs:  btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
+			hookHolds:   btree.New[string](),
+			attemptKeys: btree.New[string](),
+			cronJobs:    btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
 			dependents: btree.New[string](), propagations: btree.New[string](), nodeCheckpoints: btree.New[*pb.Checkpoint](),
 			nodeArtifacts: btree.New[*pb.ArtifactVersion](), inputJobs: btree.New[string](),
 			checkpointTotals: btree.New[checkpointTotals](),

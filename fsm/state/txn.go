@@ -69,6 +69,7 @@ type Txn struct {
 	taskCounts      btree.Editor[taskCounts]
 	nodeTasks       btree.Editor[*pb.Task]
 	nodeNames       btree.Editor[string]
+	attemptKeys     btree.Editor[string]
 	requestTimes    btree.Editor[string]
 	watches         jobWatches // watches of the base state
 
@@ -135,6 +136,7 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.checkpoints = newTableEditor(tableCheckpoints, s.checkpoints, j)
 	t.artifacts, t.versions = newTableEditor(tableArtifacts, s.artifacts, j), newTableEditor(tableVersions, s.versions, j)
 	t.accessKeys = newTableEditor(tableAccessKeys, s.accessKeys, j)
+	t.attemptKeys = btree.NewEditor(s.attemptKeys, j)
 	t.users, t.access, t.secrets = newTableEditor(tableUsers, s.users, j), newTableEditor(tableAccess, s.access, j), newTableEditor(tableSecrets, s.secrets, j)
 	t.enrollments = newTableEditor(tableEnrollments, s.enrollments, j)
 	t.destinations = newTableEditor(tableDestinations, s.destinations, j)
@@ -246,6 +248,7 @@ func (t *Txn) Commit() *State {
 		finishedParts:    t.finishedParts.Commit(),
 		coveredRanks:     t.coveredRanks.Commit(),
 		matchProgress:    t.matchProgress.Commit(),
+		attemptKeys:      t.attemptKeys.Commit(),
 		services:         t.services.Commit(), replicas: t.replicas.Commit(), finishedReplicas: t.finishedReplicas.Commit(), nodeAddrs: t.nodeAddrs.Commit(),
 		volumeNames: t.volumeNames.Commit(),
 		nodeVolumes: t.nodeVolumes.Commit(),
