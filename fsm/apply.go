@@ -101,6 +101,8 @@ func (a *applier) dispatch(c *pb.Command, r *pb.Result) *pb.Fault {
 		return a.consumeToken(op.ConsumeToken, r)
 	case *pb.Command_Collect:
 		return a.collectGarbage(op.Collect)
+	case *pb.Command_DeleteJobs:
+		return a.deleteJobs(op.DeleteJobs, r)
 	case *pb.Command_VerifyHash:
 		return a.verifyHash(op.VerifyHash)
 	case *pb.Command_SetQueues:

@@ -54,6 +54,7 @@ func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 		a.txn.DeleteReservation(name)
 		a.addEvent("reservation.removed", "", "", "", "reservation %s has ended", name)
 	}
+	a.txn.ExpireDeletedJobs()
 	a.deleteExpiredVersions(c.ExpiredVersions[:min(len(c.ExpiredVersions), limit)])
 	return nil
 }

@@ -40,18 +40,24 @@ type segmentInfo struct {
 	bytes      int64
 }
 
-// prune deletes the segments that exceed their queue's retention limits, and then the oldest
-// segments of any queue until bytesToFree bytes are freed. It returns the number of segments
-// deleted.
+// prune deletes the segments of deleted jobs and the segments that exceed their queue's retention
+// limits. It then deletes the oldest segments of any queue until bytesToFree bytes are freed. It
+// returns the number of segments deleted.
 func (rs *replicaStore) prune(ctx context.Context, rules *pb.LogRules, now time.Time, bytesToFree int64) (deleted int, err error) {
 	byPart := map[string]string{}
 	for queue := range rules.GetQueues() {
 		byPart[encodeQueueName(queue)] = queue
 	}
+	deletedJobs := newDeletedJobSet(rules)
+	hasDeletedLogs := false
 	all := map[string][]segmentInfo{}
 	for info, err := range rs.store.List(ctx, "") {
 		if err != nil {
 			return 0, fmt.Errorf("cannot list the stored logs: %w", err)
+		}
+		if deletedJobs.hasTask(taskFromSegmentKey(info.Name)) {
+			hasDeletedLogs = true
+			continue
 		}
 		part := queueFromSegmentKey(info.Name)
 		all[part] = append(all[part], segmentInfo{info.Modified.UnixNano(), info.Bytes})
@@ -73,14 +79,15 @@ func (rs *replicaStore) prune(ctx context.Context, rules *pb.LogRules, now time.
 		}
 	}
 	globalCutoff := cutoffToFreeBytes(rest, bytesToFree)
-	if oldest > 0 && globalCutoff == 0 {
+	if oldest > 0 && globalCutoff == 0 && !hasDeletedLogs {
 		return 0, nil
 	}
 	for info, err := range rs.store.List(ctx, "") {
 		if err != nil {
 			return deleted, fmt.Errorf("cannot list the stored logs: %w", err)
 		}
-		if info.Modified.UnixNano() > max(last[queueFromSegmentKey(info.Name)], globalCutoff) {
+		isExpired := info.Modified.UnixNano() <= max(last[queueFromSegmentKey(info.Name)], globalCutoff)
+		if !isExpired && !deletedJobs.hasTask(taskFromSegmentKey(info.Name)) {
 			continue
 		}
 		if err := rs.deleteSegment(ctx, info.Name); err != nil {
@@ -96,6 +103,14 @@ func queueFromSegmentKey(name string) string {
 	_, rest, _ := strings.Cut(name, "/")
 	part, _, _ := strings.Cut(rest, "/")
 	return part
+}
+
+// taskFromSegmentKey returns the task ID in a segment's key, possibly with a suffix.
+func taskFromSegmentKey(name string) string {
+	_, rest, _ := strings.Cut(name, "/")
+	_, rest, _ = strings.Cut(rest, "/")
+	task, _, _ := strings.Cut(rest, "/")
+	return task
 }
 
 // retentionCutoff returns the modification time up to which segments must be deleted, and the

@@ -63,6 +63,7 @@ type Replicator struct {
 	shipper     *logShipper
 	rules       atomic.Pointer[pb.LogRules] // nil until the servers send the rules
 	inherited   atomic.Bool
+	deletions   recentDeletions
 	changed     chan struct{} // see Changed
 
 	mu           sync.Mutex
@@ -217,7 +218,8 @@ func (r *Replicator) signalChange() {
 // SetRetentionRules sets the log retention rules. A nil value is ignored.
 func (r *Replicator) SetRetentionRules(rules *pb.LogRules) {
 	if r != nil && rules != nil {
-		r.rules.Store(rules)
+		r.rules.Store(&pb.LogRules{Queues: rules.Queues})
+		r.deletions.add(rules.DeletedJobs, time.Now())
 	}
 }
 
@@ -240,9 +242,11 @@ func (r *Replicator) Run(ctx context.Context) {
 		if rules == nil {
 			continue // delete nothing until the retention rules are known
 		}
-		if time.Now().Before(nextPrune) && (stillFull || r.BytesToFree() == 0) {
+		hasNewDeletions := r.deletions.takeChange()
+		if !hasNewDeletions && time.Now().Before(nextPrune) && (stillFull || r.BytesToFree() == 0) {
 			continue
 		}
+		rules = &pb.LogRules{Queues: rules.Queues, DeletedJobs: r.deletions.list(time.Now())}
 		stillFull, nextPrune = r.pruneLocalLogs(ctx, rules), time.Now().Add(pruneInterval)
 		if r.external != nil && time.Now().After(nextExternalPrune) {
 			nextExternalPrune = time.Now().Add(rand.N(2 * externalPruneInterval))

@@ -163,11 +163,12 @@ func (tdr *TaskDirRetention) removeTaskDir(id string) {
 // kept even if the disk is nearly full.
 const minWrittenFilesRetention = 24 * time.Hour
 
-// Prune deletes the logs that exceed their queue's retention limits, and then the oldest logs until
-// bytesToFree bytes are freed.
+// Prune deletes the directories of deleted jobs and the logs that exceed their queue's retention
+// limits. It then deletes the oldest logs until bytesToFree bytes are freed.
 func (tdr *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
+	tdr.removeDeletedJobs(newDeletedJobSet(rules))
 	// The size of a directory is unknown, so each pass releases only the oldest one.
 	if bytesToFree > 0 {
 		_ = slices.ContainsFunc(tdr.held, func(id string) bool { return exec.ReleaseScratchFiles(tdr.site.TaskDir(id)) })
@@ -196,6 +197,19 @@ func (tdr *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
 		remaining = remaining[1:]
 	}
 	tdr.retained = remaining
+}
+
+// removeDeletedJobs deletes the task directories of deleted jobs, including retained working
+// directories. tdr.mu must be held.
+func (tdr *TaskDirRetention) removeDeletedJobs(deleted deletedJobSet) {
+	for _, id := range slices.Concat(tdr.retained, tdr.held) {
+		if deleted.hasTask(id) {
+			tdr.removeTaskDir(id)
+		}
+	}
+	tdr.retained = slices.DeleteFunc(tdr.retained, deleted.hasTask)
+	tdr.held = slices.DeleteFunc(tdr.held, deleted.hasTask)
+	tdr.unstored = slices.DeleteFunc(tdr.unstored, deleted.hasTask)
 }
 
 // loadTaskInfo returns the cached info of an ended task, reading it if necessary. tdr.mu must be

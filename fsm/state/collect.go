@@ -52,6 +52,9 @@ type ArchivedJob struct {
 	Tasks    []*pb.Task
 	Events   []*pb.Event
 	Gathered bool // an array task or service replica, which listings show under its parent
+	// Deleted means that a user deleted the job, so the archive must omit the job and its child jobs.
+	// Only Job.Id is set.
+	Deleted bool
 }
 
 // ArchivedJobs returns the jobs that the transaction has deleted, in deletion order.

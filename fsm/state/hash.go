@@ -43,6 +43,7 @@ const (
 	tablePools
 	tablePoolHosts
 	tableVolumes
+	tableDeletedJobs
 )
 
 // hashSum is an incremental hash of a set of records: the sum of the records' SHA-256 digests

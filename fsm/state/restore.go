@@ -70,6 +70,8 @@ func (s *State) SnapshotRecords() iter.Seq[*pb.SnapshotRecord] {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_PoolHost{PoolHost: r}}
 		}) && yieldRecords(s.volumes.recordsWithPrefix(nil), yield, func(r *pb.Volume) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Volume{Volume: r}}
+		}) && yieldRecords(s.DeletedJobs(), yield, func(r *pb.DeletedJob) *pb.SnapshotRecord {
+			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_DeletedJob{DeletedJob: r}}
 		})
 	}
 }
@@ -166,6 +168,8 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 		return loadRecord(r, &t.outbox, notificationKey(rec.Notification), rec.Notification)
 	case *pb.SnapshotRecord_NotifySettings:
 		return loadRecord(r, &t.notifySettings, notifySettingsKey, rec.NotifySettings)
+	case *pb.SnapshotRecord_DeletedJob:
+		return loadRecord(r, &t.deletedJobs, deletedJobKey(rec.DeletedJob), rec.DeletedJob)
 	case *pb.SnapshotRecord_Pool:
 		return loadRecord(r, &t.pools, []byte(rec.Pool.GetSpec().GetName()), rec.Pool)
 	case *pb.SnapshotRecord_PoolHost:

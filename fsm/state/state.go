@@ -52,6 +52,7 @@ type State struct {
 	access       rowTree[*pb.AccessPolicy]    // single record under accessPolicyKey
 	secrets      rowTree[*pb.Secret]          // by queue and name
 	enrollments  rowTree[*pb.Enrollment]      // by node ID
+	deletedJobs  rowTree[*pb.DeletedJob]      // by deletion time and job ID
 
 	destinations   rowTree[*pb.Destination]    // by user and name
 	outbox         rowTree[*pb.Notification]   // by destination, log index and ordinal
@@ -130,6 +131,7 @@ func New() *State {
 		accessKeys: newRowTree[*pb.AccessKey](), users: newRowTree[*pb.Person](),
 		access: newRowTree[*pb.AccessPolicy](), secrets: newRowTree[*pb.Secret](),
 		enrollments:  newRowTree[*pb.Enrollment](),
+		deletedJobs:  newRowTree[*pb.DeletedJob](),
 		destinations: newRowTree[*pb.Destination](), outbox: newRowTree[*pb.Notification](),
 		notifySettings: newRowTree[*pb.NotifySettings](),
 		pools:          newRowTree[*pb.Pool](), poolHosts: newRowTree[*pb.PoolHost](),

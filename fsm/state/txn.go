@@ -51,6 +51,7 @@ type Txn struct {
 	access       tableEditor[*pb.AccessPolicy]
 	secrets      tableEditor[*pb.Secret]
 	enrollments  tableEditor[*pb.Enrollment]
+	deletedJobs  tableEditor[*pb.DeletedJob]
 
 	destinations      tableEditor[*pb.Destination]
 	outbox            tableEditor[*pb.Notification]
@@ -142,6 +143,7 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.destinations = newTableEditor(tableDestinations, s.destinations, j)
 	t.outbox = newTableEditor(tableOutbox, s.outbox, j)
 	t.notifySettings = newTableEditor(tableNotifySettings, s.notifySettings, j)
+	t.deletedJobs = newTableEditor(tableDeletedJobs, s.deletedJobs, j)
 	t.pools = newTableEditor(tablePools, s.pools, j)
 	t.poolHosts = newTableEditor(tablePoolHosts, s.poolHosts, j)
 	t.volumes = newTableEditor(tableVolumes, s.volumes, j)
@@ -229,6 +231,7 @@ func (t *Txn) Commit() *State {
 	n.destinations = t.destinations.commitAndHash(&t.hash, &t.hasher)
 	n.outbox = t.outbox.commitAndHash(&t.hash, &t.hasher)
 	n.notifySettings = t.notifySettings.commitAndHash(&t.hash, &t.hasher)
+	n.deletedJobs = t.deletedJobs.commitAndHash(&t.hash, &t.hasher)
 	n.pools = t.pools.commitAndHash(&t.hash, &t.hasher)
 	n.poolHosts = t.poolHosts.commitAndHash(&t.hash, &t.hasher)
 	n.volumes = t.volumes.commitAndHash(&t.hash, &t.hasher)

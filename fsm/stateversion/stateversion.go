@@ -162,6 +162,7 @@ const (
 	StoredModels    = 10 // a sweep selects its best run by the value that belongs to the stored model
 	TaskDefaultUser = 10 // Task.default_user
 	TaskNetwork     = 10 // Node.task_network
+	JobDeletion     = 10 // users delete finished jobs
 	NodeAddresses   = 10 // nodes report their IP addresses
 	UnstoredFiles   = 10 // Task.unstored_files and partial_save; a removal counts the partial step of a finished job
 )

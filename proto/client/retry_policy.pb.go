@@ -19,6 +19,7 @@ var retryPolicies = map[string]retryPolicy{
 	"/llmos.v1.ClusterService/ListJobs":           {idempotent: true},
 	"/llmos.v1.ClusterService/StopJob":            {write: true, idempotent: true},
 	"/llmos.v1.ClusterService/StopJobs":           {write: true, idempotent: true},
+	"/llmos.v1.ClusterService/DeleteJobs":         {write: true, idempotent: true},
 	"/llmos.v1.ClusterService/SignalJob":          {write: true},
 	"/llmos.v1.ClusterService/UpdateJobs":         {write: true, idempotent: true},
 	"/llmos.v1.ClusterService/ExplainJob":         {idempotent: true},

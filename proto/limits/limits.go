@@ -103,6 +103,9 @@ const (
 // DefaultLogRetentionMS is how long task logs are kept if their queue sets no retention.
 const DefaultLogRetentionMS = 7 * 24 * 60 * 60 * 1000
 
+// JobsPerDelete is the maximum number of jobs in one DeleteJobs request.
+const JobsPerDelete = 256
+
 // Limits on queues, reservations and join tokens.
 const (
 	Queues        = 1000                      // fsm

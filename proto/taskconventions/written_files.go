@@ -35,7 +35,8 @@ func IsInteractive(command, ports []string) bool {
 }
 
 const (
-	writtenFilesPrefix    = "_written-files."
+	// WrittenFilesPrefix starts the name of every artifact with written files.
+	WrittenFilesPrefix    = "_written-files."
 	writtenFilesHashBytes = 16
 )
 
@@ -43,13 +44,13 @@ const (
 // empty for the files that the tasks store, and otherwise identifies who downloads the files.
 func WrittenFilesArtifact(jobID string, submittedMS int64, rank int32, reader string) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %d %s", jobID, submittedMS, rank, reader))
-	return fmt.Sprintf("%s%x", writtenFilesPrefix, sum[:writtenFilesHashBytes])
+	return fmt.Sprintf("%s%x", WrittenFilesPrefix, sum[:writtenFilesHashBytes])
 }
 
 // IsWrittenFilesArtifact reports whether an artifact holds written files. The name alone marks such
 // an artifact, so the artifact stays private if a restored cluster adopts it from a node.
 func IsWrittenFilesArtifact(name string) bool {
-	return len(name) == len(writtenFilesPrefix)+2*writtenFilesHashBytes && strings.HasPrefix(name, writtenFilesPrefix)
+	return len(name) == len(WrittenFilesPrefix)+2*writtenFilesHashBytes && strings.HasPrefix(name, WrittenFilesPrefix)
 }
 
 // WrittenFilesSource returns the source of a version with written files. Only servers set that source, and

@@ -42,9 +42,22 @@ func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifact
 		if resp.More = len(resp.Artifacts) == limit; resp.More {
 			break
 		}
-		resp.Artifacts = append(resp.Artifacts, newArtifactView(st, a))
+		view := newArtifactView(st, a)
+		if req.GetReportUse() {
+			view.VersionsInUse = versionsInUse(st, view.Versions)
+		}
+		resp.Artifacts = append(resp.Artifacts, view)
 	}
 	return resp, nil
+}
+
+func versionsInUse(st *state.State, versions []*pb.ArtifactVersion) (numbers []uint64) {
+	for _, v := range versions {
+		if st.IsVersionInUse(v) {
+			numbers = append(numbers, v.Version)
+		}
+	}
+	return numbers
 }
 
 // listVersions returns one page of an artifact's versions.
@@ -65,6 +78,9 @@ func listVersions(st *state.State, a *pb.Artifact, req *pb.ListArtifactsRequest)
 		if len(v.NodeIds) > 0 && !slices.ContainsFunc(v.NodeIds, isReady) {
 			resp.UnreachableVersions = append(resp.UnreachableVersions, v.Version)
 		}
+	}
+	if req.ReportUse {
+		view.VersionsInUse = versionsInUse(st, view.Versions)
 	}
 	return resp, nil
 }

@@ -21,6 +21,7 @@ var methodPolicies = map[string]methodPolicy{
 	"/llmos.v1.ClusterService/ListJobs":           {roles: userRoles, action: access.ViewJobs, needsLeader: needsLeaderUnlessStale},
 	"/llmos.v1.ClusterService/StopJob":            {roles: userRoles, action: access.ManageJobs, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.ClusterService/StopJobs":           {roles: userRoles, action: access.ManageJobs, needsLeader: alwaysNeedsLeader, write: true},
+	"/llmos.v1.ClusterService/DeleteJobs":         {roles: userRoles, action: access.ManageJobs, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.ClusterService/SignalJob":          {roles: userRoles, action: access.ManageJobs, needsRecentLeader: true},
 	"/llmos.v1.ClusterService/UpdateJobs":         {roles: userRoles, action: access.ManageJobs, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.ClusterService/ExplainJob":         {roles: userRoles, action: access.ViewJobs, needsLeader: alwaysNeedsLeader},

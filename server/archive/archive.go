@@ -152,7 +152,8 @@ func (w *writeTx) appendJobs(index uint64, ended []state.ArchivedJob) error {
 		if err != nil {
 			return err
 		}
-		if err := w.appendBlock(index, data, blockSummary{p.runs, p.rawBytes, len(p.block.Jobs), newestMS}); err != nil {
+		summary := blockSummary{p.runs, p.rawBytes, len(p.block.Jobs), newestMS, p.block.DeletedJobIds}
+		if err := w.appendBlock(index, data, summary); err != nil {
 			return err
 		}
 		p = &blockBuilder{}

@@ -49,6 +49,11 @@ type blockBuilder struct {
 
 // addJob appends a job to the block.
 func (b *blockBuilder) addJob(e *state.ArchivedJob) error {
+	if e.Deleted {
+		b.block.DeletedJobIds = append(b.block.DeletedJobIds, e.Job.Id)
+		b.rawBytes += len(e.Job.Id)
+		return nil
+	}
 	spec, err := b.internSpec(e.Job)
 	if err != nil {
 		return err
@@ -169,7 +174,8 @@ type blockSummary struct {
 	runs     []jobRun // runs to index
 	rawBytes int      // bytes before compression
 	jobs     int
-	newestMS int64 // latest finish time of a job in the block
+	newestMS int64    // latest finish time of a job in the block
+	deleted  []string // IDs of the jobs that users deleted
 }
 
 func (b *decodedBlock) summarize() (l blockSummary, err error) {
@@ -181,7 +187,14 @@ func (b *decodedBlock) summarize() (l blockSummary, err error) {
 		if err != nil {
 			return l, err
 		}
-		l = blockSummary{appendToRuns(l.runs, e, at), l.rawBytes + len(b.Jobs[at]), l.jobs + 1, max(l.newestMS, e.Job.FinishedMs)}
+		l.runs = appendToRuns(l.runs, e, at)
+		l.rawBytes += len(b.Jobs[at])
+		l.jobs++
+		l.newestMS = max(l.newestMS, e.Job.FinishedMs)
+	}
+	l.deleted = b.DeletedJobIds
+	for _, id := range l.deleted {
+		l.rawBytes += len(id)
 	}
 	return l, nil
 }

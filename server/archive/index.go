@@ -20,7 +20,7 @@ var (
 	bucketOrder    = []byte("order")  // submission order of a run's first job -> run
 	bucketChildren = []byte("copies") // parent ID, number of a run's first child -> run
 	bucketJobs     = []byte("jobs")   // ID of a top-level job -> run
-	bucketNames    = []byte("names")  // name, newest first -> ID of a top-level job; also state.NumberKey -> ID
+	bucketNames    = []byte("names")  // name, newest first -> ID of a top-level job; also state.NumberKey and tombstoneKey -> ID
 )
 
 var buckets = [][]byte{bucketHeader, bucketBlocks, bucketOrder, bucketChildren, bucketJobs, bucketNames}
@@ -130,9 +130,21 @@ func (r *jobRun) indexEntries() ([]indexEntry, error) {
 	return append(out, indexEntry{bucketChildren, childKey(parent, n), value}), nil
 }
 
-// updateIndexes adds a block's runs to the indexes, or deletes the runs if remove is true.
-func (w *writeTx) updateIndexes(block uint64, runs []jobRun, remove bool) error {
-	for _, r := range runs {
+// tombstoneKey returns the key in bucketNames that marks a job as deleted. No job name starts with "!".
+func tombstoneKey(id string) []byte { return []byte("!" + id) }
+
+// updateIndexes adds a block's runs and tombstones to the indexes, or deletes them if remove is true.
+func (w *writeTx) updateIndexes(block uint64, summary blockSummary, remove bool) error {
+	for _, id := range summary.deleted {
+		value := []byte(id)
+		if remove {
+			value = nil
+		}
+		if err := w.set(bucketNames, tombstoneKey(id), value); err != nil {
+			return err
+		}
+	}
+	for _, r := range summary.runs {
 		r.block = block
 		entries, err := r.indexEntries()
 		if err != nil {

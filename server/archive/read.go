@@ -13,6 +13,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // blockReader reads jobs within one transaction. It caches the last decoded block, because adjacent
@@ -118,7 +119,21 @@ func idsWithName(tx *bbolt.Tx, name string) iter.Seq[string] {
 	}
 }
 
+// isDeleted reports whether a user deleted the job or one of its parents.
+func (r *blockReader) isDeleted(id string) bool {
+	names := r.tx.Bucket(bucketNames)
+	for candidate := range taskconventions.JobAndParents(id) {
+		if names.Get(tombstoneKey(candidate)) != nil {
+			return true
+		}
+	}
+	return false
+}
+
 func (r *blockReader) findByID(id string) (*state.ArchivedJob, error) {
+	if r.isDeleted(id) {
+		return nil, nil
+	}
 	if value := r.tx.Bucket(bucketJobs).Get([]byte(id)); value != nil {
 		at, err := decodeJobRun(value)
 		if err != nil {
@@ -213,8 +228,11 @@ func (r *blockReader) forEachInRun(at jobRun, reverse, withRecords bool, visit f
 			i = at.count - 1 - i
 		}
 		e, err := b.jobAt(at.offset+i, withRecords)
-		if err != nil || !visit(e) {
+		if err != nil {
 			return false, err
+		}
+		if !r.isDeleted(e.Job.Id) && !visit(e) {
+			return false, nil
 		}
 	}
 	return true, nil

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
@@ -147,10 +148,12 @@ func createFile(path string, blocks []blockRef, limits RetentionLimits) (db *bbo
 	return db, h, nil
 }
 
-// blockID identifies a block by its first job. The compressed bytes can differ between releases.
+// blockID identifies a block by its first job and its tombstones. The compressed bytes can differ
+// between releases.
 type blockID struct {
 	job         string
 	submitIndex uint64
+	deleted     string
 }
 
 // blockCopier copies each intact block once.
@@ -174,10 +177,14 @@ func (c blockCopier) copyBlock(w *writeTx, ref blockRef) error {
 		return nil
 	}
 	l, err := b.summarize()
-	if err != nil || l.jobs == 0 {
+	if err != nil || l.jobs == 0 && len(l.deleted) == 0 {
 		return nil
 	}
-	id := blockID{l.runs[0].first.Id, l.runs[0].first.SubmitIndex}
+	id := blockID{deleted: strings.Join(l.deleted, " ")}
+	if l.jobs > 0 {
+		id.job = l.runs[0].first.Id
+		id.submitIndex = l.runs[0].first.SubmitIndex
+	}
 	if c.seenJobs[id] {
 		return nil
 	}

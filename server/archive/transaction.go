@@ -121,7 +121,7 @@ func (w *writeTx) appendBlock(entry uint64, data []byte, l blockSummary) error {
 	if err := w.set(bucketBlocks, uint64Key(h.Next), append(uint64Key(entry), data...)); err != nil {
 		return err
 	}
-	if err := w.updateIndexes(h.Next, l.runs, false); err != nil {
+	if err := w.updateIndexes(h.Next, l, false); err != nil {
 		return err
 	}
 	h.Index, h.NewestMs = entry, max(h.NewestMs, l.newestMS)
@@ -144,7 +144,7 @@ func (w *writeTx) enforceRetention(limits RetentionLimits) error {
 		if h.RawBytes <= limits.MaxBytes && l.newestMS >= h.NewestMs-limits.MaxAge.Milliseconds() {
 			return nil
 		}
-		if err := w.updateIndexes(h.First, l.runs, true); err != nil {
+		if err := w.updateIndexes(h.First, l, true); err != nil {
 			return err
 		}
 		if err := w.set(bucketBlocks, uint64Key(h.First), nil); err != nil {

@@ -216,7 +216,7 @@ func (c *Controller) sendFullDesiredState(s *session) {
 	d.Forget = c.forgetFinishedTasks(s)
 	s.holdings = c.planner.Holdings(s.node)
 	d.Holdings = c.planner.EncodeHoldings(s.holdings, c.prover)
-	d.LogRules = c.logs.rules
+	d.LogRules = c.logs.rulesWith(slices.Collect(c.st.DeletedJobs()))
 	s.orphans = orphansToKeep(c.st, s.hello.GetTasks())
 	if d.Strays = s.orphans; len(s.orphans) > 0 {
 		c.nodesWithOrphans[s.node] = true

@@ -100,11 +100,16 @@ func (c *Controller) needsLogReplicas(j *pb.Job, eligible map[string]bool, wante
 }
 
 // broadcastLogRules sends the per-queue log retention rules to all agents if the rules have
-// changed.
+// changed or users have deleted jobs.
 func (c *Controller) broadcastLogRules() {
 	k := &c.logs
-	if k.rulesState != nil && k.rulesState.SamePolicy(c.st) {
-		return
+	var deleted []*pb.DeletedJob
+	if k.rulesState != nil {
+		deleted = c.st.JobsDeletedSince(k.rulesState)
+		if len(deleted) == 0 && k.rulesState.SamePolicy(c.st) {
+			k.rulesState = c.st
+			return
+		}
 	}
 	old := k.rules
 	k.rulesState, k.rules = c.st, &pb.LogRules{Queues: map[string]*pb.LogBounds{}}
@@ -113,14 +118,23 @@ func (c *Controller) broadcastLogRules() {
 			k.rules.Queues[q.Name] = q.Logs
 		}
 	}
-	if old == nil || proto.Equal(old, k.rules) {
+	if old == nil || proto.Equal(old, k.rules) && len(deleted) == 0 {
 		return
 	}
+	rules := k.rulesWith(deleted)
 	for _, e := range c.view.sortedNodes {
 		if s := c.sessions[e.id]; s != nil && s.phase == phaseLive {
-			c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: &pb.Desired{Index: c.st.Index(), LogRules: k.rules}}})
+			c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: &pb.Desired{Index: c.st.Index(), LogRules: rules}}})
 		}
 	}
+}
+
+// rulesWith returns the current rules with a list of deleted jobs.
+func (k *logReplicationLoop) rulesWith(deleted []*pb.DeletedJob) *pb.LogRules {
+	if k.rules == nil || len(deleted) == 0 {
+		return k.rules
+	}
+	return &pb.LogRules{Queues: k.rules.Queues, DeletedJobs: deleted}
 }
 
 // logReplicaAddrs returns the IDs and addresses of the nodes that replicate a task's log.

@@ -189,48 +189,6 @@ versions of the artifact.`,
 	return cmd
 }
 
-func (a *app) dataRemoveCommand() *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
-	var as asQueueFlag
-	var all bool
-	cmd := &cobra.Command{
-		Use: "rm NAME[:TAG|@VERSION]", Short: "Delete an artifact version or a whole artifact", Args: requireArgCount(1, 1, "one artifact"),
-		Long: `Delete an artifact version, its tags, and its files on the nodes. Use --all to delete the artifact
-with all its versions.
-
-You cannot delete a version that is pinned or that is an input of an unfinished job.`,
-		Example: "  llmos data rm llama@3\n  llmos data rm --all llama",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			ref, err := parseArtifactArg(args[0])
-			if err != nil {
-				return err
-			}
-			if !all && ref.Tag == "" && ref.Version == 0 && len(ref.ManifestSha256) == 0 {
-				return invalidInputf("no version of artifact %s was specified", args[0]).Hint("add --all to delete all versions, or run: llmos data rm %s@VERSION", args[0])
-			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-				resp, err := s.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref, All: all, AsQueue: as.queue})
-				if err != nil {
-					return err
-				}
-				return a.printResult(&f, resp, func() {
-					if all {
-						a.printf("deleted artifact %s and all its versions\n", ref.Name)
-						return
-					}
-					a.printf("deleted %s@%d\n", ref.Name, resp.Version)
-				})
-			})
-		},
-	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
-	as.addFlag(cmd)
-	cmd.Flags().BoolVar(&all, "all", false, "delete the artifact and all its versions")
-	return cmd
-}
-
 func (a *app) dataUsageCommand() *cobra.Command {
 	var c connectionFlags
 	var as asQueueFlag

@@ -32,7 +32,7 @@ var commandGroups = []cobra.Group{
 func (a *app) commandsByGroup() map[string][]commandFactory {
 	return map[string][]commandFactory{
 		"run": {
-			{"run", a.runCommand}, {"plan", a.planCommand}, {"stop", a.stopCommand}, {"update", a.updateCommand},
+			{"run", a.runCommand}, {"plan", a.planCommand}, {"stop", a.stopCommand}, {"rm", a.removeCommand}, {"update", a.updateCommand},
 			{"wait", a.waitCommand}, {"signal", a.signalCommand}, {"give", a.giveCommand}, {"shell", a.shellCommand},
 			{"notebook", a.notebookCommand}, {"exec", a.execCommand}, {"attach", a.attachCommand}, {"forward", a.forwardCommand},
 			{"ssh-config", a.sshConfigCommand}, {"ssh-proxy", a.sshProxyCommand}, {"sftp-server", a.sftpServerCommand},

@@ -1745,6 +1745,107 @@ func (x *StopJobsResponse) GetJobs() []*StopJobResponse {
 	return nil
 }
 
+// DeleteJobsRequest is the request for DeleteJobs.
+type DeleteJobsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Job IDs or names, at most 256. If any job is unknown or the caller may not stop it, no job is
+	// deleted. A name prefers the caller's own newest job, so only a request with IDs is safe to repeat.
+	JobIds []string `protobuf:"bytes,1,rep,name=job_ids,json=jobIds,proto3" json:"job_ids,omitempty"`
+	// Return the IDs and the results, without deleting any job.
+	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteJobsRequest) Reset() {
+	*x = DeleteJobsRequest{}
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteJobsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteJobsRequest) ProtoMessage() {}
+
+func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteJobsRequest.ProtoReflect.Descriptor instead.
+func (*DeleteJobsRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *DeleteJobsRequest) GetJobIds() []string {
+	if x != nil {
+		return x.JobIds
+	}
+	return nil
+}
+
+func (x *DeleteJobsRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+// DeleteJobsResponse is the response of DeleteJobs.
+type DeleteJobsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Jobs          []*JobDeletion         `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"` // Results in request order.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteJobsResponse) Reset() {
+	*x = DeleteJobsResponse{}
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteJobsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteJobsResponse) ProtoMessage() {}
+
+func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteJobsResponse.ProtoReflect.Descriptor instead.
+func (*DeleteJobsResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *DeleteJobsResponse) GetJobs() []*JobDeletion {
+	if x != nil {
+		return x.Jobs
+	}
+	return nil
+}
+
 type ExplainJobRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
@@ -1757,7 +1858,7 @@ type ExplainJobRequest struct {
 
 func (x *ExplainJobRequest) Reset() {
 	*x = ExplainJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1769,7 +1870,7 @@ func (x *ExplainJobRequest) String() string {
 func (*ExplainJobRequest) ProtoMessage() {}
 
 func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1782,7 +1883,7 @@ func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainJobRequest.ProtoReflect.Descriptor instead.
 func (*ExplainJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ExplainJobRequest) GetJobId() string {
@@ -1842,7 +1943,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +1955,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +1968,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Explanation) GetJobId() string {
@@ -2012,7 +2113,7 @@ type FailureGroup struct {
 
 func (x *FailureGroup) Reset() {
 	*x = FailureGroup{}
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2125,7 @@ func (x *FailureGroup) String() string {
 func (*FailureGroup) ProtoMessage() {}
 
 func (x *FailureGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2138,7 @@ func (x *FailureGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureGroup.ProtoReflect.Descriptor instead.
 func (*FailureGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *FailureGroup) GetJobId() string {
@@ -2100,7 +2201,7 @@ type PlanJobRequest struct {
 
 func (x *PlanJobRequest) Reset() {
 	*x = PlanJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2112,7 +2213,7 @@ func (x *PlanJobRequest) String() string {
 func (*PlanJobRequest) ProtoMessage() {}
 
 func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2125,7 +2226,7 @@ func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobRequest.ProtoReflect.Descriptor instead.
 func (*PlanJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlanJobRequest) GetSpec() *JobSpec {
@@ -2168,7 +2269,7 @@ type PlanJobResponse struct {
 
 func (x *PlanJobResponse) Reset() {
 	*x = PlanJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2281,7 @@ func (x *PlanJobResponse) String() string {
 func (*PlanJobResponse) ProtoMessage() {}
 
 func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2294,7 @@ func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobResponse.ProtoReflect.Descriptor instead.
 func (*PlanJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PlanJobResponse) GetStartsNow() bool {
@@ -2266,7 +2367,7 @@ type PlannedTask struct {
 
 func (x *PlannedTask) Reset() {
 	*x = PlannedTask{}
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2379,7 @@ func (x *PlannedTask) String() string {
 func (*PlannedTask) ProtoMessage() {}
 
 func (x *PlannedTask) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2392,7 @@ func (x *PlannedTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedTask.ProtoReflect.Descriptor instead.
 func (*PlannedTask) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlannedTask) GetNodeId() string {
@@ -2339,7 +2440,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2351,7 +2452,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2364,7 +2465,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListQueuesRequest) GetStale() bool {
@@ -2383,7 +2484,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2395,7 +2496,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2408,7 +2509,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListQueuesResponse) GetQueues() []*QueueView {
@@ -2446,7 +2547,7 @@ type QueueView struct {
 
 func (x *QueueView) Reset() {
 	*x = QueueView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2458,7 +2559,7 @@ func (x *QueueView) String() string {
 func (*QueueView) ProtoMessage() {}
 
 func (x *QueueView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2471,7 +2572,7 @@ func (x *QueueView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueView.ProtoReflect.Descriptor instead.
 func (*QueueView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *QueueView) GetQueue() *Queue {
@@ -2554,7 +2655,7 @@ type SetQueuesRequest struct {
 
 func (x *SetQueuesRequest) Reset() {
 	*x = SetQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2566,7 +2667,7 @@ func (x *SetQueuesRequest) String() string {
 func (*SetQueuesRequest) ProtoMessage() {}
 
 func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2579,7 +2680,7 @@ func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesRequest.ProtoReflect.Descriptor instead.
 func (*SetQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SetQueuesRequest) GetQueues() []*Queue {
@@ -2607,7 +2708,7 @@ type SetQueuesResponse struct {
 
 func (x *SetQueuesResponse) Reset() {
 	*x = SetQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2720,7 @@ func (x *SetQueuesResponse) String() string {
 func (*SetQueuesResponse) ProtoMessage() {}
 
 func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2733,7 @@ func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesResponse.ProtoReflect.Descriptor instead.
 func (*SetQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetQueuesResponse) GetIndex() uint64 {
@@ -2659,7 +2760,7 @@ type ListUsageRequest struct {
 
 func (x *ListUsageRequest) Reset() {
 	*x = ListUsageRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2671,7 +2772,7 @@ func (x *ListUsageRequest) String() string {
 func (*ListUsageRequest) ProtoMessage() {}
 
 func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2684,7 +2785,7 @@ func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
 func (*ListUsageRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListUsageRequest) GetFromDay() int64 {
@@ -2710,7 +2811,7 @@ type ListUsageResponse struct {
 
 func (x *ListUsageResponse) Reset() {
 	*x = ListUsageResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2722,7 +2823,7 @@ func (x *ListUsageResponse) String() string {
 func (*ListUsageResponse) ProtoMessage() {}
 
 func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2735,7 +2836,7 @@ func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
 func (*ListUsageResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListUsageResponse) GetDays() []*UsageDay {
@@ -2754,7 +2855,7 @@ type PlanReservationRequest struct {
 
 func (x *PlanReservationRequest) Reset() {
 	*x = PlanReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2766,7 +2867,7 @@ func (x *PlanReservationRequest) String() string {
 func (*PlanReservationRequest) ProtoMessage() {}
 
 func (x *PlanReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2779,7 +2880,7 @@ func (x *PlanReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReservationRequest.ProtoReflect.Descriptor instead.
 func (*PlanReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PlanReservationRequest) GetReservation() *Reservation {
@@ -2803,7 +2904,7 @@ type PlanReservationResponse struct {
 
 func (x *PlanReservationResponse) Reset() {
 	*x = PlanReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2815,7 +2916,7 @@ func (x *PlanReservationResponse) String() string {
 func (*PlanReservationResponse) ProtoMessage() {}
 
 func (x *PlanReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2828,7 +2929,7 @@ func (x *PlanReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReservationResponse.ProtoReflect.Descriptor instead.
 func (*PlanReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PlanReservationResponse) GetStoppedJobIds() []string {
@@ -2861,7 +2962,7 @@ type CreateReservationRequest struct {
 
 func (x *CreateReservationRequest) Reset() {
 	*x = CreateReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2873,7 +2974,7 @@ func (x *CreateReservationRequest) String() string {
 func (*CreateReservationRequest) ProtoMessage() {}
 
 func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2886,7 +2987,7 @@ func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationRequest.ProtoReflect.Descriptor instead.
 func (*CreateReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CreateReservationRequest) GetReservation() *Reservation {
@@ -2905,7 +3006,7 @@ type CreateReservationResponse struct {
 
 func (x *CreateReservationResponse) Reset() {
 	*x = CreateReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2917,7 +3018,7 @@ func (x *CreateReservationResponse) String() string {
 func (*CreateReservationResponse) ProtoMessage() {}
 
 func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2930,7 +3031,7 @@ func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationResponse.ProtoReflect.Descriptor instead.
 func (*CreateReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateReservationResponse) GetIndex() uint64 {
@@ -2949,7 +3050,7 @@ type RemoveReservationRequest struct {
 
 func (x *RemoveReservationRequest) Reset() {
 	*x = RemoveReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2961,7 +3062,7 @@ func (x *RemoveReservationRequest) String() string {
 func (*RemoveReservationRequest) ProtoMessage() {}
 
 func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2974,7 +3075,7 @@ func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationRequest.ProtoReflect.Descriptor instead.
 func (*RemoveReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RemoveReservationRequest) GetName() string {
@@ -2993,7 +3094,7 @@ type RemoveReservationResponse struct {
 
 func (x *RemoveReservationResponse) Reset() {
 	*x = RemoveReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3005,7 +3106,7 @@ func (x *RemoveReservationResponse) String() string {
 func (*RemoveReservationResponse) ProtoMessage() {}
 
 func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3018,7 +3119,7 @@ func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationResponse.ProtoReflect.Descriptor instead.
 func (*RemoveReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RemoveReservationResponse) GetIndex() uint64 {
@@ -3036,7 +3137,7 @@ type ListReservationsRequest struct {
 
 func (x *ListReservationsRequest) Reset() {
 	*x = ListReservationsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3048,7 +3149,7 @@ func (x *ListReservationsRequest) String() string {
 func (*ListReservationsRequest) ProtoMessage() {}
 
 func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3061,7 +3162,7 @@ func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsRequest.ProtoReflect.Descriptor instead.
 func (*ListReservationsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
 }
 
 type ListReservationsResponse struct {
@@ -3073,7 +3174,7 @@ type ListReservationsResponse struct {
 
 func (x *ListReservationsResponse) Reset() {
 	*x = ListReservationsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3186,7 @@ func (x *ListReservationsResponse) String() string {
 func (*ListReservationsResponse) ProtoMessage() {}
 
 func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3199,7 @@ func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsResponse.ProtoReflect.Descriptor instead.
 func (*ListReservationsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListReservationsResponse) GetReservations() []*Reservation {
@@ -3125,7 +3226,7 @@ type EffectiveQueueRules struct {
 
 func (x *EffectiveQueueRules) Reset() {
 	*x = EffectiveQueueRules{}
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3137,7 +3238,7 @@ func (x *EffectiveQueueRules) String() string {
 func (*EffectiveQueueRules) ProtoMessage() {}
 
 func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3150,7 +3251,7 @@ func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectiveQueueRules.ProtoReflect.Descriptor instead.
 func (*EffectiveQueueRules) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *EffectiveQueueRules) GetPriorityMax() int32 {
@@ -3206,7 +3307,7 @@ type ServerSecurity struct {
 
 func (x *ServerSecurity) Reset() {
 	*x = ServerSecurity{}
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3218,7 +3319,7 @@ func (x *ServerSecurity) String() string {
 func (*ServerSecurity) ProtoMessage() {}
 
 func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3231,7 +3332,7 @@ func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerSecurity.ProtoReflect.Descriptor instead.
 func (*ServerSecurity) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ServerSecurity) GetHost() string {
@@ -3305,7 +3406,7 @@ type CheckSecurityRequest struct {
 
 func (x *CheckSecurityRequest) Reset() {
 	*x = CheckSecurityRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3317,7 +3418,7 @@ func (x *CheckSecurityRequest) String() string {
 func (*CheckSecurityRequest) ProtoMessage() {}
 
 func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3330,7 +3431,7 @@ func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSecurityRequest.ProtoReflect.Descriptor instead.
 func (*CheckSecurityRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
 }
 
 // SecurityReport is the result of CheckSecurity.
@@ -3345,7 +3446,7 @@ type SecurityReport struct {
 
 func (x *SecurityReport) Reset() {
 	*x = SecurityReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3357,7 +3458,7 @@ func (x *SecurityReport) String() string {
 func (*SecurityReport) ProtoMessage() {}
 
 func (x *SecurityReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3370,7 +3471,7 @@ func (x *SecurityReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityReport.ProtoReflect.Descriptor instead.
 func (*SecurityReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SecurityReport) GetFindings() []*SecurityFinding {
@@ -3413,7 +3514,7 @@ type SecurityFinding struct {
 
 func (x *SecurityFinding) Reset() {
 	*x = SecurityFinding{}
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3425,7 +3526,7 @@ func (x *SecurityFinding) String() string {
 func (*SecurityFinding) ProtoMessage() {}
 
 func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3438,7 +3539,7 @@ func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityFinding.ProtoReflect.Descriptor instead.
 func (*SecurityFinding) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SecurityFinding) GetId() string {
@@ -3505,7 +3606,7 @@ type GetSchedulerConfigRequest struct {
 
 func (x *GetSchedulerConfigRequest) Reset() {
 	*x = GetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3517,7 +3618,7 @@ func (x *GetSchedulerConfigRequest) String() string {
 func (*GetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3530,7 +3631,7 @@ func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
 }
 
 type SetSchedulerConfigRequest struct {
@@ -3542,7 +3643,7 @@ type SetSchedulerConfigRequest struct {
 
 func (x *SetSchedulerConfigRequest) Reset() {
 	*x = SetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3554,7 +3655,7 @@ func (x *SetSchedulerConfigRequest) String() string {
 func (*SetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3567,7 +3668,7 @@ func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetSchedulerConfigRequest) GetConfig() *SchedulerConfig {
@@ -3587,7 +3688,7 @@ type SetSchedulerConfigResponse struct {
 
 func (x *SetSchedulerConfigResponse) Reset() {
 	*x = SetSchedulerConfigResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3599,7 +3700,7 @@ func (x *SetSchedulerConfigResponse) String() string {
 func (*SetSchedulerConfigResponse) ProtoMessage() {}
 
 func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3612,7 +3713,7 @@ func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigResponse.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetSchedulerConfigResponse) GetIndex() uint64 {
@@ -3651,7 +3752,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3663,7 +3764,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3676,7 +3777,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DrainNodeRequest) GetNodeId() string {
@@ -3736,7 +3837,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3748,7 +3849,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3761,7 +3862,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DrainNodeResponse) GetIndex() uint64 {
@@ -3811,7 +3912,7 @@ type ListCheckpointsRequest struct {
 
 func (x *ListCheckpointsRequest) Reset() {
 	*x = ListCheckpointsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +3924,7 @@ func (x *ListCheckpointsRequest) String() string {
 func (*ListCheckpointsRequest) ProtoMessage() {}
 
 func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +3937,7 @@ func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListCheckpointsRequest) GetJobId() string {
@@ -3879,7 +3980,7 @@ type ListCheckpointsResponse struct {
 
 func (x *ListCheckpointsResponse) Reset() {
 	*x = ListCheckpointsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3891,7 +3992,7 @@ func (x *ListCheckpointsResponse) String() string {
 func (*ListCheckpointsResponse) ProtoMessage() {}
 
 func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3904,7 +4005,7 @@ func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListCheckpointsResponse) GetJobId() string {
@@ -3987,7 +4088,7 @@ type CheckpointProtection struct {
 
 func (x *CheckpointProtection) Reset() {
 	*x = CheckpointProtection{}
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3999,7 +4100,7 @@ func (x *CheckpointProtection) String() string {
 func (*CheckpointProtection) ProtoMessage() {}
 
 func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4012,7 +4113,7 @@ func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointProtection.ProtoReflect.Descriptor instead.
 func (*CheckpointProtection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CheckpointProtection) GetNodeLoss() *ProtectedCheckpoint {
@@ -4052,7 +4153,7 @@ type ProtectedCheckpoint struct {
 
 func (x *ProtectedCheckpoint) Reset() {
 	*x = ProtectedCheckpoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4165,7 @@ func (x *ProtectedCheckpoint) String() string {
 func (*ProtectedCheckpoint) ProtoMessage() {}
 
 func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4178,7 @@ func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProtectedCheckpoint.ProtoReflect.Descriptor instead.
 func (*ProtectedCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ProtectedCheckpoint) GetStep() int64 {
@@ -4140,7 +4241,7 @@ type CheckpointView struct {
 
 func (x *CheckpointView) Reset() {
 	*x = CheckpointView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4152,7 +4253,7 @@ func (x *CheckpointView) String() string {
 func (*CheckpointView) ProtoMessage() {}
 
 func (x *CheckpointView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4165,7 +4266,7 @@ func (x *CheckpointView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointView.ProtoReflect.Descriptor instead.
 func (*CheckpointView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CheckpointView) GetEpoch() uint64 {
@@ -4262,7 +4363,7 @@ type GetForecastRequest struct {
 
 func (x *GetForecastRequest) Reset() {
 	*x = GetForecastRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4274,7 +4375,7 @@ func (x *GetForecastRequest) String() string {
 func (*GetForecastRequest) ProtoMessage() {}
 
 func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4287,7 +4388,7 @@ func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForecastRequest.ProtoReflect.Descriptor instead.
 func (*GetForecastRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GetForecastRequest) GetJobId() string {
@@ -4315,7 +4416,7 @@ type Forecast struct {
 
 func (x *Forecast) Reset() {
 	*x = Forecast{}
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4327,7 +4428,7 @@ func (x *Forecast) String() string {
 func (*Forecast) ProtoMessage() {}
 
 func (x *Forecast) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4340,7 +4441,7 @@ func (x *Forecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forecast.ProtoReflect.Descriptor instead.
 func (*Forecast) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Forecast) GetJobId() string {
@@ -4385,7 +4486,7 @@ type ForecastSeries struct {
 
 func (x *ForecastSeries) Reset() {
 	*x = ForecastSeries{}
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4397,7 +4498,7 @@ func (x *ForecastSeries) String() string {
 func (*ForecastSeries) ProtoMessage() {}
 
 func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4410,7 +4511,7 @@ func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastSeries.ProtoReflect.Descriptor instead.
 func (*ForecastSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ForecastSeries) GetResource() string {
@@ -4490,7 +4591,7 @@ type ForecastPoint struct {
 
 func (x *ForecastPoint) Reset() {
 	*x = ForecastPoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4603,7 @@ func (x *ForecastPoint) String() string {
 func (*ForecastPoint) ProtoMessage() {}
 
 func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4616,7 @@ func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastPoint.ProtoReflect.Descriptor instead.
 func (*ForecastPoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ForecastPoint) GetTimeMs() int64 {
@@ -4557,7 +4658,7 @@ type WatchChangesRequest struct {
 
 func (x *WatchChangesRequest) Reset() {
 	*x = WatchChangesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4569,7 +4670,7 @@ func (x *WatchChangesRequest) String() string {
 func (*WatchChangesRequest) ProtoMessage() {}
 
 func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4582,7 +4683,7 @@ func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
 func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WatchChangesRequest) GetAfterIndex() uint64 {
@@ -4612,7 +4713,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4624,7 +4725,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4637,7 +4738,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Changes) GetIndex() uint64 {
@@ -4689,7 +4790,7 @@ type UpdateJobsRequest struct {
 
 func (x *UpdateJobsRequest) Reset() {
 	*x = UpdateJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4701,7 +4802,7 @@ func (x *UpdateJobsRequest) String() string {
 func (*UpdateJobsRequest) ProtoMessage() {}
 
 func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4714,7 +4815,7 @@ func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *UpdateJobsRequest) GetJobIds() []string {
@@ -4749,7 +4850,7 @@ type UpdateJobsResponse struct {
 
 func (x *UpdateJobsResponse) Reset() {
 	*x = UpdateJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4761,7 +4862,7 @@ func (x *UpdateJobsResponse) String() string {
 func (*UpdateJobsResponse) ProtoMessage() {}
 
 func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4774,7 +4875,7 @@ func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *UpdateJobsResponse) GetJobs() []*JobView {
@@ -4810,7 +4911,7 @@ type GetSeriesRequest struct {
 
 func (x *GetSeriesRequest) Reset() {
 	*x = GetSeriesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4822,7 +4923,7 @@ func (x *GetSeriesRequest) String() string {
 func (*GetSeriesRequest) ProtoMessage() {}
 
 func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4835,7 +4936,7 @@ func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetSeriesRequest) GetJobId() string {
@@ -4889,7 +4990,7 @@ type GetSeriesResponse struct {
 
 func (x *GetSeriesResponse) Reset() {
 	*x = GetSeriesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4901,7 +5002,7 @@ func (x *GetSeriesResponse) String() string {
 func (*GetSeriesResponse) ProtoMessage() {}
 
 func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4914,7 +5015,7 @@ func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetSeriesResponse) GetFromMs() int64 {
@@ -4957,7 +5058,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4969,7 +5070,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4982,7 +5083,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Series) GetName() string {
@@ -5064,7 +5165,7 @@ type ListRunsRequest struct {
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5076,7 +5177,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5089,7 +5190,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListRunsRequest) GetJobIds() []string {
@@ -5131,7 +5232,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5143,7 +5244,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5156,7 +5257,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListRunsResponse) GetRuns() []*Run {
@@ -5219,7 +5320,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5231,7 +5332,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5244,7 +5345,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Run) GetJobId() string {
@@ -5319,7 +5420,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5331,7 +5432,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5344,7 +5445,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetReportRequest) GetJobId() string {
@@ -5383,7 +5484,7 @@ type JobReport struct {
 
 func (x *JobReport) Reset() {
 	*x = JobReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5395,7 +5496,7 @@ func (x *JobReport) String() string {
 func (*JobReport) ProtoMessage() {}
 
 func (x *JobReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5408,7 +5509,7 @@ func (x *JobReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobReport.ProtoReflect.Descriptor instead.
 func (*JobReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *JobReport) GetJobId() string {
@@ -5505,7 +5606,7 @@ type TimePart struct {
 
 func (x *TimePart) Reset() {
 	*x = TimePart{}
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5517,7 +5618,7 @@ func (x *TimePart) String() string {
 func (*TimePart) ProtoMessage() {}
 
 func (x *TimePart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5530,7 +5631,7 @@ func (x *TimePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimePart.ProtoReflect.Descriptor instead.
 func (*TimePart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *TimePart) GetName() string {
@@ -5572,7 +5673,7 @@ type TimeLoss struct {
 
 func (x *TimeLoss) Reset() {
 	*x = TimeLoss{}
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5584,7 +5685,7 @@ func (x *TimeLoss) String() string {
 func (*TimeLoss) ProtoMessage() {}
 
 func (x *TimeLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5597,7 +5698,7 @@ func (x *TimeLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeLoss.ProtoReflect.Descriptor instead.
 func (*TimeLoss) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *TimeLoss) GetEpoch() uint64 {
@@ -5645,7 +5746,7 @@ type WatchJobRequest struct {
 
 func (x *WatchJobRequest) Reset() {
 	*x = WatchJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +5758,7 @@ func (x *WatchJobRequest) String() string {
 func (*WatchJobRequest) ProtoMessage() {}
 
 func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +5771,7 @@ func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WatchJobRequest) GetJobId() string {
@@ -5707,7 +5808,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5719,7 +5820,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5732,7 +5833,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListNodesRequest) GetStale() bool {
@@ -5799,7 +5900,7 @@ type SlurmNodeFilter struct {
 
 func (x *SlurmNodeFilter) Reset() {
 	*x = SlurmNodeFilter{}
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5811,7 +5912,7 @@ func (x *SlurmNodeFilter) String() string {
 func (*SlurmNodeFilter) ProtoMessage() {}
 
 func (x *SlurmNodeFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5824,7 +5925,7 @@ func (x *SlurmNodeFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlurmNodeFilter.ProtoReflect.Descriptor instead.
 func (*SlurmNodeFilter) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SlurmNodeFilter) GetNodes() []string {
@@ -5905,7 +6006,7 @@ type NodeView struct {
 
 func (x *NodeView) Reset() {
 	*x = NodeView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5917,7 +6018,7 @@ func (x *NodeView) String() string {
 func (*NodeView) ProtoMessage() {}
 
 func (x *NodeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5930,7 +6031,7 @@ func (x *NodeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeView.ProtoReflect.Descriptor instead.
 func (*NodeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *NodeView) GetNode() *Node {
@@ -6040,7 +6141,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6052,7 +6153,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6065,7 +6166,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListNodesResponse) GetNodes() []*NodeView {
@@ -6118,7 +6219,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6130,7 +6231,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6143,7 +6244,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() string {
@@ -6179,7 +6280,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6191,7 +6292,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6204,7 +6305,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
@@ -6238,7 +6339,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6250,7 +6351,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6263,7 +6364,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -6304,7 +6405,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6316,7 +6417,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6329,7 +6430,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -6381,7 +6482,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6393,7 +6494,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6406,7 +6507,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -6602,7 +6703,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6614,7 +6715,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6627,7 +6728,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -6961,7 +7062,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6973,7 +7074,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6986,7 +7087,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -7032,7 +7133,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7044,7 +7145,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7057,7 +7158,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -7079,7 +7180,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7091,7 +7192,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7104,7 +7205,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -7150,7 +7251,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7162,7 +7263,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7175,7 +7276,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -7209,7 +7310,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7221,7 +7322,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7234,7 +7335,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -7279,7 +7380,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[88]
+	mi := &file_llmos_v1_api_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7291,7 +7392,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[88]
+	mi := &file_llmos_v1_api_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7304,7 +7405,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{88}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -7384,7 +7485,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[89]
+	mi := &file_llmos_v1_api_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7396,7 +7497,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[89]
+	mi := &file_llmos_v1_api_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7409,7 +7510,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{89}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -7584,7 +7685,12 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80\x04R\x06reason\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"A\n" +
 	"\x10StopJobsResponse\x12-\n" +
-	"\x04jobs\x18\x01 \x03(\v2\x19.llmos.v1.StopJobResponseR\x04jobs\"F\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x19.llmos.v1.StopJobResponseR\x04jobs\"R\n" +
+	"\x11DeleteJobsRequest\x12$\n" +
+	"\ajob_ids\x18\x01 \x03(\tB\v\x80\x99\x19\x80 \x88\x99\x19\x80\x80\x04R\x06jobIds\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"?\n" +
+	"\x12DeleteJobsResponse\x12)\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x15.llmos.v1.JobDeletionR\x04jobs\"F\n" +
 	"\x11ExplainJobRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x13\n" +
 	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xd6\x05\n" +
@@ -8079,7 +8185,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xae@\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xa3A\n" +
 	"\x0eClusterService\x12i\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"#\xe2\x92\x19\x04\b\x01\x10\f\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12s\n" +
 	"\n" +
@@ -8088,7 +8194,9 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bListJobs\x12\x19.llmos.v1.ListJobsRequest\x1a\x1a.llmos.v1.ListJobsResponse\" \xe2\x92\x19\x04\b\x01\x10\x10\xea\x92\x19\x04\b\x03\x10\x01\x82\xd3\xe4\x93\x02\n" +
 	"\x12\b/v1/jobs\x12q\n" +
 	"\aStopJob\x12\x18.llmos.v1.StopJobRequest\x1a\x19.llmos.v1.StopJobResponse\"1\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x1b:\x01*\"\x16/v1/jobs/{job_id}:stop\x12k\n" +
-	"\bStopJobs\x12\x19.llmos.v1.StopJobsRequest\x1a\x1a.llmos.v1.StopJobsResponse\"(\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/jobs:stop\x12{\n" +
+	"\bStopJobs\x12\x19.llmos.v1.StopJobsRequest\x1a\x1a.llmos.v1.StopJobsResponse\"(\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/jobs:stop\x12s\n" +
+	"\n" +
+	"DeleteJobs\x12\x1b.llmos.v1.DeleteJobsRequest\x1a\x1c.llmos.v1.DeleteJobsResponse\"*\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/jobs:delete\x12{\n" +
 	"\tSignalJob\x12\x1a.llmos.v1.SignalJobRequest\x1a\x1b.llmos.v1.SignalJobResponse\"5\xe2\x92\x19\x06\b\x01\x10\x05\x18\x01\xea\x92\x19\x04\b\x01\x10\x03\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/v1/jobs/{job_id}:signal\x12s\n" +
 	"\n" +
 	"UpdateJobs\x12\x1b.llmos.v1.UpdateJobsRequest\x1a\x1c.llmos.v1.UpdateJobsResponse\"*\xe2\x92\x19\x04\b\x01\x10\x05\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/jobs:update\x12s\n" +
@@ -8182,7 +8290,7 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
 var file_llmos_v1_api_proto_goTypes = []any{
 	(ProblemKind)(0),                   // 0: llmos.v1.ProblemKind
 	(SecuritySeverity)(0),              // 1: llmos.v1.SecuritySeverity
@@ -8205,425 +8313,431 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*StopJobResponse)(nil),            // 18: llmos.v1.StopJobResponse
 	(*StopJobsRequest)(nil),            // 19: llmos.v1.StopJobsRequest
 	(*StopJobsResponse)(nil),           // 20: llmos.v1.StopJobsResponse
-	(*ExplainJobRequest)(nil),          // 21: llmos.v1.ExplainJobRequest
-	(*Explanation)(nil),                // 22: llmos.v1.Explanation
-	(*FailureGroup)(nil),               // 23: llmos.v1.FailureGroup
-	(*PlanJobRequest)(nil),             // 24: llmos.v1.PlanJobRequest
-	(*PlanJobResponse)(nil),            // 25: llmos.v1.PlanJobResponse
-	(*PlannedTask)(nil),                // 26: llmos.v1.PlannedTask
-	(*ListQueuesRequest)(nil),          // 27: llmos.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),         // 28: llmos.v1.ListQueuesResponse
-	(*QueueView)(nil),                  // 29: llmos.v1.QueueView
-	(*SetQueuesRequest)(nil),           // 30: llmos.v1.SetQueuesRequest
-	(*SetQueuesResponse)(nil),          // 31: llmos.v1.SetQueuesResponse
-	(*ListUsageRequest)(nil),           // 32: llmos.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),          // 33: llmos.v1.ListUsageResponse
-	(*PlanReservationRequest)(nil),     // 34: llmos.v1.PlanReservationRequest
-	(*PlanReservationResponse)(nil),    // 35: llmos.v1.PlanReservationResponse
-	(*CreateReservationRequest)(nil),   // 36: llmos.v1.CreateReservationRequest
-	(*CreateReservationResponse)(nil),  // 37: llmos.v1.CreateReservationResponse
-	(*RemoveReservationRequest)(nil),   // 38: llmos.v1.RemoveReservationRequest
-	(*RemoveReservationResponse)(nil),  // 39: llmos.v1.RemoveReservationResponse
-	(*ListReservationsRequest)(nil),    // 40: llmos.v1.ListReservationsRequest
-	(*ListReservationsResponse)(nil),   // 41: llmos.v1.ListReservationsResponse
-	(*EffectiveQueueRules)(nil),        // 42: llmos.v1.EffectiveQueueRules
-	(*ServerSecurity)(nil),             // 43: llmos.v1.ServerSecurity
-	(*CheckSecurityRequest)(nil),       // 44: llmos.v1.CheckSecurityRequest
-	(*SecurityReport)(nil),             // 45: llmos.v1.SecurityReport
-	(*SecurityFinding)(nil),            // 46: llmos.v1.SecurityFinding
-	(*GetSchedulerConfigRequest)(nil),  // 47: llmos.v1.GetSchedulerConfigRequest
-	(*SetSchedulerConfigRequest)(nil),  // 48: llmos.v1.SetSchedulerConfigRequest
-	(*SetSchedulerConfigResponse)(nil), // 49: llmos.v1.SetSchedulerConfigResponse
-	(*DrainNodeRequest)(nil),           // 50: llmos.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 51: llmos.v1.DrainNodeResponse
-	(*ListCheckpointsRequest)(nil),     // 52: llmos.v1.ListCheckpointsRequest
-	(*ListCheckpointsResponse)(nil),    // 53: llmos.v1.ListCheckpointsResponse
-	(*CheckpointProtection)(nil),       // 54: llmos.v1.CheckpointProtection
-	(*ProtectedCheckpoint)(nil),        // 55: llmos.v1.ProtectedCheckpoint
-	(*CheckpointView)(nil),             // 56: llmos.v1.CheckpointView
-	(*GetForecastRequest)(nil),         // 57: llmos.v1.GetForecastRequest
-	(*Forecast)(nil),                   // 58: llmos.v1.Forecast
-	(*ForecastSeries)(nil),             // 59: llmos.v1.ForecastSeries
-	(*ForecastPoint)(nil),              // 60: llmos.v1.ForecastPoint
-	(*WatchChangesRequest)(nil),        // 61: llmos.v1.WatchChangesRequest
-	(*Changes)(nil),                    // 62: llmos.v1.Changes
-	(*UpdateJobsRequest)(nil),          // 63: llmos.v1.UpdateJobsRequest
-	(*UpdateJobsResponse)(nil),         // 64: llmos.v1.UpdateJobsResponse
-	(*GetSeriesRequest)(nil),           // 65: llmos.v1.GetSeriesRequest
-	(*GetSeriesResponse)(nil),          // 66: llmos.v1.GetSeriesResponse
-	(*Series)(nil),                     // 67: llmos.v1.Series
-	(*ListRunsRequest)(nil),            // 68: llmos.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 69: llmos.v1.ListRunsResponse
-	(*Run)(nil),                        // 70: llmos.v1.Run
-	(*GetReportRequest)(nil),           // 71: llmos.v1.GetReportRequest
-	(*JobReport)(nil),                  // 72: llmos.v1.JobReport
-	(*TimePart)(nil),                   // 73: llmos.v1.TimePart
-	(*TimeLoss)(nil),                   // 74: llmos.v1.TimeLoss
-	(*WatchJobRequest)(nil),            // 75: llmos.v1.WatchJobRequest
-	(*ListNodesRequest)(nil),           // 76: llmos.v1.ListNodesRequest
-	(*SlurmNodeFilter)(nil),            // 77: llmos.v1.SlurmNodeFilter
-	(*NodeView)(nil),                   // 78: llmos.v1.NodeView
-	(*ListNodesResponse)(nil),          // 79: llmos.v1.ListNodesResponse
-	(*RemoveNodeRequest)(nil),          // 80: llmos.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 81: llmos.v1.RemoveNodeResponse
-	(*ContentHealth)(nil),              // 82: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),           // 83: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 84: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 85: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 86: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 87: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 88: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 89: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 90: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 91: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 92: llmos.v1.CreateJoinTokenResponse
-	nil,                                // 93: llmos.v1.Run.ParametersEntry
-	nil,                                // 94: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                    // 95: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 96: llmos.v1.Fault
-	(*Job)(nil),                        // 97: llmos.v1.Job
-	(*Attempt)(nil),                    // 98: llmos.v1.Attempt
-	(*Task)(nil),                       // 99: llmos.v1.Task
-	(*Allocation)(nil),                 // 100: llmos.v1.Allocation
-	(*Progress)(nil),                   // 101: llmos.v1.Progress
-	(*Event)(nil),                      // 102: llmos.v1.Event
-	(*ServiceView)(nil),                // 103: llmos.v1.ServiceView
-	(*MetricSummary)(nil),              // 104: llmos.v1.MetricSummary
-	(JobState)(0),                      // 105: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 106: llmos.v1.ReplicaStatus
-	(*Queue)(nil),                      // 107: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 108: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 109: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 110: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 111: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 112: llmos.v1.SchedulerConfig
-	(*ContentSummary)(nil),             // 113: llmos.v1.ContentSummary
-	(*HookFailure)(nil),                // 114: llmos.v1.HookFailure
-	(*RemovalLoss)(nil),                // 115: llmos.v1.RemovalLoss
-	(*JobStoreStatus)(nil),             // 116: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 117: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 118: llmos.v1.JobChange
-	(MetricGoal)(0),                    // 119: llmos.v1.MetricGoal
-	(*Node)(nil),                       // 120: llmos.v1.Node
-	(*NodeAccount)(nil),                // 121: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 122: llmos.v1.NodeSample
-	(*PoolView)(nil),                   // 123: llmos.v1.PoolView
-	(*HookStatus)(nil),                 // 124: llmos.v1.HookStatus
-	(MemberRole)(0),                    // 125: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 126: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 127: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 128: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 129: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 130: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 131: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),             // 132: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),          // 133: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),           // 134: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),       // 135: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 136: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 137: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 138: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 139: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 140: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 141: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 142: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 143: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 144: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 145: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 146: llmos.v1.RemoveArtifactRequest
-	(*CreateVolumeRequest)(nil),        // 147: llmos.v1.CreateVolumeRequest
-	(*ListVolumesRequest)(nil),         // 148: llmos.v1.ListVolumesRequest
-	(*ResizeVolumeRequest)(nil),        // 149: llmos.v1.ResizeVolumeRequest
-	(*RecoverVolumeRequest)(nil),       // 150: llmos.v1.RecoverVolumeRequest
-	(*RemoveVolumeRequest)(nil),        // 151: llmos.v1.RemoveVolumeRequest
-	(*DivideGPURequest)(nil),           // 152: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 153: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 154: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 155: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 156: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 157: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 158: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 159: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 160: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 161: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 162: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 163: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 164: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 165: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 166: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 167: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 168: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 169: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 170: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 171: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 172: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 173: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 174: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 175: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 176: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 177: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 178: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 179: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 180: llmos.v1.RemoveArtifactResponse
-	(*VolumeView)(nil),                 // 181: llmos.v1.VolumeView
-	(*ListVolumesResponse)(nil),        // 182: llmos.v1.ListVolumesResponse
-	(*RecoverVolumeResponse)(nil),      // 183: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeResponse)(nil),       // 184: llmos.v1.RemoveVolumeResponse
-	(*DivideGPUResponse)(nil),          // 185: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 186: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 187: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 188: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 189: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 190: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 191: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 192: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 193: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 194: llmos.v1.ReportTrafficResponse
+	(*DeleteJobsRequest)(nil),          // 21: llmos.v1.DeleteJobsRequest
+	(*DeleteJobsResponse)(nil),         // 22: llmos.v1.DeleteJobsResponse
+	(*ExplainJobRequest)(nil),          // 23: llmos.v1.ExplainJobRequest
+	(*Explanation)(nil),                // 24: llmos.v1.Explanation
+	(*FailureGroup)(nil),               // 25: llmos.v1.FailureGroup
+	(*PlanJobRequest)(nil),             // 26: llmos.v1.PlanJobRequest
+	(*PlanJobResponse)(nil),            // 27: llmos.v1.PlanJobResponse
+	(*PlannedTask)(nil),                // 28: llmos.v1.PlannedTask
+	(*ListQueuesRequest)(nil),          // 29: llmos.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),         // 30: llmos.v1.ListQueuesResponse
+	(*QueueView)(nil),                  // 31: llmos.v1.QueueView
+	(*SetQueuesRequest)(nil),           // 32: llmos.v1.SetQueuesRequest
+	(*SetQueuesResponse)(nil),          // 33: llmos.v1.SetQueuesResponse
+	(*ListUsageRequest)(nil),           // 34: llmos.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),          // 35: llmos.v1.ListUsageResponse
+	(*PlanReservationRequest)(nil),     // 36: llmos.v1.PlanReservationRequest
+	(*PlanReservationResponse)(nil),    // 37: llmos.v1.PlanReservationResponse
+	(*CreateReservationRequest)(nil),   // 38: llmos.v1.CreateReservationRequest
+	(*CreateReservationResponse)(nil),  // 39: llmos.v1.CreateReservationResponse
+	(*RemoveReservationRequest)(nil),   // 40: llmos.v1.RemoveReservationRequest
+	(*RemoveReservationResponse)(nil),  // 41: llmos.v1.RemoveReservationResponse
+	(*ListReservationsRequest)(nil),    // 42: llmos.v1.ListReservationsRequest
+	(*ListReservationsResponse)(nil),   // 43: llmos.v1.ListReservationsResponse
+	(*EffectiveQueueRules)(nil),        // 44: llmos.v1.EffectiveQueueRules
+	(*ServerSecurity)(nil),             // 45: llmos.v1.ServerSecurity
+	(*CheckSecurityRequest)(nil),       // 46: llmos.v1.CheckSecurityRequest
+	(*SecurityReport)(nil),             // 47: llmos.v1.SecurityReport
+	(*SecurityFinding)(nil),            // 48: llmos.v1.SecurityFinding
+	(*GetSchedulerConfigRequest)(nil),  // 49: llmos.v1.GetSchedulerConfigRequest
+	(*SetSchedulerConfigRequest)(nil),  // 50: llmos.v1.SetSchedulerConfigRequest
+	(*SetSchedulerConfigResponse)(nil), // 51: llmos.v1.SetSchedulerConfigResponse
+	(*DrainNodeRequest)(nil),           // 52: llmos.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 53: llmos.v1.DrainNodeResponse
+	(*ListCheckpointsRequest)(nil),     // 54: llmos.v1.ListCheckpointsRequest
+	(*ListCheckpointsResponse)(nil),    // 55: llmos.v1.ListCheckpointsResponse
+	(*CheckpointProtection)(nil),       // 56: llmos.v1.CheckpointProtection
+	(*ProtectedCheckpoint)(nil),        // 57: llmos.v1.ProtectedCheckpoint
+	(*CheckpointView)(nil),             // 58: llmos.v1.CheckpointView
+	(*GetForecastRequest)(nil),         // 59: llmos.v1.GetForecastRequest
+	(*Forecast)(nil),                   // 60: llmos.v1.Forecast
+	(*ForecastSeries)(nil),             // 61: llmos.v1.ForecastSeries
+	(*ForecastPoint)(nil),              // 62: llmos.v1.ForecastPoint
+	(*WatchChangesRequest)(nil),        // 63: llmos.v1.WatchChangesRequest
+	(*Changes)(nil),                    // 64: llmos.v1.Changes
+	(*UpdateJobsRequest)(nil),          // 65: llmos.v1.UpdateJobsRequest
+	(*UpdateJobsResponse)(nil),         // 66: llmos.v1.UpdateJobsResponse
+	(*GetSeriesRequest)(nil),           // 67: llmos.v1.GetSeriesRequest
+	(*GetSeriesResponse)(nil),          // 68: llmos.v1.GetSeriesResponse
+	(*Series)(nil),                     // 69: llmos.v1.Series
+	(*ListRunsRequest)(nil),            // 70: llmos.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),           // 71: llmos.v1.ListRunsResponse
+	(*Run)(nil),                        // 72: llmos.v1.Run
+	(*GetReportRequest)(nil),           // 73: llmos.v1.GetReportRequest
+	(*JobReport)(nil),                  // 74: llmos.v1.JobReport
+	(*TimePart)(nil),                   // 75: llmos.v1.TimePart
+	(*TimeLoss)(nil),                   // 76: llmos.v1.TimeLoss
+	(*WatchJobRequest)(nil),            // 77: llmos.v1.WatchJobRequest
+	(*ListNodesRequest)(nil),           // 78: llmos.v1.ListNodesRequest
+	(*SlurmNodeFilter)(nil),            // 79: llmos.v1.SlurmNodeFilter
+	(*NodeView)(nil),                   // 80: llmos.v1.NodeView
+	(*ListNodesResponse)(nil),          // 81: llmos.v1.ListNodesResponse
+	(*RemoveNodeRequest)(nil),          // 82: llmos.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 83: llmos.v1.RemoveNodeResponse
+	(*ContentHealth)(nil),              // 84: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),           // 85: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),               // 86: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),              // 87: llmos.v1.ClusterStatus
+	(*Upgrade)(nil),                    // 88: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 89: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 90: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 91: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 92: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 93: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 94: llmos.v1.CreateJoinTokenResponse
+	nil,                                // 95: llmos.v1.Run.ParametersEntry
+	nil,                                // 96: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                    // 97: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 98: llmos.v1.Fault
+	(*Job)(nil),                        // 99: llmos.v1.Job
+	(*Attempt)(nil),                    // 100: llmos.v1.Attempt
+	(*Task)(nil),                       // 101: llmos.v1.Task
+	(*Allocation)(nil),                 // 102: llmos.v1.Allocation
+	(*Progress)(nil),                   // 103: llmos.v1.Progress
+	(*Event)(nil),                      // 104: llmos.v1.Event
+	(*ServiceView)(nil),                // 105: llmos.v1.ServiceView
+	(*MetricSummary)(nil),              // 106: llmos.v1.MetricSummary
+	(JobState)(0),                      // 107: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 108: llmos.v1.ReplicaStatus
+	(*JobDeletion)(nil),                // 109: llmos.v1.JobDeletion
+	(*Queue)(nil),                      // 110: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 111: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 112: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 113: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 114: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 115: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),             // 116: llmos.v1.ContentSummary
+	(*HookFailure)(nil),                // 117: llmos.v1.HookFailure
+	(*RemovalLoss)(nil),                // 118: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),             // 119: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 120: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 121: llmos.v1.JobChange
+	(MetricGoal)(0),                    // 122: llmos.v1.MetricGoal
+	(*Node)(nil),                       // 123: llmos.v1.Node
+	(*NodeAccount)(nil),                // 124: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 125: llmos.v1.NodeSample
+	(*PoolView)(nil),                   // 126: llmos.v1.PoolView
+	(*HookStatus)(nil),                 // 127: llmos.v1.HookStatus
+	(MemberRole)(0),                    // 128: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 129: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 130: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 131: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 132: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 133: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 134: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),             // 135: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),          // 136: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),           // 137: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),       // 138: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 139: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 140: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 141: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 142: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 143: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 144: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 145: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 146: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 147: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 148: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 149: llmos.v1.RemoveArtifactRequest
+	(*CreateVolumeRequest)(nil),        // 150: llmos.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),         // 151: llmos.v1.ListVolumesRequest
+	(*ResizeVolumeRequest)(nil),        // 152: llmos.v1.ResizeVolumeRequest
+	(*RecoverVolumeRequest)(nil),       // 153: llmos.v1.RecoverVolumeRequest
+	(*RemoveVolumeRequest)(nil),        // 154: llmos.v1.RemoveVolumeRequest
+	(*DivideGPURequest)(nil),           // 155: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 156: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 157: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 158: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 159: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 160: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 161: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 162: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 163: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 164: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 165: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 166: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 167: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 168: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 169: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 170: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 171: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 172: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 173: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 174: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 175: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 176: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 177: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 178: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 179: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 180: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 181: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 182: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 183: llmos.v1.RemoveArtifactResponse
+	(*VolumeView)(nil),                 // 184: llmos.v1.VolumeView
+	(*ListVolumesResponse)(nil),        // 185: llmos.v1.ListVolumesResponse
+	(*RecoverVolumeResponse)(nil),      // 186: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeResponse)(nil),       // 187: llmos.v1.RemoveVolumeResponse
+	(*DivideGPUResponse)(nil),          // 188: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 189: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 190: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 191: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 192: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 193: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 194: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 195: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 196: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 197: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	95,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	97,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
 	3,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
 	8,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
 	5,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	96,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	97,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	98,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	99,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	100, // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	101, // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	102, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	103, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	98,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	99,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	100, // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	101, // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	102, // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	103, // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	104, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	105, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
 	12,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
 	13,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
 	11,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
-	104, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	106, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
 	0,   // 16: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	105, // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	106, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	105, // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	107, // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	108, // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	107, // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
 	15,  // 20: llmos.v1.ListJobsRequest.slurm:type_name -> llmos.v1.SlurmJobFilter
 	10,  // 21: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
 	18,  // 22: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
-	105, // 23: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	102, // 24: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	54,  // 25: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
-	11,  // 26: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
-	23,  // 27: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
-	22,  // 28: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	95,  // 29: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	26,  // 30: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	22,  // 31: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	22,  // 32: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	29,  // 33: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	107, // 34: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	108, // 35: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	42,  // 36: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	107, // 37: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	109, // 38: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	110, // 39: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	110, // 40: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	110, // 41: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	111, // 42: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	46,  // 43: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	1,   // 44: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	112, // 45: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	113, // 46: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	114, // 47: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	115, // 48: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	56,  // 49: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	102, // 50: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	116, // 51: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	54,  // 52: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	55,  // 53: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	55,  // 54: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	2,   // 55: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	117, // 56: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	59,  // 57: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	60,  // 58: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	60,  // 59: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	118, // 60: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	10,  // 61: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	67,  // 62: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	119, // 63: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	70,  // 64: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	119, // 65: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	105, // 66: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	93,  // 67: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	104, // 68: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	11,  // 69: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	73,  // 70: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	74,  // 71: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	73,  // 72: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	77,  // 73: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
-	120, // 74: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	121, // 75: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	122, // 76: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	100, // 77: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	102, // 78: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	113, // 79: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	115, // 80: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
-	78,  // 81: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	113, // 82: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	115, // 83: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	113, // 84: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	113, // 85: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	113, // 86: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	43,  // 87: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	84,  // 88: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	86,  // 89: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	102, // 90: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	82,  // 91: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	94,  // 92: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	123, // 93: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	124, // 94: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	125, // 95: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	126, // 96: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	127, // 97: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 98: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	6,   // 99: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	9,   // 100: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	14,  // 101: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	17,  // 102: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	19,  // 103: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	128, // 104: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	63,  // 105: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	21,  // 106: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	75,  // 107: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	61,  // 108: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	129, // 109: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	65,  // 110: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	68,  // 111: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	71,  // 112: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	130, // 113: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	131, // 114: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	76,  // 115: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	80,  // 116: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	83,  // 117: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	91,  // 118: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	24,  // 119: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	27,  // 120: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	30,  // 121: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	32,  // 122: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	36,  // 123: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	34,  // 124: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
-	38,  // 125: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	40,  // 126: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	132, // 127: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	133, // 128: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	134, // 129: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	47,  // 130: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	48,  // 131: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	44,  // 132: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	50,  // 133: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	135, // 134: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	52,  // 135: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	136, // 136: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	137, // 137: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	138, // 138: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	139, // 139: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	140, // 140: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	141, // 141: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	142, // 142: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	143, // 143: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	144, // 144: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	145, // 145: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	146, // 146: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	147, // 147: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
-	148, // 148: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
-	149, // 149: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
-	150, // 150: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
-	151, // 151: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
-	57,  // 152: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	152, // 153: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	153, // 154: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	154, // 155: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	155, // 156: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	156, // 157: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	4,   // 158: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	157, // 159: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	158, // 160: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	159, // 161: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	87,  // 162: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	90,  // 163: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	88,  // 164: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	160, // 165: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	131, // 166: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	161, // 167: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	5,   // 168: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	7,   // 169: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	10,  // 170: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	16,  // 171: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	18,  // 172: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	20,  // 173: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	162, // 174: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	64,  // 175: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	22,  // 176: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	10,  // 177: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	62,  // 178: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	163, // 179: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	66,  // 180: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	69,  // 181: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	72,  // 182: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	164, // 183: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	165, // 184: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	79,  // 185: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	81,  // 186: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	85,  // 187: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	92,  // 188: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	25,  // 189: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	28,  // 190: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	31,  // 191: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	33,  // 192: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	37,  // 193: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	35,  // 194: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	39,  // 195: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	41,  // 196: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	166, // 197: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	167, // 198: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	168, // 199: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	112, // 200: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	49,  // 201: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	45,  // 202: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	51,  // 203: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	169, // 204: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	53,  // 205: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	170, // 206: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	171, // 207: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	172, // 208: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	173, // 209: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	174, // 210: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	175, // 211: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	176, // 212: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	177, // 213: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	178, // 214: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	179, // 215: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	180, // 216: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	181, // 217: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
-	182, // 218: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
-	181, // 219: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
-	183, // 220: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
-	184, // 221: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
-	58,  // 222: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	185, // 223: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	186, // 224: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	187, // 225: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	188, // 226: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	189, // 227: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	5,   // 228: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	190, // 229: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	191, // 230: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	192, // 231: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	86,  // 232: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	86,  // 233: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	89,  // 234: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	193, // 235: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	165, // 236: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	194, // 237: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	168, // [168:238] is the sub-list for method output_type
-	98,  // [98:168] is the sub-list for method input_type
-	98,  // [98:98] is the sub-list for extension type_name
-	98,  // [98:98] is the sub-list for extension extendee
-	0,   // [0:98] is the sub-list for field type_name
+	109, // 23: llmos.v1.DeleteJobsResponse.jobs:type_name -> llmos.v1.JobDeletion
+	107, // 24: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	104, // 25: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	56,  // 26: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
+	11,  // 27: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
+	25,  // 28: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
+	24,  // 29: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
+	97,  // 30: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	28,  // 31: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	24,  // 32: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	24,  // 33: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	31,  // 34: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	110, // 35: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	111, // 36: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	44,  // 37: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	110, // 38: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	112, // 39: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	113, // 40: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	113, // 41: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	113, // 42: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	114, // 43: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	48,  // 44: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	1,   // 45: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	115, // 46: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	116, // 47: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	117, // 48: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	118, // 49: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	58,  // 50: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	104, // 51: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	119, // 52: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	56,  // 53: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	57,  // 54: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	57,  // 55: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	2,   // 56: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	120, // 57: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	61,  // 58: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	62,  // 59: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	62,  // 60: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	121, // 61: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	10,  // 62: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	69,  // 63: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	122, // 64: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	72,  // 65: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	122, // 66: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	107, // 67: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	95,  // 68: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	106, // 69: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	11,  // 70: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	75,  // 71: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	76,  // 72: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	75,  // 73: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	79,  // 74: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
+	123, // 75: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	124, // 76: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	125, // 77: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	102, // 78: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	104, // 79: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	116, // 80: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	118, // 81: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	80,  // 82: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	116, // 83: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	118, // 84: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	116, // 85: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	116, // 86: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	116, // 87: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	45,  // 88: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	86,  // 89: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	88,  // 90: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	104, // 91: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	84,  // 92: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	96,  // 93: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	126, // 94: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	127, // 95: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	128, // 96: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	129, // 97: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	130, // 98: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 99: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	6,   // 100: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	9,   // 101: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	14,  // 102: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	17,  // 103: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	19,  // 104: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	21,  // 105: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
+	131, // 106: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	65,  // 107: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	23,  // 108: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	77,  // 109: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	63,  // 110: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	132, // 111: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	67,  // 112: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	70,  // 113: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	73,  // 114: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	133, // 115: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	134, // 116: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	78,  // 117: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	82,  // 118: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	85,  // 119: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	93,  // 120: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	26,  // 121: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	29,  // 122: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	32,  // 123: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	34,  // 124: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	38,  // 125: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	36,  // 126: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
+	40,  // 127: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	42,  // 128: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	135, // 129: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	136, // 130: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	137, // 131: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	49,  // 132: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	50,  // 133: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	46,  // 134: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	52,  // 135: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	138, // 136: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	54,  // 137: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	139, // 138: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	140, // 139: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	141, // 140: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	142, // 141: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	143, // 142: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	144, // 143: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	145, // 144: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	146, // 145: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	147, // 146: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	148, // 147: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	149, // 148: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	150, // 149: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
+	151, // 150: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
+	152, // 151: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
+	153, // 152: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
+	154, // 153: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
+	59,  // 154: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	155, // 155: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	156, // 156: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	157, // 157: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	158, // 158: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	159, // 159: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	4,   // 160: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	160, // 161: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	161, // 162: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	162, // 163: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	89,  // 164: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	92,  // 165: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	90,  // 166: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	163, // 167: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	134, // 168: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	164, // 169: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	5,   // 170: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	7,   // 171: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	10,  // 172: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	16,  // 173: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	18,  // 174: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	20,  // 175: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	22,  // 176: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
+	165, // 177: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	66,  // 178: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	24,  // 179: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	10,  // 180: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	64,  // 181: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	166, // 182: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	68,  // 183: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	71,  // 184: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	74,  // 185: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	167, // 186: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	168, // 187: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	81,  // 188: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	83,  // 189: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	87,  // 190: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	94,  // 191: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	27,  // 192: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	30,  // 193: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	33,  // 194: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	35,  // 195: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	39,  // 196: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	37,  // 197: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	41,  // 198: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	43,  // 199: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	169, // 200: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	170, // 201: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	171, // 202: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	115, // 203: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	51,  // 204: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	47,  // 205: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	53,  // 206: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	172, // 207: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	55,  // 208: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	173, // 209: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	174, // 210: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	175, // 211: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	176, // 212: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	177, // 213: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	178, // 214: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	179, // 215: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	180, // 216: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	181, // 217: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	182, // 218: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	183, // 219: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	184, // 220: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
+	185, // 221: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
+	184, // 222: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
+	186, // 223: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
+	187, // 224: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
+	60,  // 225: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	188, // 226: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	189, // 227: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	190, // 228: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	191, // 229: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	192, // 230: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	5,   // 231: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	193, // 232: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	194, // 233: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	195, // 234: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	88,  // 235: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	88,  // 236: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	91,  // 237: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	196, // 238: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	168, // 239: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	197, // 240: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	170, // [170:241] is the sub-list for method output_type
+	99,  // [99:170] is the sub-list for method input_type
+	99,  // [99:99] is the sub-list for extension type_name
+	99,  // [99:99] is the sub-list for extension extendee
+	0,   // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -8649,14 +8763,14 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_volume_proto_init()
 	file_llmos_v1_workdir_proto_init()
-	file_llmos_v1_api_proto_msgTypes[62].OneofWrappers = []any{}
+	file_llmos_v1_api_proto_msgTypes[64].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   92,
+			NumMessages:   94,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

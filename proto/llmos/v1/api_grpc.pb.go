@@ -28,6 +28,7 @@ const (
 	ClusterService_ListJobs_FullMethodName           = "/llmos.v1.ClusterService/ListJobs"
 	ClusterService_StopJob_FullMethodName            = "/llmos.v1.ClusterService/StopJob"
 	ClusterService_StopJobs_FullMethodName           = "/llmos.v1.ClusterService/StopJobs"
+	ClusterService_DeleteJobs_FullMethodName         = "/llmos.v1.ClusterService/DeleteJobs"
 	ClusterService_SignalJob_FullMethodName          = "/llmos.v1.ClusterService/SignalJob"
 	ClusterService_UpdateJobs_FullMethodName         = "/llmos.v1.ClusterService/UpdateJobs"
 	ClusterService_ExplainJob_FullMethodName         = "/llmos.v1.ClusterService/ExplainJob"
@@ -115,6 +116,9 @@ type ClusterServiceClient interface {
 	// StopJobs stops several jobs in order, in a single write. If any job is unknown or may not be
 	// stopped, no job is stopped.
 	StopJobs(ctx context.Context, in *StopJobsRequest, opts ...grpc.CallOption) (*StopJobsResponse, error)
+	// DeleteJobs deletes finished jobs with their logs, checkpoints and written files. Published
+	// artifacts are kept. A job that cannot be deleted does not affect the other jobs.
+	DeleteJobs(ctx context.Context, in *DeleteJobsRequest, opts ...grpc.CallOption) (*DeleteJobsResponse, error)
 	// SignalJob sends a signal to the processes of a running job that have a handler for the signal.
 	// SignalJob does not change the job's state.
 	SignalJob(ctx context.Context, in *SignalJobRequest, opts ...grpc.CallOption) (*SignalJobResponse, error)
@@ -312,6 +316,16 @@ func (c *clusterServiceClient) StopJobs(ctx context.Context, in *StopJobsRequest
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StopJobsResponse)
 	err := c.cc.Invoke(ctx, ClusterService_StopJobs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) DeleteJobs(ctx context.Context, in *DeleteJobsRequest, opts ...grpc.CallOption) (*DeleteJobsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteJobsResponse)
+	err := c.cc.Invoke(ctx, ClusterService_DeleteJobs_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1045,6 +1059,9 @@ type ClusterServiceServer interface {
 	// StopJobs stops several jobs in order, in a single write. If any job is unknown or may not be
 	// stopped, no job is stopped.
 	StopJobs(context.Context, *StopJobsRequest) (*StopJobsResponse, error)
+	// DeleteJobs deletes finished jobs with their logs, checkpoints and written files. Published
+	// artifacts are kept. A job that cannot be deleted does not affect the other jobs.
+	DeleteJobs(context.Context, *DeleteJobsRequest) (*DeleteJobsResponse, error)
 	// SignalJob sends a signal to the processes of a running job that have a handler for the signal.
 	// SignalJob does not change the job's state.
 	SignalJob(context.Context, *SignalJobRequest) (*SignalJobResponse, error)
@@ -1205,6 +1222,9 @@ func (UnimplementedClusterServiceServer) StopJob(context.Context, *StopJobReques
 }
 func (UnimplementedClusterServiceServer) StopJobs(context.Context, *StopJobsRequest) (*StopJobsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method StopJobs not implemented")
+}
+func (UnimplementedClusterServiceServer) DeleteJobs(context.Context, *DeleteJobsRequest) (*DeleteJobsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteJobs not implemented")
 }
 func (UnimplementedClusterServiceServer) SignalJob(context.Context, *SignalJobRequest) (*SignalJobResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SignalJob not implemented")
@@ -1523,6 +1543,24 @@ func _ClusterService_StopJobs_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).StopJobs(ctx, req.(*StopJobsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_DeleteJobs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteJobsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).DeleteJobs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_DeleteJobs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).DeleteJobs(ctx, req.(*DeleteJobsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2623,6 +2661,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "StopJobs",
 			Handler:    _ClusterService_StopJobs_Handler,
+		},
+		{
+			MethodName: "DeleteJobs",
+			Handler:    _ClusterService_DeleteJobs_Handler,
 		},
 		{
 			MethodName: "SignalJob",

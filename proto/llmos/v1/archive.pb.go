@@ -31,7 +31,9 @@ type ArchiveBlock struct {
 	// Encoded JobSpec messages, deduplicated. All indices of an array job share a spec.
 	Specs [][]byte `protobuf:"bytes,1,rep,name=specs,proto3" json:"specs,omitempty"`
 	// Encoded ArchivedJob messages, in the order of removal from the replicated state.
-	Jobs          [][]byte `protobuf:"bytes,2,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	Jobs [][]byte `protobuf:"bytes,2,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	// IDs of the jobs that users deleted. Readers skip these jobs and their child jobs in all blocks.
+	DeletedJobIds []string `protobuf:"bytes,3440,rep,name=deleted_job_ids,json=deletedJobIds,proto3" json:"deleted_job_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -76,6 +78,13 @@ func (x *ArchiveBlock) GetSpecs() [][]byte {
 func (x *ArchiveBlock) GetJobs() [][]byte {
 	if x != nil {
 		return x.Jobs
+	}
+	return nil
+}
+
+func (x *ArchiveBlock) GetDeletedJobIds() []string {
+	if x != nil {
+		return x.DeletedJobIds
 	}
 	return nil
 }
@@ -358,10 +367,11 @@ var File_llmos_v1_archive_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_archive_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/archive.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\"8\n" +
+	"\x16llmos/v1/archive.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\"a\n" +
 	"\fArchiveBlock\x12\x14\n" +
 	"\x05specs\x18\x01 \x03(\fR\x05specs\x12\x12\n" +
-	"\x04jobs\x18\x02 \x03(\fR\x04jobs\"x\n" +
+	"\x04jobs\x18\x02 \x03(\fR\x04jobs\x12'\n" +
+	"\x0fdeleted_job_ids\x18\xf0\x1a \x03(\tR\rdeletedJobIds\"x\n" +
 	"\vArchivedJob\x12\x1f\n" +
 	"\x03job\x18\x01 \x01(\v2\r.llmos.v1.JobR\x03job\x12\x12\n" +
 	"\x04spec\x18\x02 \x01(\rR\x04spec\x12\x18\n" +

@@ -1581,6 +1581,8 @@ type ListArtifactsRequest struct {
 	VersionLimit int32 `protobuf:"varint,3000,opt,name=version_limit,json=versionLimit,proto3" json:"version_limit,omitempty"`
 	// With name: a pagination cursor. If positive, return only the versions with a lower number.
 	BeforeVersion uint64 `protobuf:"varint,3001,opt,name=before_version,json=beforeVersion,proto3" json:"before_version,omitempty"`
+	// Set ArtifactView.versions_in_use.
+	ReportUse     bool `protobuf:"varint,3440,opt,name=report_use,json=reportUse,proto3" json:"report_use,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1662,6 +1664,13 @@ func (x *ListArtifactsRequest) GetBeforeVersion() uint64 {
 		return x.BeforeVersion
 	}
 	return 0
+}
+
+func (x *ListArtifactsRequest) GetReportUse() bool {
+	if x != nil {
+		return x.ReportUse
+	}
+	return false
 }
 
 type ListArtifactsResponse struct {
@@ -1869,9 +1878,11 @@ func (x *ResolveInputResponse) GetBuildInputs() []*BuildInput {
 
 // ArtifactView is an artifact and its versions.
 type ArtifactView struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Artifact      *Artifact              `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
-	Versions      []*ArtifactVersion     `protobuf:"bytes,2,rep,name=versions,proto3" json:"versions,omitempty"` // Newest first.
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Artifact *Artifact              `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
+	Versions []*ArtifactVersion     `protobuf:"bytes,2,rep,name=versions,proto3" json:"versions,omitempty"` // Newest first.
+	// With ListArtifactsRequest.report_use: the versions that are inputs of unfinished jobs.
+	VersionsInUse []uint64 `protobuf:"varint,3440,rep,packed,name=versions_in_use,json=versionsInUse,proto3" json:"versions_in_use,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1916,6 +1927,13 @@ func (x *ArtifactView) GetArtifact() *Artifact {
 func (x *ArtifactView) GetVersions() []*ArtifactVersion {
 	if x != nil {
 		return x.Versions
+	}
+	return nil
+}
+
+func (x *ArtifactView) GetVersionsInUse() []uint64 {
+	if x != nil {
+		return x.VersionsInUse
 	}
 	return nil
 }
@@ -4026,7 +4044,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x19\n" +
-	"\bas_queue\x18\x04 \x01(\tR\aasQueue\"\xec\x01\n" +
+	"\bas_queue\x18\x04 \x01(\tR\aasQueue\"\x8c\x02\n" +
 	"\x14ListArtifactsRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x12 \n" +
@@ -4034,7 +4052,9 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05limit\x18\xb5\x04 \x01(\x05R\x05limit\x12\x1c\n" +
 	"\x05after\x18\xb6\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05after\x12$\n" +
 	"\rversion_limit\x18\xb8\x17 \x01(\x05R\fversionLimit\x12&\n" +
-	"\x0ebefore_version\x18\xb9\x17 \x01(\x04R\rbeforeVersion\"\xac\x01\n" +
+	"\x0ebefore_version\x18\xb9\x17 \x01(\x04R\rbeforeVersion\x12\x1e\n" +
+	"\n" +
+	"report_use\x18\xf0\x1a \x01(\bR\treportUse\"\xac\x01\n" +
 	"\x15ListArtifactsResponse\x124\n" +
 	"\tartifacts\x18\x01 \x03(\v2\x16.llmos.v1.ArtifactViewR\tartifacts\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
@@ -4048,10 +4068,11 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x14ResolveInputResponse\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x127\n" +
-	"\fbuild_inputs\x18\x03 \x03(\v2\x14.llmos.v1.BuildInputR\vbuildInputs\"u\n" +
+	"\fbuild_inputs\x18\x03 \x03(\v2\x14.llmos.v1.BuildInputR\vbuildInputs\"\x9e\x01\n" +
 	"\fArtifactView\x12.\n" +
 	"\bartifact\x18\x01 \x01(\v2\x12.llmos.v1.ArtifactR\bartifact\x125\n" +
-	"\bversions\x18\x02 \x03(\v2\x19.llmos.v1.ArtifactVersionR\bversions\"I\n" +
+	"\bversions\x18\x02 \x03(\v2\x19.llmos.v1.ArtifactVersionR\bversions\x12'\n" +
+	"\x0fversions_in_use\x18\xf0\x1a \x03(\x04R\rversionsInUse\"I\n" +
 	"\x15ChangeArtifactRequest\x120\n" +
 	"\x06change\x18\x01 \x01(\v2\x18.llmos.v1.ChangeArtifactR\x06change\"H\n" +
 	"\x16ChangeArtifactResponse\x12\x14\n" +

@@ -143,6 +143,7 @@ type Command struct {
 	//	*Command_ReportIdleGpus
 	//	*Command_ChangeVolume
 	//	*Command_ReportVolume
+	//	*Command_DeleteJobs
 	Op isCommand_Op `protobuf_oneof:"op"`
 	// The client that requested the command. Unset if the leader issued the command automatically or
 	// in response to a member's report. The state machine ignores this field.
@@ -647,6 +648,15 @@ func (x *Command) GetReportVolume() *ReportVolume {
 	return nil
 }
 
+func (x *Command) GetDeleteJobs() *DeleteJobs {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeleteJobs); ok {
+			return x.DeleteJobs
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCaller() *Caller {
 	if x != nil {
 		return x.Caller
@@ -862,6 +872,10 @@ type Command_ReportVolume struct {
 	ReportVolume *ReportVolume `protobuf:"bytes,3301,opt,name=report_volume,json=reportVolume,proto3,oneof"`
 }
 
+type Command_DeleteJobs struct {
+	DeleteJobs *DeleteJobs `protobuf:"bytes,3440,opt,name=delete_jobs,json=deleteJobs,proto3,oneof"`
+}
+
 func (*Command_InitCluster) isCommand_Op() {}
 
 func (*Command_SubmitJob) isCommand_Op() {}
@@ -963,6 +977,8 @@ func (*Command_ReportIdleGpus) isCommand_Op() {}
 func (*Command_ChangeVolume) isCommand_Op() {}
 
 func (*Command_ReportVolume) isCommand_Op() {}
+
+func (*Command_DeleteJobs) isCommand_Op() {}
 
 // ChangeJob updates a submitted job. For an array job, the update also applies to the unfinished
 // elements.
@@ -2584,6 +2600,61 @@ func (x *Collect) GetExpiredVersions() []*ArtifactRef {
 	return nil
 }
 
+// DeleteJobs deletes finished jobs at a user's request. A job that cannot be deleted does not affect
+// the other jobs.
+type DeleteJobs struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A job that is not in the state is in the archive. The state machine sets deleted_ms.
+	Jobs          []*DeletedJob `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	User          string        `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteJobs) Reset() {
+	*x = DeleteJobs{}
+	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteJobs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteJobs) ProtoMessage() {}
+
+func (x *DeleteJobs) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteJobs.ProtoReflect.Descriptor instead.
+func (*DeleteJobs) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *DeleteJobs) GetJobs() []*DeletedJob {
+	if x != nil {
+		return x.Jobs
+	}
+	return nil
+}
+
+func (x *DeleteJobs) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
 // SetQueues changes the queue tree atomically. Each queue in queues is added or replaced, and then
 // the queues named in remove are deleted. The resulting tree must be valid: every parent exists,
 // there are no cycles, weights are at least 1, the children's quotas fit within the parent's quota,
@@ -2599,7 +2670,7 @@ type SetQueues struct {
 
 func (x *SetQueues) Reset() {
 	*x = SetQueues{}
-	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	mi := &file_llmos_v1_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2611,7 +2682,7 @@ func (x *SetQueues) String() string {
 func (*SetQueues) ProtoMessage() {}
 
 func (x *SetQueues) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	mi := &file_llmos_v1_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2624,7 +2695,7 @@ func (x *SetQueues) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueues.ProtoReflect.Descriptor instead.
 func (*SetQueues) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetQueues) GetQueues() []*Queue {
@@ -2662,7 +2733,7 @@ type SetSchedulerConfig struct {
 
 func (x *SetSchedulerConfig) Reset() {
 	*x = SetSchedulerConfig{}
-	mi := &file_llmos_v1_command_proto_msgTypes[23]
+	mi := &file_llmos_v1_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2674,7 +2745,7 @@ func (x *SetSchedulerConfig) String() string {
 func (*SetSchedulerConfig) ProtoMessage() {}
 
 func (x *SetSchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[23]
+	mi := &file_llmos_v1_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2687,7 +2758,7 @@ func (x *SetSchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetSchedulerConfig) GetConfig() *SchedulerConfig {
@@ -2721,7 +2792,7 @@ type CreateReservation struct {
 
 func (x *CreateReservation) Reset() {
 	*x = CreateReservation{}
-	mi := &file_llmos_v1_command_proto_msgTypes[24]
+	mi := &file_llmos_v1_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +2804,7 @@ func (x *CreateReservation) String() string {
 func (*CreateReservation) ProtoMessage() {}
 
 func (x *CreateReservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[24]
+	mi := &file_llmos_v1_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +2817,7 @@ func (x *CreateReservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservation.ProtoReflect.Descriptor instead.
 func (*CreateReservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CreateReservation) GetReservation() *Reservation {
@@ -2767,7 +2838,7 @@ type RemoveReservation struct {
 
 func (x *RemoveReservation) Reset() {
 	*x = RemoveReservation{}
-	mi := &file_llmos_v1_command_proto_msgTypes[25]
+	mi := &file_llmos_v1_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2779,7 +2850,7 @@ func (x *RemoveReservation) String() string {
 func (*RemoveReservation) ProtoMessage() {}
 
 func (x *RemoveReservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[25]
+	mi := &file_llmos_v1_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2792,7 +2863,7 @@ func (x *RemoveReservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservation.ProtoReflect.Descriptor instead.
 func (*RemoveReservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RemoveReservation) GetName() string {
@@ -2821,7 +2892,7 @@ type FireCron struct {
 
 func (x *FireCron) Reset() {
 	*x = FireCron{}
-	mi := &file_llmos_v1_command_proto_msgTypes[26]
+	mi := &file_llmos_v1_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2833,7 +2904,7 @@ func (x *FireCron) String() string {
 func (*FireCron) ProtoMessage() {}
 
 func (x *FireCron) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[26]
+	mi := &file_llmos_v1_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2846,7 +2917,7 @@ func (x *FireCron) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FireCron.ProtoReflect.Descriptor instead.
 func (*FireCron) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FireCron) GetJobId() string {
@@ -2875,7 +2946,7 @@ type DrainNode struct {
 
 func (x *DrainNode) Reset() {
 	*x = DrainNode{}
-	mi := &file_llmos_v1_command_proto_msgTypes[27]
+	mi := &file_llmos_v1_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2887,7 +2958,7 @@ func (x *DrainNode) String() string {
 func (*DrainNode) ProtoMessage() {}
 
 func (x *DrainNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[27]
+	mi := &file_llmos_v1_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2900,7 +2971,7 @@ func (x *DrainNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNode.ProtoReflect.Descriptor instead.
 func (*DrainNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DrainNode) GetNodeId() string {
@@ -2935,7 +3006,7 @@ type LapseClaims struct {
 
 func (x *LapseClaims) Reset() {
 	*x = LapseClaims{}
-	mi := &file_llmos_v1_command_proto_msgTypes[28]
+	mi := &file_llmos_v1_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2947,7 +3018,7 @@ func (x *LapseClaims) String() string {
 func (*LapseClaims) ProtoMessage() {}
 
 func (x *LapseClaims) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[28]
+	mi := &file_llmos_v1_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2960,7 +3031,7 @@ func (x *LapseClaims) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LapseClaims.ProtoReflect.Descriptor instead.
 func (*LapseClaims) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LapseClaims) GetJobIds() []string {
@@ -2987,7 +3058,7 @@ type RegisterCheckpoint struct {
 
 func (x *RegisterCheckpoint) Reset() {
 	*x = RegisterCheckpoint{}
-	mi := &file_llmos_v1_command_proto_msgTypes[29]
+	mi := &file_llmos_v1_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2999,7 +3070,7 @@ func (x *RegisterCheckpoint) String() string {
 func (*RegisterCheckpoint) ProtoMessage() {}
 
 func (x *RegisterCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[29]
+	mi := &file_llmos_v1_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3012,7 +3083,7 @@ func (x *RegisterCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterCheckpoint.ProtoReflect.Descriptor instead.
 func (*RegisterCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RegisterCheckpoint) GetNodeId() string {
@@ -3048,7 +3119,7 @@ type LoseCheckpoint struct {
 
 func (x *LoseCheckpoint) Reset() {
 	*x = LoseCheckpoint{}
-	mi := &file_llmos_v1_command_proto_msgTypes[30]
+	mi := &file_llmos_v1_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3131,7 @@ func (x *LoseCheckpoint) String() string {
 func (*LoseCheckpoint) ProtoMessage() {}
 
 func (x *LoseCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[30]
+	mi := &file_llmos_v1_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3144,7 @@ func (x *LoseCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseCheckpoint.ProtoReflect.Descriptor instead.
 func (*LoseCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LoseCheckpoint) GetNodeId() string {
@@ -3110,7 +3181,7 @@ type PruneCheckpoints struct {
 
 func (x *PruneCheckpoints) Reset() {
 	*x = PruneCheckpoints{}
-	mi := &file_llmos_v1_command_proto_msgTypes[31]
+	mi := &file_llmos_v1_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3193,7 @@ func (x *PruneCheckpoints) String() string {
 func (*PruneCheckpoints) ProtoMessage() {}
 
 func (x *PruneCheckpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[31]
+	mi := &file_llmos_v1_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3206,7 @@ func (x *PruneCheckpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneCheckpoints.ProtoReflect.Descriptor instead.
 func (*PruneCheckpoints) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PruneCheckpoints) GetJobId() string {
@@ -3165,7 +3236,7 @@ type KeepLogs struct {
 
 func (x *KeepLogs) Reset() {
 	*x = KeepLogs{}
-	mi := &file_llmos_v1_command_proto_msgTypes[32]
+	mi := &file_llmos_v1_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3177,7 +3248,7 @@ func (x *KeepLogs) String() string {
 func (*KeepLogs) ProtoMessage() {}
 
 func (x *KeepLogs) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[32]
+	mi := &file_llmos_v1_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3190,7 +3261,7 @@ func (x *KeepLogs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogs.ProtoReflect.Descriptor instead.
 func (*KeepLogs) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KeepLogs) GetJobId() string {
@@ -3218,7 +3289,7 @@ type VerifyHash struct {
 
 func (x *VerifyHash) Reset() {
 	*x = VerifyHash{}
-	mi := &file_llmos_v1_command_proto_msgTypes[33]
+	mi := &file_llmos_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3301,7 @@ func (x *VerifyHash) String() string {
 func (*VerifyHash) ProtoMessage() {}
 
 func (x *VerifyHash) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[33]
+	mi := &file_llmos_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3314,7 @@ func (x *VerifyHash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyHash.ProtoReflect.Descriptor instead.
 func (*VerifyHash) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *VerifyHash) GetIndex() uint64 {
@@ -3275,17 +3346,19 @@ type Result struct {
 	Version         uint64        `protobuf:"varint,20,opt,name=version,proto3" json:"version,omitempty"`                    // Version of the artifact that was published, changed or removed.
 	// For ApplyPlan: a result for each eviction, in order. A Fault without a kind means that the
 	// eviction was applied.
-	Evictions     []*Fault `protobuf:"bytes,8,rep,name=evictions,proto3" json:"evictions,omitempty"`
-	Revision      uint64   `protobuf:"varint,60,opt,name=revision,proto3" json:"revision,omitempty"`                      // For SubmitJob of a service: the service's revision.
-	JobNumber     uint64   `protobuf:"varint,1800,opt,name=job_number,json=jobNumber,proto3" json:"job_number,omitempty"` // For SubmitJob: the job's number.
-	VolumeId      string   `protobuf:"bytes,3300,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`     // Set for ChangeVolume.
+	Evictions []*Fault `protobuf:"bytes,8,rep,name=evictions,proto3" json:"evictions,omitempty"`
+	Revision  uint64   `protobuf:"varint,60,opt,name=revision,proto3" json:"revision,omitempty"`                      // For SubmitJob of a service: the service's revision.
+	JobNumber uint64   `protobuf:"varint,1800,opt,name=job_number,json=jobNumber,proto3" json:"job_number,omitempty"` // For SubmitJob: the job's number.
+	VolumeId  string   `protobuf:"bytes,3300,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`     // Set for ChangeVolume.
+	// For DeleteJobs: a result for each job, in order.
+	Deletions     []*JobDeletion `protobuf:"bytes,3440,rep,name=deletions,proto3" json:"deletions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_llmos_v1_command_proto_msgTypes[34]
+	mi := &file_llmos_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3297,7 +3370,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[34]
+	mi := &file_llmos_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3310,7 +3383,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Result) GetIndex() uint64 {
@@ -3397,6 +3470,13 @@ func (x *Result) GetVolumeId() string {
 	return ""
 }
 
+func (x *Result) GetDeletions() []*JobDeletion {
+	if x != nil {
+		return x.Deletions
+	}
+	return nil
+}
+
 // GangResult is the outcome of a gang placement in ApplyPlan.
 type GangResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3408,7 +3488,7 @@ type GangResult struct {
 
 func (x *GangResult) Reset() {
 	*x = GangResult{}
-	mi := &file_llmos_v1_command_proto_msgTypes[35]
+	mi := &file_llmos_v1_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3420,7 +3500,7 @@ func (x *GangResult) String() string {
 func (*GangResult) ProtoMessage() {}
 
 func (x *GangResult) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[35]
+	mi := &file_llmos_v1_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3433,7 +3513,7 @@ func (x *GangResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangResult.ProtoReflect.Descriptor instead.
 func (*GangResult) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GangResult) GetJobId() string {
@@ -3464,7 +3544,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_llmos_v1_command_proto_msgTypes[36]
+	mi := &file_llmos_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3476,7 +3556,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[36]
+	mi := &file_llmos_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3489,7 +3569,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SnapshotHeader) GetVersion() uint32 {
@@ -3561,6 +3641,7 @@ type SnapshotRecord struct {
 	//	*SnapshotRecord_Pool
 	//	*SnapshotRecord_PoolHost
 	//	*SnapshotRecord_Volume
+	//	*SnapshotRecord_DeletedJob
 	Record        isSnapshotRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3568,7 +3649,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_llmos_v1_command_proto_msgTypes[37]
+	mi := &file_llmos_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3580,7 +3661,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[37]
+	mi := &file_llmos_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3593,7 +3674,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SnapshotRecord) GetRecord() isSnapshotRecord_Record {
@@ -3864,6 +3945,15 @@ func (x *SnapshotRecord) GetVolume() *Volume {
 	return nil
 }
 
+func (x *SnapshotRecord) GetDeletedJob() *DeletedJob {
+	if x != nil {
+		if x, ok := x.Record.(*SnapshotRecord_DeletedJob); ok {
+			return x.DeletedJob
+		}
+	}
+	return nil
+}
+
 type isSnapshotRecord_Record interface {
 	isSnapshotRecord_Record()
 }
@@ -3984,6 +4074,10 @@ type SnapshotRecord_Volume struct {
 	Volume *Volume `protobuf:"bytes,3300,opt,name=volume,proto3,oneof"`
 }
 
+type SnapshotRecord_DeletedJob struct {
+	DeletedJob *DeletedJob `protobuf:"bytes,3440,opt,name=deleted_job,json=deletedJob,proto3,oneof"`
+}
+
 func (*SnapshotRecord_Cluster) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Job) isSnapshotRecord_Record() {}
@@ -4042,6 +4136,8 @@ func (*SnapshotRecord_PoolHost) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Volume) isSnapshotRecord_Record() {}
 
+func (*SnapshotRecord_DeletedJob) isSnapshotRecord_Record() {}
+
 // NameSequence stores the next sequence number for the IDs of jobs with a given name.
 type NameSequence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4055,7 +4151,7 @@ type NameSequence struct {
 
 func (x *NameSequence) Reset() {
 	*x = NameSequence{}
-	mi := &file_llmos_v1_command_proto_msgTypes[38]
+	mi := &file_llmos_v1_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4067,7 +4163,7 @@ func (x *NameSequence) String() string {
 func (*NameSequence) ProtoMessage() {}
 
 func (x *NameSequence) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[38]
+	mi := &file_llmos_v1_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4080,7 +4176,7 @@ func (x *NameSequence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameSequence.ProtoReflect.Descriptor instead.
 func (*NameSequence) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NameSequence) GetName() string {
@@ -4108,7 +4204,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_llmos_v1_command_proto_msgTypes[39]
+	mi := &file_llmos_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4120,7 +4216,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[39]
+	mi := &file_llmos_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4133,7 +4229,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -4158,7 +4254,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
-	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\x83\x1b\n" +
+	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xc3\x1b\n" +
 	"\aCommand\x12:\n" +
 	"\finit_cluster\x18\x01 \x01(\v2\x15.llmos.v1.InitClusterH\x00R\vinitCluster\x124\n" +
 	"\n" +
@@ -4223,7 +4319,10 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\rchange_volume\x18\xe4\x19 \x01(\v2\x16.llmos.v1.ChangeVolumeB\x04\xc0\xf3\x18\n" +
 	"H\x00R\fchangeVolume\x12D\n" +
 	"\rreport_volume\x18\xe5\x19 \x01(\v2\x16.llmos.v1.ReportVolumeB\x04\xc0\xf3\x18\n" +
-	"H\x00R\freportVolume\x12/\n" +
+	"H\x00R\freportVolume\x12>\n" +
+	"\vdelete_jobs\x18\xf0\x1a \x01(\v2\x14.llmos.v1.DeleteJobsB\x04\xc0\xf3\x18\n" +
+	"H\x00R\n" +
+	"deleteJobs\x12/\n" +
 	"\x06caller\x18\x90\x03 \x01(\v2\x10.llmos.v1.CallerB\x04\xc0\xf3\x18\x06R\x06callerB\x04\n" +
 	"\x02op\"f\n" +
 	"\tChangeJob\x12\x16\n" +
@@ -4361,7 +4460,11 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x1creservations_ended_before_ms\x18\x06 \x01(\x03R\x19reservationsEndedBeforeMs\x12\x1e\n" +
 	"\ajob_ids\x18\xaa\x01 \x03(\tB\x04\xc0\xf3\x18\x06R\x06jobIds\x12*\n" +
 	"\rrequests_most\x18\xc0\x02 \x01(\x05B\x04\xc0\xf3\x18\x06R\frequestsMost\x12G\n" +
-	"\x10expired_versions\x18\xc0\a \x03(\v2\x15.llmos.v1.ArtifactRefB\x04\xc0\xf3\x18\aR\x0fexpiredVersions\"`\n" +
+	"\x10expired_versions\x18\xc0\a \x03(\v2\x15.llmos.v1.ArtifactRefB\x04\xc0\xf3\x18\aR\x0fexpiredVersions\"J\n" +
+	"\n" +
+	"DeleteJobs\x12(\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x14.llmos.v1.DeletedJobR\x04jobs\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\"`\n" +
 	"\tSetQueues\x12'\n" +
 	"\x06queues\x18\x01 \x03(\v2\x0f.llmos.v1.QueueR\x06queues\x12\x16\n" +
 	"\x06remove\x18\x02 \x03(\tR\x06remove\x12\x12\n" +
@@ -4405,7 +4508,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"VerifyHash\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"\x8f\x03\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xc5\x03\n" +
 	"\x06Result\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12%\n" +
 	"\x05fault\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\x05fault\x12\x15\n" +
@@ -4420,7 +4523,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\brevision\x18< \x01(\x04R\brevision\x12\x1e\n" +
 	"\n" +
 	"job_number\x18\x88\x0e \x01(\x04R\tjobNumber\x12\x1c\n" +
-	"\tvolume_id\x18\xe4\x19 \x01(\tR\bvolumeId\"J\n" +
+	"\tvolume_id\x18\xe4\x19 \x01(\tR\bvolumeId\x124\n" +
+	"\tdeletions\x18\xf0\x1a \x03(\v2\x15.llmos.v1.JobDeletionR\tdeletions\"J\n" +
 	"\n" +
 	"GangResult\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12%\n" +
@@ -4431,7 +4535,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
-	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xbf\f\n" +
+	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xff\f\n" +
 	"\x0eSnapshotRecord\x121\n" +
 	"\acluster\x18\x01 \x01(\v2\x15.llmos.v1.ClusterMetaH\x00R\acluster\x12!\n" +
 	"\x03job\x18\x02 \x01(\v2\r.llmos.v1.JobH\x00R\x03job\x12-\n" +
@@ -4470,7 +4574,10 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x04pool\x18\xd0\x0f \x01(\v2\x0e.llmos.v1.PoolB\x04\xc0\xf3\x18\bH\x00R\x04pool\x128\n" +
 	"\tpool_host\x18\xd1\x0f \x01(\v2\x12.llmos.v1.PoolHostB\x04\xc0\xf3\x18\bH\x00R\bpoolHost\x121\n" +
 	"\x06volume\x18\xe4\x19 \x01(\v2\x10.llmos.v1.VolumeB\x04\xc0\xf3\x18\n" +
-	"H\x00R\x06volumeB\b\n" +
+	"H\x00R\x06volume\x12>\n" +
+	"\vdeleted_job\x18\xf0\x1a \x01(\v2\x14.llmos.v1.DeletedJobB\x04\xc0\xf3\x18\n" +
+	"H\x00R\n" +
+	"deletedJobB\b\n" +
 	"\x06record\"6\n" +
 	"\fNameSequence\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -4491,7 +4598,7 @@ func file_llmos_v1_command_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_command_proto_rawDescData
 }
 
-var file_llmos_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_llmos_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_llmos_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),                // 0: llmos.v1.Entry
 	(*Command)(nil),              // 1: llmos.v1.Command
@@ -4515,98 +4622,101 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*CreateToken)(nil),          // 19: llmos.v1.CreateToken
 	(*ConsumeToken)(nil),         // 20: llmos.v1.ConsumeToken
 	(*Collect)(nil),              // 21: llmos.v1.Collect
-	(*SetQueues)(nil),            // 22: llmos.v1.SetQueues
-	(*SetSchedulerConfig)(nil),   // 23: llmos.v1.SetSchedulerConfig
-	(*CreateReservation)(nil),    // 24: llmos.v1.CreateReservation
-	(*RemoveReservation)(nil),    // 25: llmos.v1.RemoveReservation
-	(*FireCron)(nil),             // 26: llmos.v1.FireCron
-	(*DrainNode)(nil),            // 27: llmos.v1.DrainNode
-	(*LapseClaims)(nil),          // 28: llmos.v1.LapseClaims
-	(*RegisterCheckpoint)(nil),   // 29: llmos.v1.RegisterCheckpoint
-	(*LoseCheckpoint)(nil),       // 30: llmos.v1.LoseCheckpoint
-	(*PruneCheckpoints)(nil),     // 31: llmos.v1.PruneCheckpoints
-	(*KeepLogs)(nil),             // 32: llmos.v1.KeepLogs
-	(*VerifyHash)(nil),           // 33: llmos.v1.VerifyHash
-	(*Result)(nil),               // 34: llmos.v1.Result
-	(*GangResult)(nil),           // 35: llmos.v1.GangResult
-	(*SnapshotHeader)(nil),       // 36: llmos.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),       // 37: llmos.v1.SnapshotRecord
-	(*NameSequence)(nil),         // 38: llmos.v1.NameSequence
-	(*SnapshotTrailer)(nil),      // 39: llmos.v1.SnapshotTrailer
-	(*PublishArtifact)(nil),      // 40: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),         // 41: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),       // 42: llmos.v1.ChangeArtifact
-	(*RemoveArtifact)(nil),       // 43: llmos.v1.RemoveArtifact
-	(*ChangeReplicas)(nil),       // 44: llmos.v1.ChangeReplicas
-	(*ScaleService)(nil),         // 45: llmos.v1.ScaleService
-	(*CreateAccessKey)(nil),      // 46: llmos.v1.CreateAccessKey
-	(*RemoveAccessKey)(nil),      // 47: llmos.v1.RemoveAccessKey
-	(*ChargeTokens)(nil),         // 48: llmos.v1.ChargeTokens
-	(*ChangeAccess)(nil),         // 49: llmos.v1.ChangeAccess
-	(*ChangeSecrets)(nil),        // 50: llmos.v1.ChangeSecrets
-	(*GiveJob)(nil),              // 51: llmos.v1.GiveJob
-	(*Remark)(nil),               // 52: llmos.v1.Remark
-	(*RecordUpload)(nil),         // 53: llmos.v1.RecordUpload
-	(*ChangeAdapterNames)(nil),   // 54: llmos.v1.ChangeAdapterNames
-	(*ChangeDestination)(nil),    // 55: llmos.v1.ChangeDestination
-	(*ChangeNotifySettings)(nil), // 56: llmos.v1.ChangeNotifySettings
-	(*RecordDeliveries)(nil),     // 57: llmos.v1.RecordDeliveries
-	(*ChangeWeights)(nil),        // 58: llmos.v1.ChangeWeights
-	(*ChangePool)(nil),           // 59: llmos.v1.ChangePool
-	(*ChargeGpuMeters)(nil),      // 60: llmos.v1.ChargeGpuMeters
-	(*ReportIdleGpus)(nil),       // 61: llmos.v1.ReportIdleGpus
-	(*ChangeVolume)(nil),         // 62: llmos.v1.ChangeVolume
-	(*ReportVolume)(nil),         // 63: llmos.v1.ReportVolume
-	(*Caller)(nil),               // 64: llmos.v1.Caller
-	(*JobChange)(nil),            // 65: llmos.v1.JobChange
-	(*ClusterMeta)(nil),          // 66: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),              // 67: llmos.v1.KeyRing
-	(*JobSpec)(nil),              // 68: llmos.v1.JobSpec
-	(*RightsLimit)(nil),          // 69: llmos.v1.RightsLimit
-	(*StoredVersion)(nil),        // 70: llmos.v1.StoredVersion
-	(*Node)(nil),                 // 71: llmos.v1.Node
-	(NodeState)(0),               // 72: llmos.v1.NodeState
-	(EvictionKind)(0),            // 73: llmos.v1.EvictionKind
-	(*Claim)(nil),                // 74: llmos.v1.Claim
-	(*AccessKey)(nil),            // 75: llmos.v1.AccessKey
-	(*DeviceGrant)(nil),          // 76: llmos.v1.DeviceGrant
-	(TaskState)(0),               // 77: llmos.v1.TaskState
-	(*FoundImage)(nil),           // 78: llmos.v1.FoundImage
-	(EndKind)(0),                 // 79: llmos.v1.EndKind
-	(*MetricSummary)(nil),        // 80: llmos.v1.MetricSummary
-	(*WeightsReport)(nil),        // 81: llmos.v1.WeightsReport
-	(*GpuMeter)(nil),             // 82: llmos.v1.GpuMeter
-	(*TaskNetwork)(nil),          // 83: llmos.v1.TaskNetwork
-	(*JoinToken)(nil),            // 84: llmos.v1.JoinToken
-	(MemberRole)(0),              // 85: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),          // 86: llmos.v1.ArtifactRef
-	(*Queue)(nil),                // 87: llmos.v1.Queue
-	(*SchedulerConfig)(nil),      // 88: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),          // 89: llmos.v1.Reservation
-	(*Drain)(nil),                // 90: llmos.v1.Drain
-	(*Checkpoint)(nil),           // 91: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),          // 92: llmos.v1.ResumePoint
-	(*Fault)(nil),                // 93: llmos.v1.Fault
-	(*Job)(nil),                  // 94: llmos.v1.Job
-	(*Attempt)(nil),              // 95: llmos.v1.Attempt
-	(*Task)(nil),                 // 96: llmos.v1.Task
-	(*NodeAccount)(nil),          // 97: llmos.v1.NodeAccount
-	(*Allocation)(nil),           // 98: llmos.v1.Allocation
-	(*RequestRecord)(nil),        // 99: llmos.v1.RequestRecord
-	(*Event)(nil),                // 100: llmos.v1.Event
-	(*UsageDay)(nil),             // 101: llmos.v1.UsageDay
-	(*Artifact)(nil),             // 102: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),      // 103: llmos.v1.ArtifactVersion
-	(*Person)(nil),               // 104: llmos.v1.Person
-	(*AccessPolicy)(nil),         // 105: llmos.v1.AccessPolicy
-	(*Secret)(nil),               // 106: llmos.v1.Secret
-	(*Enrollment)(nil),           // 107: llmos.v1.Enrollment
-	(*Destination)(nil),          // 108: llmos.v1.Destination
-	(*Notification)(nil),         // 109: llmos.v1.Notification
-	(*NotifySettings)(nil),       // 110: llmos.v1.NotifySettings
-	(*Pool)(nil),                 // 111: llmos.v1.Pool
-	(*PoolHost)(nil),             // 112: llmos.v1.PoolHost
-	(*Volume)(nil),               // 113: llmos.v1.Volume
+	(*DeleteJobs)(nil),           // 22: llmos.v1.DeleteJobs
+	(*SetQueues)(nil),            // 23: llmos.v1.SetQueues
+	(*SetSchedulerConfig)(nil),   // 24: llmos.v1.SetSchedulerConfig
+	(*CreateReservation)(nil),    // 25: llmos.v1.CreateReservation
+	(*RemoveReservation)(nil),    // 26: llmos.v1.RemoveReservation
+	(*FireCron)(nil),             // 27: llmos.v1.FireCron
+	(*DrainNode)(nil),            // 28: llmos.v1.DrainNode
+	(*LapseClaims)(nil),          // 29: llmos.v1.LapseClaims
+	(*RegisterCheckpoint)(nil),   // 30: llmos.v1.RegisterCheckpoint
+	(*LoseCheckpoint)(nil),       // 31: llmos.v1.LoseCheckpoint
+	(*PruneCheckpoints)(nil),     // 32: llmos.v1.PruneCheckpoints
+	(*KeepLogs)(nil),             // 33: llmos.v1.KeepLogs
+	(*VerifyHash)(nil),           // 34: llmos.v1.VerifyHash
+	(*Result)(nil),               // 35: llmos.v1.Result
+	(*GangResult)(nil),           // 36: llmos.v1.GangResult
+	(*SnapshotHeader)(nil),       // 37: llmos.v1.SnapshotHeader
+	(*SnapshotRecord)(nil),       // 38: llmos.v1.SnapshotRecord
+	(*NameSequence)(nil),         // 39: llmos.v1.NameSequence
+	(*SnapshotTrailer)(nil),      // 40: llmos.v1.SnapshotTrailer
+	(*PublishArtifact)(nil),      // 41: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),         // 42: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),       // 43: llmos.v1.ChangeArtifact
+	(*RemoveArtifact)(nil),       // 44: llmos.v1.RemoveArtifact
+	(*ChangeReplicas)(nil),       // 45: llmos.v1.ChangeReplicas
+	(*ScaleService)(nil),         // 46: llmos.v1.ScaleService
+	(*CreateAccessKey)(nil),      // 47: llmos.v1.CreateAccessKey
+	(*RemoveAccessKey)(nil),      // 48: llmos.v1.RemoveAccessKey
+	(*ChargeTokens)(nil),         // 49: llmos.v1.ChargeTokens
+	(*ChangeAccess)(nil),         // 50: llmos.v1.ChangeAccess
+	(*ChangeSecrets)(nil),        // 51: llmos.v1.ChangeSecrets
+	(*GiveJob)(nil),              // 52: llmos.v1.GiveJob
+	(*Remark)(nil),               // 53: llmos.v1.Remark
+	(*RecordUpload)(nil),         // 54: llmos.v1.RecordUpload
+	(*ChangeAdapterNames)(nil),   // 55: llmos.v1.ChangeAdapterNames
+	(*ChangeDestination)(nil),    // 56: llmos.v1.ChangeDestination
+	(*ChangeNotifySettings)(nil), // 57: llmos.v1.ChangeNotifySettings
+	(*RecordDeliveries)(nil),     // 58: llmos.v1.RecordDeliveries
+	(*ChangeWeights)(nil),        // 59: llmos.v1.ChangeWeights
+	(*ChangePool)(nil),           // 60: llmos.v1.ChangePool
+	(*ChargeGpuMeters)(nil),      // 61: llmos.v1.ChargeGpuMeters
+	(*ReportIdleGpus)(nil),       // 62: llmos.v1.ReportIdleGpus
+	(*ChangeVolume)(nil),         // 63: llmos.v1.ChangeVolume
+	(*ReportVolume)(nil),         // 64: llmos.v1.ReportVolume
+	(*Caller)(nil),               // 65: llmos.v1.Caller
+	(*JobChange)(nil),            // 66: llmos.v1.JobChange
+	(*ClusterMeta)(nil),          // 67: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),              // 68: llmos.v1.KeyRing
+	(*JobSpec)(nil),              // 69: llmos.v1.JobSpec
+	(*RightsLimit)(nil),          // 70: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),        // 71: llmos.v1.StoredVersion
+	(*Node)(nil),                 // 72: llmos.v1.Node
+	(NodeState)(0),               // 73: llmos.v1.NodeState
+	(EvictionKind)(0),            // 74: llmos.v1.EvictionKind
+	(*Claim)(nil),                // 75: llmos.v1.Claim
+	(*AccessKey)(nil),            // 76: llmos.v1.AccessKey
+	(*DeviceGrant)(nil),          // 77: llmos.v1.DeviceGrant
+	(TaskState)(0),               // 78: llmos.v1.TaskState
+	(*FoundImage)(nil),           // 79: llmos.v1.FoundImage
+	(EndKind)(0),                 // 80: llmos.v1.EndKind
+	(*MetricSummary)(nil),        // 81: llmos.v1.MetricSummary
+	(*WeightsReport)(nil),        // 82: llmos.v1.WeightsReport
+	(*GpuMeter)(nil),             // 83: llmos.v1.GpuMeter
+	(*TaskNetwork)(nil),          // 84: llmos.v1.TaskNetwork
+	(*JoinToken)(nil),            // 85: llmos.v1.JoinToken
+	(MemberRole)(0),              // 86: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),          // 87: llmos.v1.ArtifactRef
+	(*DeletedJob)(nil),           // 88: llmos.v1.DeletedJob
+	(*Queue)(nil),                // 89: llmos.v1.Queue
+	(*SchedulerConfig)(nil),      // 90: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),          // 91: llmos.v1.Reservation
+	(*Drain)(nil),                // 92: llmos.v1.Drain
+	(*Checkpoint)(nil),           // 93: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),          // 94: llmos.v1.ResumePoint
+	(*Fault)(nil),                // 95: llmos.v1.Fault
+	(*JobDeletion)(nil),          // 96: llmos.v1.JobDeletion
+	(*Job)(nil),                  // 97: llmos.v1.Job
+	(*Attempt)(nil),              // 98: llmos.v1.Attempt
+	(*Task)(nil),                 // 99: llmos.v1.Task
+	(*NodeAccount)(nil),          // 100: llmos.v1.NodeAccount
+	(*Allocation)(nil),           // 101: llmos.v1.Allocation
+	(*RequestRecord)(nil),        // 102: llmos.v1.RequestRecord
+	(*Event)(nil),                // 103: llmos.v1.Event
+	(*UsageDay)(nil),             // 104: llmos.v1.UsageDay
+	(*Artifact)(nil),             // 105: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),      // 106: llmos.v1.ArtifactVersion
+	(*Person)(nil),               // 107: llmos.v1.Person
+	(*AccessPolicy)(nil),         // 108: llmos.v1.AccessPolicy
+	(*Secret)(nil),               // 109: llmos.v1.Secret
+	(*Enrollment)(nil),           // 110: llmos.v1.Enrollment
+	(*Destination)(nil),          // 111: llmos.v1.Destination
+	(*Notification)(nil),         // 112: llmos.v1.Notification
+	(*NotifySettings)(nil),       // 113: llmos.v1.NotifySettings
+	(*Pool)(nil),                 // 114: llmos.v1.Pool
+	(*PoolHost)(nil),             // 115: llmos.v1.PoolHost
+	(*Volume)(nil),               // 116: llmos.v1.Volume
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4621,120 +4731,124 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	19,  // 9: llmos.v1.Command.create_token:type_name -> llmos.v1.CreateToken
 	20,  // 10: llmos.v1.Command.consume_token:type_name -> llmos.v1.ConsumeToken
 	21,  // 11: llmos.v1.Command.collect:type_name -> llmos.v1.Collect
-	33,  // 12: llmos.v1.Command.verify_hash:type_name -> llmos.v1.VerifyHash
+	34,  // 12: llmos.v1.Command.verify_hash:type_name -> llmos.v1.VerifyHash
 	10,  // 13: llmos.v1.Command.remove_node:type_name -> llmos.v1.RemoveNode
-	22,  // 14: llmos.v1.Command.set_queues:type_name -> llmos.v1.SetQueues
-	23,  // 15: llmos.v1.Command.set_scheduler_config:type_name -> llmos.v1.SetSchedulerConfig
-	24,  // 16: llmos.v1.Command.create_reservation:type_name -> llmos.v1.CreateReservation
-	25,  // 17: llmos.v1.Command.remove_reservation:type_name -> llmos.v1.RemoveReservation
-	26,  // 18: llmos.v1.Command.fire_cron:type_name -> llmos.v1.FireCron
-	27,  // 19: llmos.v1.Command.drain_node:type_name -> llmos.v1.DrainNode
-	28,  // 20: llmos.v1.Command.lapse_claims:type_name -> llmos.v1.LapseClaims
-	29,  // 21: llmos.v1.Command.register_checkpoint:type_name -> llmos.v1.RegisterCheckpoint
-	30,  // 22: llmos.v1.Command.lose_checkpoint:type_name -> llmos.v1.LoseCheckpoint
-	31,  // 23: llmos.v1.Command.prune_checkpoints:type_name -> llmos.v1.PruneCheckpoints
-	32,  // 24: llmos.v1.Command.keep_logs:type_name -> llmos.v1.KeepLogs
-	40,  // 25: llmos.v1.Command.publish_artifact:type_name -> llmos.v1.PublishArtifact
-	41,  // 26: llmos.v1.Command.hold_artifact:type_name -> llmos.v1.HoldArtifact
-	42,  // 27: llmos.v1.Command.change_artifact:type_name -> llmos.v1.ChangeArtifact
-	43,  // 28: llmos.v1.Command.remove_artifact:type_name -> llmos.v1.RemoveArtifact
-	44,  // 29: llmos.v1.Command.change_replicas:type_name -> llmos.v1.ChangeReplicas
-	45,  // 30: llmos.v1.Command.scale_service:type_name -> llmos.v1.ScaleService
-	46,  // 31: llmos.v1.Command.create_access_key:type_name -> llmos.v1.CreateAccessKey
-	47,  // 32: llmos.v1.Command.remove_access_key:type_name -> llmos.v1.RemoveAccessKey
-	48,  // 33: llmos.v1.Command.charge_tokens:type_name -> llmos.v1.ChargeTokens
+	23,  // 14: llmos.v1.Command.set_queues:type_name -> llmos.v1.SetQueues
+	24,  // 15: llmos.v1.Command.set_scheduler_config:type_name -> llmos.v1.SetSchedulerConfig
+	25,  // 16: llmos.v1.Command.create_reservation:type_name -> llmos.v1.CreateReservation
+	26,  // 17: llmos.v1.Command.remove_reservation:type_name -> llmos.v1.RemoveReservation
+	27,  // 18: llmos.v1.Command.fire_cron:type_name -> llmos.v1.FireCron
+	28,  // 19: llmos.v1.Command.drain_node:type_name -> llmos.v1.DrainNode
+	29,  // 20: llmos.v1.Command.lapse_claims:type_name -> llmos.v1.LapseClaims
+	30,  // 21: llmos.v1.Command.register_checkpoint:type_name -> llmos.v1.RegisterCheckpoint
+	31,  // 22: llmos.v1.Command.lose_checkpoint:type_name -> llmos.v1.LoseCheckpoint
+	32,  // 23: llmos.v1.Command.prune_checkpoints:type_name -> llmos.v1.PruneCheckpoints
+	33,  // 24: llmos.v1.Command.keep_logs:type_name -> llmos.v1.KeepLogs
+	41,  // 25: llmos.v1.Command.publish_artifact:type_name -> llmos.v1.PublishArtifact
+	42,  // 26: llmos.v1.Command.hold_artifact:type_name -> llmos.v1.HoldArtifact
+	43,  // 27: llmos.v1.Command.change_artifact:type_name -> llmos.v1.ChangeArtifact
+	44,  // 28: llmos.v1.Command.remove_artifact:type_name -> llmos.v1.RemoveArtifact
+	45,  // 29: llmos.v1.Command.change_replicas:type_name -> llmos.v1.ChangeReplicas
+	46,  // 30: llmos.v1.Command.scale_service:type_name -> llmos.v1.ScaleService
+	47,  // 31: llmos.v1.Command.create_access_key:type_name -> llmos.v1.CreateAccessKey
+	48,  // 32: llmos.v1.Command.remove_access_key:type_name -> llmos.v1.RemoveAccessKey
+	49,  // 33: llmos.v1.Command.charge_tokens:type_name -> llmos.v1.ChargeTokens
 	5,   // 34: llmos.v1.Command.raise_version:type_name -> llmos.v1.RaiseVersion
 	4,   // 35: llmos.v1.Command.change_cluster:type_name -> llmos.v1.ChangeCluster
-	49,  // 36: llmos.v1.Command.change_access:type_name -> llmos.v1.ChangeAccess
-	50,  // 37: llmos.v1.Command.change_secrets:type_name -> llmos.v1.ChangeSecrets
-	51,  // 38: llmos.v1.Command.give_job:type_name -> llmos.v1.GiveJob
+	50,  // 36: llmos.v1.Command.change_access:type_name -> llmos.v1.ChangeAccess
+	51,  // 37: llmos.v1.Command.change_secrets:type_name -> llmos.v1.ChangeSecrets
+	52,  // 38: llmos.v1.Command.give_job:type_name -> llmos.v1.GiveJob
 	2,   // 39: llmos.v1.Command.change_job:type_name -> llmos.v1.ChangeJob
-	52,  // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
-	53,  // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
-	54,  // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
-	55,  // 43: llmos.v1.Command.change_destination:type_name -> llmos.v1.ChangeDestination
-	56,  // 44: llmos.v1.Command.change_notify_settings:type_name -> llmos.v1.ChangeNotifySettings
-	57,  // 45: llmos.v1.Command.record_deliveries:type_name -> llmos.v1.RecordDeliveries
-	58,  // 46: llmos.v1.Command.change_weights:type_name -> llmos.v1.ChangeWeights
-	59,  // 47: llmos.v1.Command.change_pool:type_name -> llmos.v1.ChangePool
-	60,  // 48: llmos.v1.Command.charge_gpu_meters:type_name -> llmos.v1.ChargeGpuMeters
-	61,  // 49: llmos.v1.Command.report_idle_gpus:type_name -> llmos.v1.ReportIdleGpus
-	62,  // 50: llmos.v1.Command.change_volume:type_name -> llmos.v1.ChangeVolume
-	63,  // 51: llmos.v1.Command.report_volume:type_name -> llmos.v1.ReportVolume
-	64,  // 52: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	65,  // 53: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	66,  // 54: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	67,  // 55: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	68,  // 56: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	69,  // 57: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	70,  // 58: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	71,  // 59: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	72,  // 60: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14,  // 61: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12,  // 62: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13,  // 63: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	73,  // 64: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	74,  // 65: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15,  // 66: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	14,  // 67: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
-	75,  // 68: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
-	76,  // 69: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17,  // 70: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	77,  // 71: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	78,  // 72: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	79,  // 73: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
-	80,  // 74: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
-	81,  // 75: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
-	82,  // 76: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
-	83,  // 77: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
-	84,  // 78: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	85,  // 79: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	86,  // 80: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	87,  // 81: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	88,  // 82: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	89,  // 83: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	90,  // 84: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	91,  // 85: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	91,  // 86: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	92,  // 87: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	93,  // 88: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35,  // 89: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	93,  // 90: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	93,  // 91: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	66,  // 92: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	94,  // 93: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	95,  // 94: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	96,  // 95: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	71,  // 96: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	97,  // 97: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	98,  // 98: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	87,  // 99: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	84,  // 100: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	99,  // 101: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	100, // 102: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38,  // 103: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	101, // 104: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	89,  // 105: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	88,  // 106: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	91,  // 107: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	102, // 108: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	103, // 109: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	75,  // 110: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	104, // 111: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	105, // 112: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	106, // 113: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	107, // 114: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	108, // 115: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
-	109, // 116: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
-	110, // 117: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
-	111, // 118: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
-	112, // 119: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
-	113, // 120: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
-	121, // [121:121] is the sub-list for method output_type
-	121, // [121:121] is the sub-list for method input_type
-	121, // [121:121] is the sub-list for extension type_name
-	121, // [121:121] is the sub-list for extension extendee
-	0,   // [0:121] is the sub-list for field type_name
+	53,  // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
+	54,  // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
+	55,  // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
+	56,  // 43: llmos.v1.Command.change_destination:type_name -> llmos.v1.ChangeDestination
+	57,  // 44: llmos.v1.Command.change_notify_settings:type_name -> llmos.v1.ChangeNotifySettings
+	58,  // 45: llmos.v1.Command.record_deliveries:type_name -> llmos.v1.RecordDeliveries
+	59,  // 46: llmos.v1.Command.change_weights:type_name -> llmos.v1.ChangeWeights
+	60,  // 47: llmos.v1.Command.change_pool:type_name -> llmos.v1.ChangePool
+	61,  // 48: llmos.v1.Command.charge_gpu_meters:type_name -> llmos.v1.ChargeGpuMeters
+	62,  // 49: llmos.v1.Command.report_idle_gpus:type_name -> llmos.v1.ReportIdleGpus
+	63,  // 50: llmos.v1.Command.change_volume:type_name -> llmos.v1.ChangeVolume
+	64,  // 51: llmos.v1.Command.report_volume:type_name -> llmos.v1.ReportVolume
+	22,  // 52: llmos.v1.Command.delete_jobs:type_name -> llmos.v1.DeleteJobs
+	65,  // 53: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	66,  // 54: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	67,  // 55: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	68,  // 56: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	69,  // 57: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	70,  // 58: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	71,  // 59: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	72,  // 60: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	73,  // 61: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14,  // 62: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12,  // 63: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13,  // 64: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	74,  // 65: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	75,  // 66: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15,  // 67: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	14,  // 68: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
+	76,  // 69: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
+	77,  // 70: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17,  // 71: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	78,  // 72: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	79,  // 73: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	80,  // 74: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
+	81,  // 75: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
+	82,  // 76: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
+	83,  // 77: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
+	84,  // 78: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
+	85,  // 79: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	86,  // 80: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	87,  // 81: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	88,  // 82: llmos.v1.DeleteJobs.jobs:type_name -> llmos.v1.DeletedJob
+	89,  // 83: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	90,  // 84: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	91,  // 85: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	92,  // 86: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	93,  // 87: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	93,  // 88: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	94,  // 89: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	95,  // 90: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	36,  // 91: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	95,  // 92: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	96,  // 93: llmos.v1.Result.deletions:type_name -> llmos.v1.JobDeletion
+	95,  // 94: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	67,  // 95: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	97,  // 96: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	98,  // 97: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	99,  // 98: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	72,  // 99: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	100, // 100: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	101, // 101: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	89,  // 102: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	85,  // 103: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	102, // 104: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	103, // 105: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	39,  // 106: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	104, // 107: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	91,  // 108: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	90,  // 109: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	93,  // 110: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	105, // 111: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	106, // 112: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	76,  // 113: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	107, // 114: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	108, // 115: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	109, // 116: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	110, // 117: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	111, // 118: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
+	112, // 119: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
+	113, // 120: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
+	114, // 121: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
+	115, // 122: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
+	116, // 123: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
+	88,  // 124: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
+	125, // [125:125] is the sub-list for method output_type
+	125, // [125:125] is the sub-list for method input_type
+	125, // [125:125] is the sub-list for extension type_name
+	125, // [125:125] is the sub-list for extension extendee
+	0,   // [0:125] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -4812,8 +4926,9 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_ReportIdleGpus)(nil),
 		(*Command_ChangeVolume)(nil),
 		(*Command_ReportVolume)(nil),
+		(*Command_DeleteJobs)(nil),
 	}
-	file_llmos_v1_command_proto_msgTypes[37].OneofWrappers = []any{
+	file_llmos_v1_command_proto_msgTypes[38].OneofWrappers = []any{
 		(*SnapshotRecord_Cluster)(nil),
 		(*SnapshotRecord_Job)(nil),
 		(*SnapshotRecord_Attempt)(nil),
@@ -4843,6 +4958,7 @@ func file_llmos_v1_command_proto_init() {
 		(*SnapshotRecord_Pool)(nil),
 		(*SnapshotRecord_PoolHost)(nil),
 		(*SnapshotRecord_Volume)(nil),
+		(*SnapshotRecord_DeletedJob)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4850,7 +4966,7 @@ func file_llmos_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_command_proto_rawDesc), len(file_llmos_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

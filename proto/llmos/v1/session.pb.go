@@ -1372,8 +1372,11 @@ func (x *Desired) GetContinues() bool {
 
 // LogRules sets log retention by queue. A queue that no rule covers uses the default retention.
 type LogRules struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Queues        map[string]*LogBounds  `protobuf:"bytes,1,rep,name=queues,proto3" json:"queues,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Queues map[string]*LogBounds  `protobuf:"bytes,1,rep,name=queues,proto3" json:"queues,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Jobs whose logs and task directories the agent deletes. The first rules of a session list all
+	// recent deletions, and later rules list only the new ones.
+	DeletedJobs   []*DeletedJob `protobuf:"bytes,3440,rep,name=deleted_jobs,json=deletedJobs,proto3" json:"deleted_jobs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1411,6 +1414,13 @@ func (*LogRules) Descriptor() ([]byte, []int) {
 func (x *LogRules) GetQueues() map[string]*LogBounds {
 	if x != nil {
 		return x.Queues
+	}
+	return nil
+}
+
+func (x *LogRules) GetDeletedJobs() []*DeletedJob {
+	if x != nil {
+		return x.DeletedJobs
 	}
 	return nil
 }
@@ -5012,9 +5022,10 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\bholdings\x18\x05 \x01(\v2\x12.llmos.v1.HoldingsR\bholdings\x12/\n" +
 	"\tlog_rules\x18\x14 \x01(\v2\x12.llmos.v1.LogRulesR\blogRules\x12\x17\n" +
 	"\x06strays\x18\xa2\x02 \x03(\tR\x06strays\x12\x1d\n" +
-	"\tcontinues\x18\xac\a \x01(\bR\tcontinues\"\x92\x01\n" +
+	"\tcontinues\x18\xac\a \x01(\bR\tcontinues\"\xcc\x01\n" +
 	"\bLogRules\x126\n" +
-	"\x06queues\x18\x01 \x03(\v2\x1e.llmos.v1.LogRules.QueuesEntryR\x06queues\x1aN\n" +
+	"\x06queues\x18\x01 \x03(\v2\x1e.llmos.v1.LogRules.QueuesEntryR\x06queues\x128\n" +
+	"\fdeleted_jobs\x18\xf0\x1a \x03(\v2\x14.llmos.v1.DeletedJobR\vdeletedJobs\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
 	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.LogBoundsR\x05value:\x028\x01\"\xc6\x01\n" +
@@ -5461,60 +5472,61 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*LogHandover)(nil),               // 74: llmos.v1.LogHandover
 	(*VolumeOrders)(nil),              // 75: llmos.v1.VolumeOrders
 	(*ShutNode)(nil),                  // 76: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 77: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 78: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 79: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 80: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 81: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 82: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 83: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 84: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 85: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 86: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 87: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 88: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 89: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 90: llmos.v1.HookContext
-	(*VolumeDefinition)(nil),          // 91: llmos.v1.VolumeDefinition
-	(*ResumePoint)(nil),               // 92: llmos.v1.ResumePoint
-	(*WeightVersion)(nil),             // 93: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 94: llmos.v1.InputUse
-	(InputLayout)(0),                  // 95: llmos.v1.InputLayout
-	(*Device)(nil),                    // 96: llmos.v1.Device
-	(MemberRole)(0),                   // 97: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 98: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 99: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 100: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 101: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 102: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 103: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 104: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 105: llmos.v1.StoreWrittenFilesRequest
-	(*StoreSavedFilesRequest)(nil),    // 106: llmos.v1.StoreSavedFilesRequest
-	(*StatContentRequest)(nil),        // 107: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 108: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 109: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 110: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 111: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 112: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 113: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 114: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 115: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 116: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 117: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 118: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 119: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 120: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 121: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 122: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 123: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 124: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 125: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 126: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 127: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 128: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 129: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 130: llmos.v1.RunNodeHookResponse
+	(*DeletedJob)(nil),                // 77: llmos.v1.DeletedJob
+	(*TreeRetention)(nil),             // 78: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 79: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 80: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 81: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 82: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 83: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 84: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 85: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 86: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 87: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 88: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 89: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 90: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 91: llmos.v1.HookContext
+	(*VolumeDefinition)(nil),          // 92: llmos.v1.VolumeDefinition
+	(*ResumePoint)(nil),               // 93: llmos.v1.ResumePoint
+	(*WeightVersion)(nil),             // 94: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 95: llmos.v1.InputUse
+	(InputLayout)(0),                  // 96: llmos.v1.InputLayout
+	(*Device)(nil),                    // 97: llmos.v1.Device
+	(MemberRole)(0),                   // 98: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 99: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 100: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 101: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 102: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 103: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 104: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 105: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 106: llmos.v1.StoreWrittenFilesRequest
+	(*StoreSavedFilesRequest)(nil),    // 107: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 108: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 109: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 110: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 111: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 112: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 113: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 114: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 115: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 116: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 117: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 118: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 119: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 120: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 121: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 122: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 123: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 124: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 125: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 126: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 127: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 128: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 129: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 130: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 131: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -5550,132 +5562,133 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	16,  // 30: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
 	15,  // 31: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
 	60,  // 32: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	17,  // 33: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	77,  // 34: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	65,  // 35: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
-	65,  // 36: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	18,  // 37: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
-	0,   // 38: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	78,  // 39: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	79,  // 40: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	80,  // 41: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	81,  // 42: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	82,  // 43: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	83,  // 44: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	17,  // 45: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	84,  // 46: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	38,  // 47: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	18,  // 48: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	35,  // 49: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	85,  // 50: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	86,  // 51: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	87,  // 52: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	88,  // 53: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	89,  // 54: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	34,  // 55: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	32,  // 56: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	33,  // 57: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	17,  // 58: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	61,  // 59: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	27,  // 60: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	30,  // 61: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
-	1,   // 62: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	90,  // 63: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	24,  // 64: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
-	21,  // 65: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
-	36,  // 66: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
-	20,  // 67: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
-	91,  // 68: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
-	17,  // 69: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
-	17,  // 70: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	23,  // 71: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	33,  // 72: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	92,  // 73: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	36,  // 74: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
-	84,  // 75: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	38,  // 76: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	18,  // 77: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	28,  // 78: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	29,  // 79: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	31,  // 80: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	31,  // 81: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	93,  // 82: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	17,  // 83: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	17,  // 84: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	94,  // 85: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	95,  // 86: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
-	37,  // 87: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
-	18,  // 88: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
-	65,  // 89: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	43,  // 90: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	96,  // 91: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	97,  // 92: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	98,  // 93: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 94: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 95: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	51,  // 96: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	99,  // 97: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	100, // 98: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	101, // 99: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	102, // 100: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	103, // 101: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	104, // 102: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	105, // 103: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	106, // 104: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	107, // 105: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	108, // 106: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	109, // 107: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	110, // 108: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	111, // 109: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	112, // 110: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	113, // 111: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	45,  // 112: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	47,  // 113: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	49,  // 114: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	114, // 115: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	115, // 116: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	42,  // 117: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	25,  // 118: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	40,  // 119: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	55,  // 120: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	57,  // 121: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	58,  // 122: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	53,  // 123: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 124: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 125: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	52,  // 126: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	116, // 127: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	117, // 128: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	118, // 129: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	119, // 130: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	120, // 131: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	121, // 132: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	122, // 133: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	122, // 134: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	123, // 135: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	124, // 136: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	125, // 137: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	126, // 138: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	127, // 139: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	78,  // 140: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	128, // 141: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	46,  // 142: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	48,  // 143: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	50,  // 144: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	129, // 145: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	130, // 146: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	44,  // 147: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	26,  // 148: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	41,  // 149: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	56,  // 150: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	59,  // 151: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	59,  // 152: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	54,  // 153: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	124, // [124:154] is the sub-list for method output_type
-	94,  // [94:124] is the sub-list for method input_type
-	94,  // [94:94] is the sub-list for extension type_name
-	94,  // [94:94] is the sub-list for extension extendee
-	0,   // [0:94] is the sub-list for field type_name
+	77,  // 33: llmos.v1.LogRules.deleted_jobs:type_name -> llmos.v1.DeletedJob
+	17,  // 34: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	78,  // 35: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	65,  // 36: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
+	65,  // 37: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	18,  // 38: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	0,   // 39: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
+	79,  // 40: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	80,  // 41: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	81,  // 42: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	82,  // 43: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	83,  // 44: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	84,  // 45: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	17,  // 46: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	85,  // 47: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	38,  // 48: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	18,  // 49: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	35,  // 50: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	86,  // 51: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	87,  // 52: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	88,  // 53: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	89,  // 54: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	90,  // 55: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	34,  // 56: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	32,  // 57: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	33,  // 58: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	17,  // 59: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	61,  // 60: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	27,  // 61: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	30,  // 62: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	1,   // 63: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
+	91,  // 64: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	24,  // 65: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
+	21,  // 66: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
+	36,  // 67: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
+	20,  // 68: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
+	92,  // 69: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
+	17,  // 70: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
+	17,  // 71: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	23,  // 72: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	33,  // 73: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	93,  // 74: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	36,  // 75: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
+	85,  // 76: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	38,  // 77: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	18,  // 78: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	28,  // 79: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	29,  // 80: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	31,  // 81: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	31,  // 82: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	94,  // 83: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	17,  // 84: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	17,  // 85: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	95,  // 86: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	96,  // 87: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
+	37,  // 88: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
+	18,  // 89: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
+	65,  // 90: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	43,  // 91: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	97,  // 92: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	98,  // 93: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	99,  // 94: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 95: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 96: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	51,  // 97: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	100, // 98: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	101, // 99: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	102, // 100: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	103, // 101: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	104, // 102: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	105, // 103: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	106, // 104: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	107, // 105: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	108, // 106: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	109, // 107: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	110, // 108: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	111, // 109: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	112, // 110: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	113, // 111: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	114, // 112: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	45,  // 113: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	47,  // 114: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	49,  // 115: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	115, // 116: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	116, // 117: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	42,  // 118: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	25,  // 119: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	40,  // 120: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	55,  // 121: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	57,  // 122: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	58,  // 123: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	53,  // 124: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 125: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 126: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	52,  // 127: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	117, // 128: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	118, // 129: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	119, // 130: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	120, // 131: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	121, // 132: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	122, // 133: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	123, // 134: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	123, // 135: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	124, // 136: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	125, // 137: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	126, // 138: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	127, // 139: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	128, // 140: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	79,  // 141: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	129, // 142: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	46,  // 143: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	48,  // 144: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	50,  // 145: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	130, // 146: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	131, // 147: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	44,  // 148: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	26,  // 149: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	41,  // 150: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	56,  // 151: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	59,  // 152: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	59,  // 153: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	54,  // 154: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	125, // [125:155] is the sub-list for method output_type
+	95,  // [95:125] is the sub-list for method input_type
+	95,  // [95:95] is the sub-list for extension type_name
+	95,  // [95:95] is the sub-list for extension extendee
+	0,   // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }

@@ -10226,6 +10226,132 @@ func (x *XIDAction) GetChanged() bool {
 	return false
 }
 
+// DeletedJob records that a user deleted a job with its child jobs, so that nodes delete the logs and
+// files of the tasks.
+type DeletedJob struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	JobId     string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	DeletedMs int64                  `protobuf:"varint,2,opt,name=deleted_ms,json=deletedMs,proto3" json:"deleted_ms,omitempty"`
+	// Lowest epoch that the job's tasks can have. After a restore, a node can have tasks with lower
+	// epochs from another job that had the same ID.
+	FirstEpoch    uint64 `protobuf:"varint,3,opt,name=first_epoch,json=firstEpoch,proto3" json:"first_epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletedJob) Reset() {
+	*x = DeletedJob{}
+	mi := &file_llmos_v1_types_proto_msgTypes[73]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletedJob) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletedJob) ProtoMessage() {}
+
+func (x *DeletedJob) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[73]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletedJob.ProtoReflect.Descriptor instead.
+func (*DeletedJob) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{73}
+}
+
+func (x *DeletedJob) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *DeletedJob) GetDeletedMs() int64 {
+	if x != nil {
+		return x.DeletedMs
+	}
+	return 0
+}
+
+func (x *DeletedJob) GetFirstEpoch() uint64 {
+	if x != nil {
+		return x.FirstEpoch
+	}
+	return 0
+}
+
+// JobDeletion is the result of deleting one job.
+type JobDeletion struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Fault *Fault                 `protobuf:"bytes,2,opt,name=fault,proto3" json:"fault,omitempty"` // Why the job was not deleted. Unset on success.
+	// The versions with written files that are kept because they are pinned or tagged, as NAME@VERSION.
+	KeptVersions  []string `protobuf:"bytes,3,rep,name=kept_versions,json=keptVersions,proto3" json:"kept_versions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobDeletion) Reset() {
+	*x = JobDeletion{}
+	mi := &file_llmos_v1_types_proto_msgTypes[74]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobDeletion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobDeletion) ProtoMessage() {}
+
+func (x *JobDeletion) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[74]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobDeletion.ProtoReflect.Descriptor instead.
+func (*JobDeletion) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{74}
+}
+
+func (x *JobDeletion) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *JobDeletion) GetFault() *Fault {
+	if x != nil {
+		return x.Fault
+	}
+	return nil
+}
+
+func (x *JobDeletion) GetKeptVersions() []string {
+	if x != nil {
+		return x.KeptVersions
+	}
+	return nil
+}
+
 var File_llmos_v1_types_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_types_proto_rawDesc = "" +
@@ -11202,7 +11328,18 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x18\n" +
 	"\ameaning\x18\x02 \x01(\tR\ameaning\x12\x16\n" +
 	"\x06action\x18\x03 \x01(\tR\x06action\x12\x18\n" +
-	"\achanged\x18\x04 \x01(\bR\achanged*\xf0\x02\n" +
+	"\achanged\x18\x04 \x01(\bR\achanged\"c\n" +
+	"\n" +
+	"DeletedJob\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1d\n" +
+	"\n" +
+	"deleted_ms\x18\x02 \x01(\x03R\tdeletedMs\x12\x1f\n" +
+	"\vfirst_epoch\x18\x03 \x01(\x04R\n" +
+	"firstEpoch\"p\n" +
+	"\vJobDeletion\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12%\n" +
+	"\x05fault\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\x05fault\x12#\n" +
+	"\rkept_versions\x18\x03 \x03(\tR\fkeptVersions*\xf0\x02\n" +
 	"\tErrorKind\x12\x1a\n" +
 	"\x16ERROR_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ERROR_KIND_INVALID\x10\x01\x12\x18\n" +
@@ -11377,7 +11514,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 24)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -11476,51 +11613,53 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*DeviceSample)(nil),       // 94: llmos.v1.DeviceSample
 	(*XIDActions)(nil),         // 95: llmos.v1.XIDActions
 	(*XIDAction)(nil),          // 96: llmos.v1.XIDAction
-	nil,                        // 97: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 98: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 99: llmos.v1.Node.LabelsEntry
-	nil,                        // 100: llmos.v1.TaskNetwork.RdmaSettingsEntry
-	nil,                        // 101: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 102: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 103: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 104: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 105: llmos.v1.JobNotify
-	(*SlurmSpec)(nil),          // 106: llmos.v1.SlurmSpec
-	(*InputSpec)(nil),          // 107: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 108: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 109: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 110: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 111: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 112: llmos.v1.MetricSummary
-	(*SlurmStep)(nil),          // 113: llmos.v1.SlurmStep
-	(*ElementNotice)(nil),      // 114: llmos.v1.ElementNotice
-	(*HookDrain)(nil),          // 115: llmos.v1.HookDrain
-	(*HookEvidence)(nil),       // 116: llmos.v1.HookEvidence
-	(*SlurmChange)(nil),        // 117: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 118: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 119: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 120: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 121: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 122: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 123: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 124: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 125: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 126: llmos.v1.HookFailure
-	(*LocalData)(nil),          // 127: llmos.v1.LocalData
-	(*PrologHistory)(nil),      // 128: llmos.v1.PrologHistory
-	(*ChargedGpuMeter)(nil),    // 129: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 130: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 131: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 132: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 133: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 134: llmos.v1.GpuMeter
-	(Doing)(0),                 // 135: llmos.v1.Doing
+	(*DeletedJob)(nil),         // 97: llmos.v1.DeletedJob
+	(*JobDeletion)(nil),        // 98: llmos.v1.JobDeletion
+	nil,                        // 99: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 100: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 101: llmos.v1.Node.LabelsEntry
+	nil,                        // 102: llmos.v1.TaskNetwork.RdmaSettingsEntry
+	nil,                        // 103: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 104: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 105: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 106: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 107: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 108: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 109: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 110: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 111: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 112: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 113: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 114: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 115: llmos.v1.SlurmStep
+	(*ElementNotice)(nil),      // 116: llmos.v1.ElementNotice
+	(*HookDrain)(nil),          // 117: llmos.v1.HookDrain
+	(*HookEvidence)(nil),       // 118: llmos.v1.HookEvidence
+	(*SlurmChange)(nil),        // 119: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 120: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 121: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 122: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 123: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 124: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 125: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 126: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 127: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 128: llmos.v1.HookFailure
+	(*LocalData)(nil),          // 129: llmos.v1.LocalData
+	(*PrologHistory)(nil),      // 130: llmos.v1.PrologHistory
+	(*ChargedGpuMeter)(nil),    // 131: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 132: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 133: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 134: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 135: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 136: llmos.v1.GpuMeter
+	(Doing)(0),                 // 137: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	38,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	97,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	99,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	30,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	31,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	33,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -11528,15 +11667,15 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	27,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	28,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	103, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	105, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	104, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	105, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	106, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	107, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
 	25,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
 	25,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
 	29,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
-	106, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	108, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
 	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
@@ -11550,10 +11689,10 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	35,  // 30: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	37,  // 31: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	35,  // 32: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	98,  // 33: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	100, // 33: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
 	42,  // 34: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	107, // 35: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	108, // 36: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	109, // 35: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	110, // 36: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	41,  // 37: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	40,  // 38: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	6,   // 39: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
@@ -11563,32 +11702,32 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	54,  // 43: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
 	53,  // 44: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
 	49,  // 45: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	109, // 46: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	111, // 46: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	26,  // 47: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	110, // 48: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	111, // 49: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	112, // 48: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	113, // 49: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
 	57,  // 50: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	112, // 51: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	113, // 52: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	114, // 51: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	115, // 52: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
 	45,  // 53: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
 	44,  // 54: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
 	42,  // 55: llmos.v1.Job.allocated:type_name -> llmos.v1.Resources
-	114, // 56: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
-	115, // 57: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
-	116, // 58: llmos.v1.Job.hook_evidence:type_name -> llmos.v1.HookEvidence
+	116, // 56: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
+	117, // 57: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
+	118, // 58: llmos.v1.Job.hook_evidence:type_name -> llmos.v1.HookEvidence
 	46,  // 59: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
 	48,  // 60: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	117, // 61: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	119, // 61: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
 	30,  // 62: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
 	25,  // 63: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	118, // 64: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	119, // 65: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	120, // 66: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	121, // 67: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	122, // 68: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	120, // 64: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	121, // 65: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	122, // 66: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	123, // 67: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	124, // 68: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
 	50,  // 69: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
-	123, // 70: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	124, // 71: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	125, // 70: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	126, // 71: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
 	13,  // 72: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
 	55,  // 73: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
 	74,  // 74: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
@@ -11596,7 +11735,7 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	16,  // 76: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
 	52,  // 77: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
 	57,  // 78: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	125, // 79: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	127, // 79: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
 	15,  // 80: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
 	18,  // 81: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
 	17,  // 82: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
@@ -11604,7 +11743,7 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	19,  // 84: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
 	20,  // 85: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
 	60,  // 86: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	99,  // 87: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	101, // 87: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
 	71,  // 88: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
 	69,  // 89: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
 	70,  // 90: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
@@ -11614,46 +11753,47 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	65,  // 94: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
 	12,  // 95: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
 	64,  // 96: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	126, // 97: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	127, // 98: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	126, // 99: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
-	128, // 100: llmos.v1.Node.prolog_history:type_name -> llmos.v1.PrologHistory
+	128, // 97: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	129, // 98: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	128, // 99: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
+	130, // 100: llmos.v1.Node.prolog_history:type_name -> llmos.v1.PrologHistory
 	62,  // 101: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
 	63,  // 102: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
-	100, // 103: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
+	102, // 103: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
 	72,  // 104: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
 	74,  // 105: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	129, // 106: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	131, // 106: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
 	78,  // 107: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
 	77,  // 108: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	130, // 109: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	132, // 109: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
 	21,  // 110: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	131, // 111: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	132, // 112: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	133, // 111: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	134, // 112: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
 	22,  // 113: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
 	35,  // 114: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
 	23,  // 115: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
 	83,  // 116: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	101, // 117: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	103, // 117: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
 	83,  // 118: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	133, // 119: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	102, // 120: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	135, // 119: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	104, // 120: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
 	89,  // 121: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	112, // 122: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	134, // 123: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	114, // 122: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	136, // 123: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
 	90,  // 124: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
 	90,  // 125: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	135, // 126: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	137, // 126: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
 	70,  // 127: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
 	93,  // 128: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
 	94,  // 129: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
 	92,  // 130: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
 	96,  // 131: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	132, // [132:132] is the sub-list for method output_type
-	132, // [132:132] is the sub-list for method input_type
-	132, // [132:132] is the sub-list for extension type_name
-	132, // [132:132] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	24,  // 132: llmos.v1.JobDeletion.fault:type_name -> llmos.v1.Fault
+	133, // [133:133] is the sub-list for method output_type
+	133, // [133:133] is the sub-list for method input_type
+	133, // [133:133] is the sub-list for extension type_name
+	133, // [133:133] is the sub-list for extension extendee
+	0,   // [0:133] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -11690,7 +11830,7 @@ func file_llmos_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      24,
-			NumMessages:   79,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

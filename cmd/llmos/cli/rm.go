@@ -1,0 +1,268 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"llmos/cmd/llmos/cmdutil"
+	"llmos/fsm/state"
+	"llmos/proto/client"
+	"llmos/proto/fault"
+	"llmos/proto/joblabels"
+	"llmos/proto/limits"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobspec"
+)
+
+// removeFlags holds the flags of `llmos rm`.
+type removeFlags struct {
+	conn      connectionFlags
+	output    outputFormat
+	labels    []string
+	olderThan ageFlag
+	user      string
+	all       bool
+	dryRun    bool
+	yes       bool
+}
+
+func (a *app) removeCommand() *cobra.Command {
+	o := &removeFlags{}
+	cmd := &cobra.Command{
+		Use:   "rm JOB...",
+		Short: "Delete finished jobs with their logs and files",
+		Long: `Delete finished jobs with their logs, metrics, checkpoints and written files. You cannot undo a
+deletion. Published artifacts, pinned or tagged files, volumes, files in shared directories and copies
+in a checkpoint store are kept.
+
+Deleting an array, a service or a cron job also deletes its elements, replicas or runs. You cannot
+delete a job while an unfinished job depends on the job or reads its checkpoints or files.
+
+With --all, --label or --older-than, the command selects among your finished jobs. To select another
+user's jobs instead, add --user. On a terminal, the command asks before it deletes a selection.`,
+		Example: "  llmos rm train-1 train-2\n  llmos rm --older-than 30d --dry-run\n  llmos rm --label study=lr",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if o.selects() {
+				return requireArgCount(0, 0, "no job arguments when --all, --label or --older-than is set")(cmd, args)
+			}
+			return requireArgCount(1, -1, "the IDs or names of one or more jobs, or --all, --label or --older-than")(cmd, args)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := o.validate(cmd); err != nil {
+				return err
+			}
+			return a.withUntimedSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+				return a.removeJobs(ctx, s, o, args)
+			})
+		},
+	}
+	o.conn.addFlags(cmd)
+	o.output.addFlag(cmd)
+	f := cmd.Flags()
+	f.BoolVar(&o.all, "all", false, "delete all of your finished jobs")
+	f.StringArrayVar(&o.labels, "label", nil, "delete your jobs that have the label `NAME=VALUE` (repeatable; a job must have every label)")
+	f.StringVar(&o.olderThan.text, "older-than", "", "delete your jobs that finished more than `DURATION` ago, such as 30d or 12h")
+	f.StringVar(&o.user, "user", "", "with --all, --label or --older-than, delete the jobs of `USER` instead of your own")
+	f.BoolVar(&o.dryRun, "dry-run", false, "print the jobs without deleting them")
+	f.BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
+	return cmd
+}
+
+// withUntimedSession is like withSession for a command that can prompt or send many requests. do must
+// apply --timeout to each request.
+func (a *app) withUntimedSession(cmd *cobra.Command, c *connectionFlags, do func(context.Context, *session) error) error {
+	s, err := a.openSession(cmd.Context(), c)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	return s.diagnoseError(do(cmd.Context(), s))
+}
+
+// ageFlag is the --older-than flag.
+type ageFlag struct {
+	text string
+	age  time.Duration
+}
+
+func (f *ageFlag) parse(cmd *cobra.Command) error {
+	if !cmd.Flags().Changed("older-than") {
+		return nil
+	}
+	ms, err := jobspec.ParseDuration(f.text)
+	if err != nil {
+		return fault.From(err).At("--older-than", 0)
+	}
+	const maxAgeMS = 100 * 365 * 24 * 3600 * 1000 // longer ages could overflow
+	f.age = time.Duration(min(ms, maxAgeMS)) * time.Millisecond
+	return nil
+}
+
+// accepts reports whether an object of the given age is selected.
+func (f *ageFlag) accepts(age time.Duration) bool { return f.age == 0 || age > f.age }
+
+func (f *removeFlags) selects() bool { return f.all || len(f.labels) > 0 || f.olderThan.text != "" }
+
+func (f *removeFlags) validate(cmd *cobra.Command) error {
+	if err := f.olderThan.parse(cmd); err != nil {
+		return err
+	}
+	switch {
+	case !f.selects():
+		return cmdutil.RejectFlags(cmd.Flags(), "with job arguments", "remove the flag", "user")
+	case f.user == "" && cmd.Flags().Changed("user"):
+		return invalidInputf("--user is empty").Hint("specify a user, or omit --user to delete your own jobs")
+	case f.all:
+		return cmdutil.RejectFlags(cmd.Flags(), "with --all", "remove one of the flags", "label", "older-than")
+	}
+	return joblabels.Validate(f.labels, "--label")
+}
+
+func (a *app) removeJobs(ctx context.Context, s *session, f *removeFlags, names []string) (err error) {
+	if f.selects() {
+		if names, err = a.selectJobsToRemove(ctx, s, f); err != nil {
+			return err
+		}
+		if len(names) == 0 {
+			a.eprintf("no finished jobs match the selection\n")
+		}
+	}
+	// The dry run resolves names. A retry of a request with a name could delete an older job of that name.
+	results, err := f.deleteJobs(ctx, s, names, true)
+	if err != nil {
+		return err
+	}
+	var ids []string
+	var rejected []*pb.JobDeletion
+	seen := map[string]bool{}
+	results = slices.DeleteFunc(results, func(result *pb.JobDeletion) bool {
+		isRepeated := seen[result.JobId]
+		seen[result.JobId] = true
+		return isRepeated
+	})
+	for _, result := range results {
+		if result.Fault == nil {
+			ids = append(ids, result.JobId)
+		} else {
+			rejected = append(rejected, result)
+		}
+	}
+	if !f.dryRun && len(ids) > 0 {
+		cost := fmt.Sprintf("This deletes the logs, checkpoints and files of %s", summarizeNames(ids))
+		if f.selects() && !a.confirmDeletion(f.yes, cost) {
+			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no jobs were deleted")
+		}
+		results, err = f.deleteJobs(ctx, s, ids, false)
+		results = append(results, rejected...)
+	}
+	reportErr := a.reportJobDeletions(f, results)
+	if err != nil {
+		return err
+	}
+	return reportErr
+}
+
+// confirmDeletion prompts on a terminal, unless yes is set. It reports whether to continue.
+func (a *app) confirmDeletion(yes bool, cost string) bool {
+	return yes || !canPrompt(a.in, a.errTTY) || promptToContinue(a.in, a.messageErrOut(), cost)
+}
+
+// summarizeNames lists the first names and counts the others.
+func summarizeNames(names []string) string {
+	const shown = 5
+	if len(names) <= shown {
+		return joinWithAnd(names)
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+}
+
+// deleteJobs calls DeleteJobs in batches. After an error, it returns the results of the earlier batches.
+func (f *removeFlags) deleteJobs(ctx context.Context, s *session, names []string, dryRun bool) (results []*pb.JobDeletion, _ error) {
+	for batch := range slices.Chunk(names, limits.JobsPerDelete) {
+		ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+		resp, err := s.DeleteJobs(ctx, &pb.DeleteJobsRequest{JobIds: batch, DryRun: dryRun})
+		cancel()
+		if err != nil {
+			return results, err
+		}
+		results = append(results, resp.Jobs...)
+	}
+	return results, nil
+}
+
+// reportJobDeletions prints the results, and returns an error if any job was rejected.
+func (a *app) reportJobDeletions(f *removeFlags, results []*pb.JobDeletion) error {
+	var faults []*pb.Fault
+	for _, result := range results {
+		if result.Fault != nil {
+			faults = append(faults, result.Fault)
+		}
+	}
+	err := a.printResult(&f.output, &pb.DeleteJobsResponse{Jobs: results}, func() {
+		for _, result := range results {
+			if result.Fault == nil {
+				a.printf("%s %s\n", deletedVerb(f.dryRun), result.JobId)
+			}
+			for _, version := range result.KeptVersions {
+				a.printf("  the written files in %s are kept, because the version is pinned or tagged\n", version)
+			}
+		}
+	})
+	switch {
+	case err != nil || len(faults) == 0:
+		return err
+	case len(results) == 1:
+		return fault.Of(faults[0])
+	}
+	for _, one := range faults {
+		a.eprintf("llmos: %s\n", one.Message)
+	}
+	return fault.New(faults[0].Kind, "cannot delete %d of the %d jobs", len(faults), len(results)).Hint("%s", faults[0].Hint)
+}
+
+func deletedVerb(dryRun bool) string {
+	if dryRun {
+		return "would delete"
+	}
+	return "deleted"
+}
+
+// selectJobsToRemove returns the IDs of the finished jobs that the flags select. It omits the jobs that
+// are deleted with their parent.
+func (a *app) selectJobsToRemove(ctx context.Context, s *session, f *removeFlags) (ids []string, err error) {
+	owner := f.user
+	if owner == "" {
+		ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+		defer cancel()
+		if owner, err = a.callerID(ctx, s); err != nil {
+			return nil, err
+		}
+	}
+	req := &pb.ListJobsRequest{All: true, Gathered: true, Label: f.labels, User: owner, StoredOnly: true, Brief: true}
+	views, err := client.AllJobs(ctx, s.listJobsWithin(f.conn.timeout), req)
+	if err != nil {
+		return nil, err
+	}
+	selected := map[string]bool{}
+	for _, view := range views {
+		job := view.Job
+		isOwned := f.user != "" || job.User == owner // an empty user filter would match every job
+		isOld := state.IsJobFinished(job.State) && f.olderThan.accepts(a.sinceUnixMilli(job.FinishedMs))
+		if isOwned && isOld && !isReplica(job) {
+			selected[job.Id] = true
+		} else if job.Parent != "" && !isReplica(job) {
+			delete(selected, job.Parent) // the deletion of a cron job would include this run
+		}
+	}
+	for _, view := range views {
+		if selected[view.Job.Id] && !selected[view.Job.Parent] {
+			ids = append(ids, view.Job.Id)
+		}
+	}
+	return ids, nil
+}
