@@ -177,6 +177,7 @@ var apiRequests = []struct {
 	{"WatchChanges", apiRequest{"", "", "", 200}},
 	{"UpdateJobs", apiRequest{"", "", `{"job_ids": ["seen-1"], "change": {"priority": 60}}`, 409}},
 	{"SignalJob", apiRequest{"seen-1", "", `{"signal": "USR1"}`, 409}},
+	{"DeleteJobs", apiRequest{"", "", `{"job_ids": ["seen-1"], "dry_run": true}`, 200}},
 	{"StopJobs", apiRequest{"", "", `{"job_ids": ["seen-1"], "dry_run": true}`, 200}},
 	{"StopJob", apiRequest{"seen-1", "", `{"reason": "it has ended"}`, 200}},
 	{"PlanJob", apiRequest{"", "", `{"spec": {"roles": [{"name": "worker", "count": 1, "command": ["true"], "resources": {"gpus": 64}}], "name": "large"}}`, 200}},

@@ -59,6 +59,7 @@ var flagValues = map[string]string{
 	"start": "2030-01-02T00:00", "for": "ann", "reserve --for": "2h", "node": "gpu-1", "nodes": "2",
 	"network": "none", "priority-max": "high", "account": "daemon",
 	"notify": "team:failed", "events": "failed", "notify add --format": "slack", "url-file": "job.yaml", "username": "ann", "password-file": "run.log",
+	"match": "f*", "older-than": "1d",
 	"role": "operator", "user add --role": "admin", "token create --role": "server", "ttl": "2h", "label": "pool=spot", "as-server": "missing", "at": "https://example.com", "keep": "48h",
 }
 
@@ -79,6 +80,7 @@ var unobservedFlags = map[string]string{
 	"stop --stray":           "without the flag, the command needs a job",
 	"notebook --no-browser":  "needs a running Jupyter server",
 	"drain --yes":            "needs a full cluster and a terminal",
+	"data rm --yes":          "needs a terminal; testdata/script/cleanup.txtar covers it",
 	"serve --no-environment": "a service file never inherits the environment",
 }
 
@@ -91,6 +93,8 @@ var commandsWithoutFlagModes = []string{
 	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
 	// This command needs nodes that change their state; test/e2e covers its flags.
 	"maintain",
+	// This command needs finished jobs; testdata/script/cleanup.txtar covers its flags.
+	"rm",
 	// These commands need programs on the server; test/e2e/pools covers their flags.
 	"pool rm", "pool set",
 	// The flags of these commands are daemon settings.

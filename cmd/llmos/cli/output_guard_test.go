@@ -63,6 +63,7 @@ serve --no-wait --name web -- sleep 600
 scale web 2
 stub: rollback web --no-wait
 stop web
+rm --all --dry-run -o json
 batch requests.jsonl --key k --gateway $GATEWAY
 key
 key create --name web

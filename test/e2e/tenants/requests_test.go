@@ -40,6 +40,7 @@ func validRequestsForRedObjects(node string) map[string]proto.Message {
 		"GetJob": &pb.GetJobRequest{JobId: "wide"}, "ExplainJob": &pb.ExplainJobRequest{JobId: "wide"}, "WatchJob": &pb.WatchJobRequest{JobId: "wide"},
 		"ListJobs": &pb.ListJobsRequest{Limit: 10}, "WatchChanges": &pb.WatchChangesRequest{}, "StopJob": &pb.StopJobRequest{JobId: "done"},
 		"SignalJob":  &pb.SignalJobRequest{JobId: "own", Signal: "CONT"},
+		"DeleteJobs": &pb.DeleteJobsRequest{JobIds: []string{"wide"}},
 		"StopJobs":   &pb.StopJobsRequest{JobIds: []string{"done"}},
 		"UpdateJobs": &pb.UpdateJobsRequest{JobIds: []string{"wide"}, Change: &pb.JobChange{Priority: proto.Int32(40)}},
 		"GiveJob":    &pb.GiveJobRequest{JobId: "wide", Person: "rita"}, "ScaleService": &pb.ScaleServiceRequest{JobId: "older", ReplicasMin: 1, ReplicasMax: 1},

@@ -100,6 +100,7 @@ var userActions = []struct {
 	{"submit-mixed", 15 * time.Second, (*users).submitMixedJob},
 	{"submit-ranked", 40 * time.Second, (*users).submitRankedJob},
 	{"change-priority", 30 * time.Second, (*users).changePriority},
+	{"delete-job", time.Minute, (*users).deleteJob},
 	{"limit-lab", 2 * time.Minute, (*users).limitLab},
 	{"shell", 30 * time.Second, (*users).useShell},
 	{"sbatch", time.Minute, (*users).submitSlurmJob},
