@@ -25,6 +25,9 @@ func (a *applier) deleteJobs(c *pb.DeleteJobs, r *pb.Result) *pb.Fault {
 			a.applyDeletionPlan(plan, c.Jobs[i].FirstEpoch)
 		}
 	}
+	if len(ids) == 1 {
+		r.JobId = ids[0] // the audit log files the entry under this job
+	}
 	a.txn.ExpireDeletedJobs()
 	return nil
 }

@@ -353,7 +353,7 @@ func (a *app) printVersionRemovals(f *dataRemoveFlags, removals []*versionRemova
 		if removal.Kept != "" {
 			a.printf("kept %s: %s\n", removal.String(), removal.Kept)
 		} else {
-			a.printf("%s %s (%s)\n", deletedVerb(f.dryRun), removal.String(), humanize.CompactBytes(removal.SizeBytes))
+			a.printf("%s %s (%s)\n", deletedVerb(f.dryRun), removal.String(), humanize.Bytes(removal.SizeBytes))
 		}
 	}
 	return nil
