@@ -32,9 +32,9 @@ var requiredRights = map[string][2]string{
 	"ListJobs": {"viewer", "anywhere"}, "ListUsage": {"viewer", "anywhere"}, "ListTransfers": {"viewer", "anywhere"},
 	"ListArtifacts": {"viewer", "anywhere"}, "ListAccessKeys": {"member", "anywhere"},
 	"SubmitJob": {"member", "queue"}, "SubmitJobs": {"member", "queue"}, "PlanJob": {"member", "queue"},
-	"RollbackService": {"operator", "own"}, "PlanReservation": {"viewer", "anywhere"},
-	"StopJobs": {"operator", "own"}, "DeleteJobs": {"operator", "own"},
-	"StopJob": {"operator", "own"}, "UpdateJobs": {"operator", "own"}, "GiveJob": {"operator", "own"}, "ScaleService": {"operator", "own"}, "Exec": {"operator", "own"}, "SignalJob": {"operator", "own"}, "Forward": {"operator", "own"},
+	"RollbackService": {"operator", "own"}, "PlanReservation": {"viewer", "anywhere"}, "DeleteJobs": {"operator", "own"},
+	"StopJobs": {"operator", "own"},
+	"StopJob":  {"operator", "own"}, "UpdateJobs": {"operator", "own"}, "GiveJob": {"operator", "own"}, "ScaleService": {"operator", "own"}, "Exec": {"operator", "own"}, "SignalJob": {"operator", "own"}, "Forward": {"operator", "own"},
 	"ReadContent": {"member", "queue"}, "InspectWorkdir": {"member", "queue"}, "ResolveInput": {"member", "queue"}, "CollectFiles": {"operator", "own"},
 	"PreparePush": {"member", "queue"}, "PublishArtifact": {"member", "queue"}, "ChangeArtifact": {"member", "queue"}, "RemoveArtifact": {"member", "queue"},
 	"SendContent": {"member", "anywhere"}, "FetchContent": {"member", "anywhere"},
@@ -87,12 +87,14 @@ func requestsForJob(queue, job, caller string) map[string]proto.Message {
 	spec := func() *pb.JobSpec { s := simpleSpec("new", 1); s.Queue = queue; return s }
 	data := &pb.ArtifactRef{Name: "data-" + queue}
 	return map[string]proto.Message{
+		"DeleteJobs": &pb.DeleteJobsRequest{JobIds: []string{job}, DryRun: true},
+
 		"GetJob": &pb.GetJobRequest{JobId: job}, "WatchJob": &pb.WatchJobRequest{JobId: job}, "ExplainJob": &pb.ExplainJobRequest{JobId: job},
 		"GetForecast": &pb.GetForecastRequest{JobId: job}, "ReadLogs": &pb.ReadLogsRequest{JobId: job, Rank: -1}, "ListCheckpoints": &pb.ListCheckpointsRequest{JobId: job}, "GetSeries": &pb.GetSeriesRequest{JobId: job}, "GetReport": &pb.GetReportRequest{JobId: job},
 		"ListRuns":  &pb.ListRunsRequest{JobIds: []string{job}},
 		"SubmitJob": &pb.SubmitJobRequest{Spec: spec()}, "SubmitJobs": &pb.SubmitJobsRequest{Jobs: []*pb.SubmitJobRequest{{Spec: spec()}}}, "PlanJob": &pb.PlanJobRequest{Spec: spec()},
-		"StopJobs": &pb.StopJobsRequest{JobIds: []string{job}}, "DeleteJobs": &pb.DeleteJobsRequest{JobIds: []string{job}, DryRun: true},
-		"StopJob": &pb.StopJobRequest{JobId: job}, "UpdateJobs": &pb.UpdateJobsRequest{JobIds: []string{job}, Change: &pb.JobChange{Priority: proto.Int32(40)}}, "GiveJob": &pb.GiveJobRequest{JobId: job, Person: "u-" + caller}, "ScaleService": &pb.ScaleServiceRequest{JobId: job, ReplicasMin: 1, ReplicasMax: 1},
+		"StopJobs": &pb.StopJobsRequest{JobIds: []string{job}},
+		"StopJob":  &pb.StopJobRequest{JobId: job}, "UpdateJobs": &pb.UpdateJobsRequest{JobIds: []string{job}, Change: &pb.JobChange{Priority: proto.Int32(40)}}, "GiveJob": &pb.GiveJobRequest{JobId: job, Person: "u-" + caller}, "ScaleService": &pb.ScaleServiceRequest{JobId: job, ReplicasMin: 1, ReplicasMax: 1},
 		"Exec":            &pb.ExecInput{Input: &pb.ExecInput_Start{Start: &pb.ExecStart{JobId: job}}},
 		"ResolveInput":    &pb.ResolveInputRequest{Queue: queue, Artifact: &pb.ArtifactRef{Name: "model", Version: 1}},
 		"RollbackService": &pb.RollbackServiceRequest{JobId: job},
