@@ -160,6 +160,10 @@ func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *session, ref
 	if err != nil {
 		return nil, err
 	}
+	if len(list.Artifacts) == 0 {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact %q", ref.Name).
+			Hint("to list the artifacts, run: llmos data ls")
+	}
 	view := list.Artifacts[0]
 	if f.all {
 		return view, nil
