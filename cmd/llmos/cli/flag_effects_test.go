@@ -80,7 +80,7 @@ var unobservedFlags = map[string]string{
 	"stop --stray":           "without the flag, the command needs a job",
 	"notebook --no-browser":  "needs a running Jupyter server",
 	"drain --yes":            "needs a full cluster and a terminal",
-	"data rm --yes":          "needs a terminal; testdata/script/cleanup.txtar covers it",
+	"data rm --yes":          "needs a terminal; test/e2e/tenants covers it",
 	"serve --no-environment": "a service file never inherits the environment",
 }
 
