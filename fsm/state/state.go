@@ -52,6 +52,7 @@ type State struct {
 	access       rowTree[*pb.AccessPolicy]    // single record under accessPolicyKey
 	secrets      rowTree[*pb.Secret]          // by queue and name
 	enrollments  rowTree[*pb.Enrollment]      // by node ID
+	deletedJobs  rowTree[*pb.DeletedJob]      // by deletion time and job ID
 
 	destinations   rowTree[*pb.Destination]    // by user and name
 	outbox         rowTree[*pb.Notification]   // by destination, log index and ordinal
@@ -79,6 +80,7 @@ type indexes struct {
 	taskCounts     *btree.Tree[taskCounts] // unfinished attempt -> task counts
 	nodeTasks      *btree.Tree[*pb.Task]   // node ID, task key -> task with an allocation on the node
 	nodeNames      *btree.Tree[string]     // node name, node ID -> node ID
+	attemptKeys    *btree.Tree[string]     // attempt, key ID -> ID of an API key that the attempt created
 	requestTimes   *btree.Tree[string]     // time, idempotency key -> key eligible for garbage collection
 
 	queueCounts  *btree.Tree[QueueCount] // queue name -> counts of unfinished jobs
@@ -129,6 +131,7 @@ func New() *State {
 		accessKeys: newRowTree[*pb.AccessKey](), users: newRowTree[*pb.Person](),
 		access: newRowTree[*pb.AccessPolicy](), secrets: newRowTree[*pb.Secret](),
 		enrollments:  newRowTree[*pb.Enrollment](),
+		deletedJobs:  newRowTree[*pb.DeletedJob](),
 		destinations: newRowTree[*pb.Destination](), outbox: newRowTree[*pb.Notification](),
 		notifySettings: newRowTree[*pb.NotifySettings](),
 		pools:          newRowTree[*pb.Pool](), poolHosts: newRowTree[*pb.PoolHost](),
@@ -139,8 +142,9 @@ func New() *State {
 			outputWriters: btree.New[string](),
 			nodeTasks:     btree.New[*pb.Task](), nodeNames: btree.New[string](), requestTimes: btree.New[string](),
 			queueCounts: btree.New[QueueCount](), claims: btree.New[string](),
-			hookHolds: btree.New[string](),
-			cronJobs:  btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
+			hookHolds:   btree.New[string](),
+			attemptKeys: btree.New[string](),
+			cronJobs:    btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
 			dependents: btree.New[string](), propagations: btree.New[string](), nodeCheckpoints: btree.New[*pb.Checkpoint](),
 			nodeArtifacts: btree.New[*pb.ArtifactVersion](), inputJobs: btree.New[string](),
 			checkpointTotals: btree.New[checkpointTotals](),

@@ -51,6 +51,7 @@ type Txn struct {
 	access       tableEditor[*pb.AccessPolicy]
 	secrets      tableEditor[*pb.Secret]
 	enrollments  tableEditor[*pb.Enrollment]
+	deletedJobs  tableEditor[*pb.DeletedJob]
 
 	destinations      tableEditor[*pb.Destination]
 	outbox            tableEditor[*pb.Notification]
@@ -69,6 +70,7 @@ type Txn struct {
 	taskCounts      btree.Editor[taskCounts]
 	nodeTasks       btree.Editor[*pb.Task]
 	nodeNames       btree.Editor[string]
+	attemptKeys     btree.Editor[string]
 	requestTimes    btree.Editor[string]
 	watches         jobWatches // watches of the base state
 
@@ -135,11 +137,13 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.checkpoints = newTableEditor(tableCheckpoints, s.checkpoints, j)
 	t.artifacts, t.versions = newTableEditor(tableArtifacts, s.artifacts, j), newTableEditor(tableVersions, s.versions, j)
 	t.accessKeys = newTableEditor(tableAccessKeys, s.accessKeys, j)
+	t.attemptKeys = btree.NewEditor(s.attemptKeys, j)
 	t.users, t.access, t.secrets = newTableEditor(tableUsers, s.users, j), newTableEditor(tableAccess, s.access, j), newTableEditor(tableSecrets, s.secrets, j)
 	t.enrollments = newTableEditor(tableEnrollments, s.enrollments, j)
 	t.destinations = newTableEditor(tableDestinations, s.destinations, j)
 	t.outbox = newTableEditor(tableOutbox, s.outbox, j)
 	t.notifySettings = newTableEditor(tableNotifySettings, s.notifySettings, j)
+	t.deletedJobs = newTableEditor(tableDeletedJobs, s.deletedJobs, j)
 	t.pools = newTableEditor(tablePools, s.pools, j)
 	t.poolHosts = newTableEditor(tablePoolHosts, s.poolHosts, j)
 	t.volumes = newTableEditor(tableVolumes, s.volumes, j)
@@ -227,6 +231,7 @@ func (t *Txn) Commit() *State {
 	n.destinations = t.destinations.commitAndHash(&t.hash, &t.hasher)
 	n.outbox = t.outbox.commitAndHash(&t.hash, &t.hasher)
 	n.notifySettings = t.notifySettings.commitAndHash(&t.hash, &t.hasher)
+	n.deletedJobs = t.deletedJobs.commitAndHash(&t.hash, &t.hasher)
 	n.pools = t.pools.commitAndHash(&t.hash, &t.hasher)
 	n.poolHosts = t.poolHosts.commitAndHash(&t.hash, &t.hasher)
 	n.volumes = t.volumes.commitAndHash(&t.hash, &t.hasher)
@@ -246,6 +251,7 @@ func (t *Txn) Commit() *State {
 		finishedParts:    t.finishedParts.Commit(),
 		coveredRanks:     t.coveredRanks.Commit(),
 		matchProgress:    t.matchProgress.Commit(),
+		attemptKeys:      t.attemptKeys.Commit(),
 		services:         t.services.Commit(), replicas: t.replicas.Commit(), finishedReplicas: t.finishedReplicas.Commit(), nodeAddrs: t.nodeAddrs.Commit(),
 		volumeNames: t.volumeNames.Commit(),
 		nodeVolumes: t.nodeVolumes.Commit(),

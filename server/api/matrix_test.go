@@ -32,7 +32,7 @@ var requiredRights = map[string][2]string{
 	"ListJobs": {"viewer", "anywhere"}, "ListUsage": {"viewer", "anywhere"}, "ListTransfers": {"viewer", "anywhere"},
 	"ListArtifacts": {"viewer", "anywhere"}, "ListAccessKeys": {"member", "anywhere"},
 	"SubmitJob": {"member", "queue"}, "SubmitJobs": {"member", "queue"}, "PlanJob": {"member", "queue"},
-	"RollbackService": {"operator", "own"}, "PlanReservation": {"viewer", "anywhere"},
+	"RollbackService": {"operator", "own"}, "PlanReservation": {"viewer", "anywhere"}, "DeleteJobs": {"operator", "own"},
 	"StopJobs": {"operator", "own"},
 	"StopJob":  {"operator", "own"}, "UpdateJobs": {"operator", "own"}, "GiveJob": {"operator", "own"}, "ScaleService": {"operator", "own"}, "Exec": {"operator", "own"}, "SignalJob": {"operator", "own"}, "Forward": {"operator", "own"},
 	"ReadContent": {"member", "queue"}, "InspectWorkdir": {"member", "queue"}, "ResolveInput": {"member", "queue"}, "CollectFiles": {"operator", "own"},
@@ -87,6 +87,8 @@ func requestsForJob(queue, job, caller string) map[string]proto.Message {
 	spec := func() *pb.JobSpec { s := simpleSpec("new", 1); s.Queue = queue; return s }
 	data := &pb.ArtifactRef{Name: "data-" + queue}
 	return map[string]proto.Message{
+		"DeleteJobs": &pb.DeleteJobsRequest{JobIds: []string{job}, DryRun: true},
+
 		"GetJob": &pb.GetJobRequest{JobId: job}, "WatchJob": &pb.WatchJobRequest{JobId: job}, "ExplainJob": &pb.ExplainJobRequest{JobId: job},
 		"GetForecast": &pb.GetForecastRequest{JobId: job}, "ReadLogs": &pb.ReadLogsRequest{JobId: job, Rank: -1}, "ListCheckpoints": &pb.ListCheckpointsRequest{JobId: job}, "GetSeries": &pb.GetSeriesRequest{JobId: job}, "GetReport": &pb.GetReportRequest{JobId: job},
 		"ListRuns":  &pb.ListRunsRequest{JobIds: []string{job}},
