@@ -5,11 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/test/harness/rig"
 )
 
 // This file gives each process of an isolated run its own disk.
@@ -17,9 +18,6 @@ import (
 const (
 	tmpfsDiskBytes = 64 << 20  // an agent's disk in a short run
 	ext4DiskBytes  = 512 << 20 // each disk in a full run; the content store keeps 256 MiB free
-
-	ext4ShutdownIoctl  = 0x8004587d // EXT4_IOC_SHUTDOWN
-	ext4ShutdownNoSync = 2          // EXT4_GOING_FLAGS_NOLOGFLUSH
 )
 
 // mountDisks mounts a file system on each data directory. A full run uses one ext4 image for each
@@ -38,13 +36,13 @@ func mountDisks(dir string, o options) error {
 		dataDir := filepath.Join(dir, fmt.Sprintf("agent%d", i+1))
 		errs = append(errs, os.MkdirAll(dataDir, 0o711), writeBootID(dataDir))
 		if o.isFullRun() {
-			errs = append(errs, createExt4(dataDir))
+			errs = append(errs, rig.CreateDisk(dataDir, ext4DiskBytes))
 		} else {
 			errs = append(errs, syscall.Mount("chaos", dataDir, "tmpfs", 0, fmt.Sprintf("size=%d,mode=711", tmpfsDiskBytes)))
 		}
 	}
 	for i := 0; i < servers && o.isFullRun(); i++ {
-		errs = append(errs, createExt4(filepath.Join(dir, fmt.Sprintf("server%d", i+1))))
+		errs = append(errs, rig.CreateDisk(filepath.Join(dir, fmt.Sprintf("server%d", i+1)), ext4DiskBytes))
 	}
 	return errors.Join(errs...)
 }
@@ -52,46 +50,6 @@ func mountDisks(dir string, o options) error {
 // unmountDisks undoes mountDisks so that the working directory can be deleted.
 func unmountDisks(dir string) {
 	_ = syscall.Unmount(dir, syscall.MNT_DETACH) // fails harmlessly if nothing is mounted
-}
-
-func createExt4(dataDir string) error {
-	image := dataDir + ".img"
-	if err := errors.Join(os.MkdirAll(dataDir, 0o711), os.WriteFile(image, nil, 0o600), os.Truncate(image, ext4DiskBytes)); err != nil {
-		return err
-	}
-	if err := runTool("mkfs.ext4", "-q", "-F", "-m", "0", image); err != nil {
-		return err
-	}
-	if err := mountExt4(dataDir); err != nil {
-		return err
-	}
-	return os.Remove(filepath.Join(dataDir, "lost+found"))
-}
-
-func mountExt4(dataDir string) error { return runTool("mount", "-o", "loop", dataDir+".img", dataDir) }
-
-func runTool(name string, args ...string) error {
-	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s %v: %w: %s", name, args, err, out)
-	}
-	return nil
-}
-
-// discardUnsyncedWrites shuts down the file system of a data directory without flushing it, and
-// mounts the file system again. No process may be using the directory.
-func discardUnsyncedWrites(dataDir string) error {
-	f, err := os.Open(dataDir)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(unix.IoctlSetPointerInt(int(f.Fd()), ext4ShutdownIoctl, ext4ShutdownNoSync), f.Close()); err != nil {
-		return fmt.Errorf("shut down %s: %w", dataDir, err)
-	}
-	// A killed process releases its files shortly after it disappears from the process list.
-	if err := retryBriefly(func() error { return syscall.Unmount(dataDir, 0) }); err != nil {
-		return fmt.Errorf("unmount %s: %w", dataDir, err)
-	}
-	return retryBriefly(func() error { return mountExt4(dataDir) })
 }
 
 // writeBootID sets the kernel boot ID that the agent of a data directory sees from its next start.

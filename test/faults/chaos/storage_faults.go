@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -13,7 +12,6 @@ import (
 	"llmos/proto/util/atomicfile"
 	"llmos/server/archive"
 	"llmos/test/harness/rig"
-	"llmos/test/harness/wait"
 )
 
 // This file injects power cuts and bit flips.
@@ -25,7 +23,7 @@ func (in *injector) cutPower(hosts ...*rig.Process) (func() error, error) {
 		p.KillHost()
 	}
 	for _, p := range hosts {
-		if err := errors.Join(discardUnsyncedWrites(p.DataDir), writeBootID(p.DataDir)); err != nil {
+		if err := errors.Join(rig.DiscardUnsyncedWrites(p.DataDir), writeBootID(p.DataDir)); err != nil {
 			in.addViolation("could not cut the power of %s: %v", p.Name, err)
 		}
 	}
@@ -35,13 +33,6 @@ func (in *injector) cutPower(hosts ...*rig.Process) (func() error, error) {
 		}
 		return err
 	}, nil
-}
-
-// retryBriefly calls f until f succeeds, for at most nodeReadyTimeout.
-func retryBriefly(f func() error) error {
-	ctx, cancel := context.WithTimeout(context.Background(), nodeReadyTimeout)
-	defer cancel()
-	return wait.Poll(ctx, f)
 }
 
 // flipBitInArchive kills a server and flips one bit of its archive. The server must start again.
