@@ -32,7 +32,10 @@ const (
 
 // appRoutes are the first path segments for which indexPage is served. The page's script handles
 // the rest of the path.
-var appRoutes = map[string]bool{"": true, "jobs": true, "compare": true, "logs": true, "nodes": true, "queues": true, "services": true, "artifacts": true, "overview": true, "new": true, "shell": true, "sso": true}
+var appRoutes = map[string]bool{
+	"": true, "jobs": true, "compare": true, "logs": true, "nodes": true, "queues": true, "services": true, "artifacts": true,
+	"volumes": true, "overview": true, "new": true, "shell": true, "sso": true,
+}
 
 // contentTypes maps the extensions of esbuild's output to MIME types. The host's MIME table may
 // differ.

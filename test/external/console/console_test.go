@@ -143,6 +143,10 @@ func TestWebConsoleShowsModelsAndDatasets(t *testing.T) {
 	runScriptOnDevCluster(t, "artifacts")
 }
 
+func TestWebConsoleListsDownloadsAndDeletesVolumes(t *testing.T) {
+	runScriptOnDevCluster(t, "volumes")
+}
+
 // runScriptOnDevCluster runs a browser script against a new development cluster with 8 GPUs.
 func runScriptOnDevCluster(t *testing.T, script string) {
 	f := findBrowserTools(t)

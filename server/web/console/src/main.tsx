@@ -29,8 +29,10 @@ import { ShellPage } from './shell';
 import { SignInPage, callbackPath } from './sign_in';
 import type { Status } from './types';
 import { User, currentUser } from './users';
+import { VolumesPage } from './volumes';
 
-const pages: [path: string, name: string][] = [['/', 'Jobs'], ['/nodes', 'Nodes'], ['/queues', 'Queues'], ['/services', 'Services'], ['/artifacts', 'Models'], ['/overview', 'Overview'], ['/new', 'New job']];
+const pages: [path: string, name: string][] = [['/', 'Jobs'], ['/nodes', 'Nodes'], ['/queues', 'Queues'], ['/services', 'Services'], ['/artifacts', 'Models'],
+  ['/volumes', 'Volumes'], ['/overview', 'Overview'], ['/new', 'New job']];
 
 /** What is at the address, and its title. */
 function found(): { name: string; tab: string; page: JSX.Element } {
@@ -45,6 +47,7 @@ function found(): { name: string; tab: string; page: JSX.Element } {
   if (first === 'services') return { name: 'Services', tab: '/services', page: <ServicesPage /> };
   if (first === 'artifacts' && id) return { name: id, tab: '/artifacts', page: <ArtifactPage key={id} name={id} /> };
   if (first === 'artifacts') return { name: 'Models and datasets', tab: '/artifacts', page: <ArtifactsPage /> };
+  if (first === 'volumes') return { name: 'Volumes', tab: '/volumes', page: <VolumesPage /> };
   if (first === 'overview') return { name: 'Overview', tab: '/overview', page: <OverviewPage /> };
   if (first === 'new') return { name: 'New job', tab: '/new', page: <NewPage /> };
   if (first === 'shell' && id) return { name: `${id}: shell`, tab: '/', page: <ShellPage key={id} id={id} /> };

@@ -44,6 +44,9 @@ export function tone(state: string): string {
     case 'running': case 'ready': case 'live': case 'good': case 'ok': return 'good';
     case 'failed': case 'stalled': case 'diverged': case 'lost': case 'broken': case 'gone': return 'bad';
     case 'pending': case 'stopping': case 'unreachable': case 'assigned': case 'ending': case 'draining': case 'unhealthy': case 'blocked': case 'stale': return 'warn';
+    case 'in use': return 'good';
+    case 'full': case 'unstored': return 'bad';
+    case 'storing': case 'unconfirmed': return 'warn';
     case 'succeeded': case 'scheduled': return 'done';
   }
   return 'quiet';
