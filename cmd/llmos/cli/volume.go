@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/backoff"
@@ -183,23 +184,47 @@ const (
 	volumeNoticeDelay = time.Second
 )
 
-// getStoredVolume returns a volume. If the volume's last task has just ended, it waits for the task's changes.
+// getStoredVolume returns a volume. If the volume's task is being stopped or has just ended, it waits for
+// the task's changes.
 func (a *app) getStoredVolume(ctx context.Context, s *session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
 	start := time.Now()
 	delay := backoff.New(minVolumePollDelay, maxVolumePollDelay)
 	for isAnnounced := false; ; {
 		view, index, err := getVolume(ctx, s, timeout, name, queue)
-		if err != nil || view.Status != pb.VolumeStatus_VOLUME_STATUS_STORING {
-			return view, index, err
+		if err != nil {
+			return nil, 0, err
+		}
+		reason := view.Reason
+		if view.Status == pb.VolumeStatus_VOLUME_STATUS_IN_USE && isJobEnding(ctx, s, timeout, view.Volume.Writer.JobId) {
+			reason += ", which is stopping the job"
+		} else if view.Status != pb.VolumeStatus_VOLUME_STATUS_STORING {
+			return view, index, nil
 		}
 		if !isAnnounced && time.Since(start) >= volumeNoticeDelay {
 			isAnnounced = true
-			a.eprintf("waiting: %s\n", sanitizeLine(view.Reason))
+			a.eprintf("waiting: %s\n", sanitizeLine(reason))
 		}
 		if err := ctxtime.Sleep(ctx, delay.Next()); err != nil {
 			return nil, 0, err
 		}
 	}
+}
+
+// isJobEnding reports whether a job, or the service of which it is a replica, is stopping or has ended. It
+// reports false for a job that the user cannot view.
+func isJobEnding(ctx context.Context, s *session, timeout time.Duration, id string) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	isEnding := func(job *pb.Job) bool { return job.State == pb.JobState_JOB_STATE_STOPPING || client.Finished(job.State) }
+	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: id})
+	if err != nil {
+		return false
+	}
+	if isEnding(view.Job) || view.Job.Parent == "" {
+		return isEnding(view.Job)
+	}
+	parent, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: view.Job.Parent})
+	return err == nil && parent.Job.Spec.GetKind() == pb.JobKind_JOB_KIND_SERVICE && isEnding(parent.Job)
 }
 
 func getVolume(ctx context.Context, s *session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {

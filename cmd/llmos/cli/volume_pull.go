@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -21,6 +22,8 @@ import (
 )
 
 // This file implements `llmos volume pull`.
+
+const newDirectoryHint = "name a new directory: llmos volume pull NAME DIR"
 
 // pulledVolume is the JSON output of `llmos volume pull`.
 type pulledVolume struct {
@@ -42,6 +45,13 @@ While a task uses the volume, only an earlier version is stored. Select that ver
 	f.addFlags(cmd, volumeQueueUsage)
 	number := cmd.Flags().Uint64("version", 0, "download the stored version `N` (default: the newest files)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 2 {
+			dir, err := parseNewDirectory(args[1])
+			if err != nil {
+				return err
+			}
+			args[1] = dir
+		}
 		return a.withVolume(cmd, &f, args[0], func(s *session, view *pb.VolumeView, index uint64) error {
 			version, err := volumes.SelectVersion(view, *number)
 			if conflictAt(err, "version") != "" {
@@ -69,10 +79,20 @@ While a task uses the volume, only an earlier version is stored. Select that ver
 	return cmd
 }
 
+// parseNewDirectory removes the trailing separators of path. It does not clean the path, because ".." after
+// a symbolic link does not cancel the link.
+func parseNewDirectory(path string) (string, error) {
+	trimmed := strings.TrimRight(path, "/"+string(filepath.Separator))
+	if _, name := filepath.Split(trimmed); name == "" || name == "." || name == ".." {
+		return "", invalidInputf("%s is not the name of a new directory", fault.Quoted(path)).Hint(newDirectoryHint)
+	}
+	return trimmed, nil
+}
+
 // downloadVolume writes the files of a version into the new directory dest. A nil version has no files.
 func downloadVolume(ctx context.Context, s *session, version *pb.ArtifactVersion, index uint64, dest string) error {
 	if _, err := os.Lstat(dest); !errors.Is(err, fs.ErrNotExist) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", dest).Hint("name a new directory: llmos volume pull NAME DIR")
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", dest).Hint(newDirectoryHint)
 	}
 	source, err := openVolumeVersion(ctx, s, version, index)
 	if err != nil {
@@ -85,10 +105,11 @@ func downloadVolume(ctx context.Context, s *session, version *pb.ArtifactVersion
 }
 
 func extractToNewDir(ctx context.Context, source dirarchive.Source, dest string) error {
-	if err := os.MkdirAll(filepath.Dir(dest), 0o755); err != nil {
+	parent, _ := filepath.Split(dest) // filepath.Dir would clean the path
+	if err := os.MkdirAll(parent, 0o755); err != nil {
 		return err
 	}
-	staging, err := os.MkdirTemp(filepath.Dir(dest), ".llmos-volume-")
+	staging, err := os.MkdirTemp(parent, ".llmos-volume-")
 	if err != nil {
 		return err
 	}
