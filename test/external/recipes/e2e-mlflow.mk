@@ -1,6 +1,6 @@
 # Purpose: keep a real MLflow server's runs on a volume through an update, a drain, a power cut and a lost node
 # Needs: root
-# Minutes: 4, plus 2 to install MLflow
+# Minutes: 5, plus 2 to install MLflow
 # When: after changes to volumes, or to the updates and drains of services
 
 MLFLOW := $(CACHE)/mlflow-3.19.0

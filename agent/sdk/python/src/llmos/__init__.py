@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from ._report import evaluating, report
     from ._services import Service, serve
     from ._task import Task, epoch, init, job_dir, local_rank, local_world_size, rank, should_stop, task, world_size
+    from ._volumes import Volume, create_volume, delete_volume, pull_volume, volumes
     from ._waiting import as_completed, wait_any
 
 __all__ = [
@@ -51,9 +52,12 @@ __all__ = [
     "Service",
     "StaleAttemptError",
     "Task",
+    "Volume",
     "as_completed",
     "checkpoint_dir",
     "checkpoint_saved",
+    "create_volume",
+    "delete_volume",
     "epoch",
     "evaluating",
     "init",
@@ -63,6 +67,7 @@ __all__ = [
     "local_world_size",
     "map",
     "pull",
+    "pull_volume",
     "push",
     "rank",
     "report",
@@ -77,6 +82,7 @@ __all__ = [
     "should_stop",
     "submit",
     "task",
+    "volumes",
     "wait_any",
     "world_size",
 ]
@@ -96,6 +102,7 @@ _NAMES_BY_MODULE = {
     "_report": ("evaluating", "report"),
     "_services": ("Service", "serve"),
     "_task": ("Task", "epoch", "init", "job_dir", "local_rank", "local_world_size", "rank", "should_stop", "task", "world_size"),
+    "_volumes": ("Volume", "create_volume", "delete_volume", "pull_volume", "volumes"),
     "_waiting": ("as_completed", "wait_any"),
 }
 _MODULE_BY_NAME = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names}

@@ -294,6 +294,7 @@ def run(
     params: Optional[Mapping[str, Iterable[object]]] = None,
     inputs: Union[str, Sequence[str]] = (),
     save: Union[str, Sequence[str]] = (),
+    volumes: Union[str, Sequence[str]] = (),
     options: Sequence[str] = (),
     request_id: Optional[str] = None,
 ) -> Job:
@@ -318,6 +319,7 @@ def run(
       array, only the indices that did not succeed run again.
     - `params`: The parameters of a sweep, such as `{"lr": [1e-3, 1e-4]}`.
     - `inputs`, `save`: One or more values of `--input` and `--save`.
+    - `volumes`: One or more volumes to mount, each as `NAME` or `NAME:PATH`.
     - `options`: Additional command-line arguments for `llmos run`.
 
     This example runs two dependent job arrays, and retries failed indices with more memory::
@@ -343,6 +345,7 @@ def run(
     for variable, text in (env or {}).items():
         arguments += ["--env", f"{variable}={text}"]
     arguments += flags(param={key: _join_values(values) for key, values in (params or {}).items()}, input=inputs, save=save)
+    arguments += flags(volume=volumes)
     arguments += options
     if isinstance(job, (str, os.PathLike)):
         arguments.append(os.fspath(job))

@@ -54,6 +54,7 @@ def serve(
     engine: Optional[str] = None,
     queue: Optional[str] = None,
     env: Optional[Mapping[str, str]] = None,
+    volumes: Union[str, Sequence[str]] = (),
     engine_args: Sequence[str] = (),
     options: Sequence[str] = (),
     wait: bool = True,
@@ -71,6 +72,7 @@ def serve(
 
     Each keyword argument sets the `llmos serve` flag of the same name. These arguments need more explanation:
 
+    - `volumes`: One or more volumes to mount, as in `llmos.run`. The service must have one replica.
     - `engine_args`: Additional arguments for the engine that serves a model.
     - `options`: Additional command-line arguments for `llmos serve`.
     - `wait`: Block until the replicas are ready, and raise `LlmosError` if the rollout fails.
@@ -78,7 +80,7 @@ def serve(
     - `allow_fewer_replicas`: Proceed even if the service ends with fewer ready replicas.
     """
     arguments = ["serve", "-o", "json", *options]
-    arguments += flags(name=name, replicas=replicas, gpus=gpus, engine=engine, queue=queue, env=env)
+    arguments += flags(name=name, replicas=replicas, gpus=gpus, engine=engine, queue=queue, env=env, volume=volumes)
     arguments += flags(no_wait=not wait, stop_first=stop_first, allow_fewer_replicas=allow_fewer_replicas)
     command = list(engine_args)
     if isinstance(what, Job):
