@@ -33,8 +33,8 @@ type serveFlags struct {
 
 // jobFlagsForServices lists the `llmos run` flags that `llmos serve` also accepts.
 var jobFlagsForServices = []string{"secret", "input", "name", "role", "tasks", "gpus", "gpu-model", "gpu-share", "gpu-memory", "cpu", "memory", "disk", "image", "mount", "env", "env-file", "label", "workdir", "user",
-	"code", "code-limit", "requirements", "extras", "dependency-groups", "setup", "no-environment", "queue", "priority", "reservation", "where", "within",
-	"volume"}
+	"code", "code-limit", "requirements", "extras", "dependency-groups", "setup", "no-environment", "queue", "priority",
+	"reservation", "where", "within", "volume"}
 
 const serveLong = `Deploy a model server or another HTTP server as a service. A service is a long-running job whose
 replicas receive requests through the model gateway. Describe the service in a YAML file, or pass a

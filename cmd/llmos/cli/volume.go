@@ -215,7 +215,9 @@ func (a *app) getStoredVolume(ctx context.Context, s *session, timeout time.Dura
 func isJobEnding(ctx context.Context, s *session, timeout time.Duration, id string) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	isEnding := func(job *pb.Job) bool { return job.State == pb.JobState_JOB_STATE_STOPPING || client.Finished(job.State) }
+	isEnding := func(job *pb.Job) bool {
+		return job.State == pb.JobState_JOB_STATE_STOPPING || client.Finished(job.State)
+	}
 	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: id})
 	if err != nil {
 		return false

@@ -31,8 +31,8 @@ import type { Status } from './types';
 import { User, currentUser } from './users';
 import { VolumesPage } from './volumes';
 
-const pages: [path: string, name: string][] = [['/', 'Jobs'], ['/nodes', 'Nodes'], ['/queues', 'Queues'], ['/services', 'Services'], ['/artifacts', 'Models'],
-  ['/volumes', 'Volumes'], ['/overview', 'Overview'], ['/new', 'New job']];
+const pages: [path: string, name: string][] = [['/', 'Jobs'], ['/nodes', 'Nodes'], ['/queues', 'Queues'],
+  ['/services', 'Services'], ['/artifacts', 'Models'], ['/volumes', 'Volumes'], ['/overview', 'Overview'], ['/new', 'New job']];
 
 /** What is at the address, and its title. */
 function found(): { name: string; tab: string; page: JSX.Element } {
