@@ -44,6 +44,8 @@ type Agent struct {
 	Assigned map[string]*pb.Assignment // by task ID
 	// LogHandover is the leader's latest instruction, or nil.
 	LogHandover *pb.LogHandover
+	// VolumeOrders is the leader's latest list, or nil.
+	VolumeOrders *pb.VolumeOrders
 
 	servers   *Servers
 	nodeID    string
@@ -99,6 +101,7 @@ func (a *Agent) Receive(canConnect bool) {
 		}
 		a.handleGangList(m.GetGangList())
 		a.LogHandover = cmp.Or(m.GetLogHandover(), a.LogHandover)
+		a.VolumeOrders = cmp.Or(m.GetVolumes(), a.VolumeOrders)
 	}
 	if a.session() != nil { // the servers answer heartbeats
 		a.desired.LastServerContact = time.Now()

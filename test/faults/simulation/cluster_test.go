@@ -43,7 +43,7 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 	}
 	kinds := []string{"restored", "continued", "resumed-run", "array-read", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
 		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
-		"stop-replica", "shell-restored"}
+		"stop-replica", "shell-restored", "volume-reused", "volume-fallback", "volume-confirmed", "volume-returned", "volume-full"}
 	for _, fault := range faultKinds {
 		kinds = append(kinds, fault.name)
 	}
@@ -78,6 +78,7 @@ type cluster struct {
 	loops    *leaderLoops // nil without a leader
 	users    *users
 	promises *promises
+	volumes  *volumePromises
 	faults   faultState
 	cloud    *cloud
 	operator operator
@@ -97,6 +98,7 @@ func runCluster(w *World, covered coverage) {
 	c.operator.drains = map[string]*plannedDrain{}
 	c.bill = newBill()
 	c.promises = newPromises(c)
+	c.volumes = newVolumePromises(c)
 	attemptKey := func(job string, _ uint64) []byte { return slices.Repeat(content{producer: job}.digest(), 2) }
 	config := controller.Config{LeaderID: "s-1", JobRetention: Pick(w, 30*time.Second, time.Hour), AttemptKey: attemptKey, ProofKey: []byte("key")}
 	config.AwaitsPoolHosts = func(jobID string) bool { return c.loops != nil && c.loops.pools.AwaitsHosts(jobID) }
@@ -115,7 +117,7 @@ func runCluster(w *World, covered coverage) {
 	}
 	c.users = newUsers(c)
 	c.cloud.start()
-	c.schedule = NewSchedule(w, slices.Concat(c.users.eventKinds(), c.operatorEventKinds(), c.faultEventKinds()))
+	c.schedule = NewSchedule(w, slices.Concat(c.users.eventKinds(), c.users.volumeEventKinds(), c.operatorEventKinds(), c.faultEventKinds()))
 	for c.Now() < faultsUntil {
 		c.users.work()
 		c.faults.active.HealDue(w)
@@ -132,6 +134,7 @@ func runCluster(w *World, covered coverage) {
 	c.setServingQuota("any")
 	c.runUntilRest()
 	c.promises.checkRest()
+	c.volumes.checkRest()
 	c.cloud.checkRest()
 	c.checkNewLeaderHasNothingToDo()
 	if c.Seed%8 == 1 {
@@ -140,6 +143,7 @@ func runCluster(w *World, covered coverage) {
 	if c.Seed%8 == 0 {
 		c.checkRejectedEvaluationKeepsCheckpoint()
 	}
+	c.checkVolumesStayOnTheirNodes()
 }
 
 func (c *cluster) tick() {

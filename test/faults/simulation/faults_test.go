@@ -44,13 +44,12 @@ func (c *cluster) faultEventKinds() (kinds []EventKind) {
 	interval := Setting(c.World, "fault-interval", 10*time.Second, 25*time.Second, 80*time.Second)
 	for _, kind := range faultKinds {
 		kinds = append(kinds, EventKind{Name: kind.name, Every: interval * time.Duration(len(faultKinds)), Until: faultsUntil,
-			Grid: interval - TickInterval, Do: func() { c.inject(kind) }})
+			Grid: interval - TickInterval, Do: func() { c.injectOn(kind, Pick(c.World, c.nodes...)) }})
 	}
 	return kinds
 }
 
-func (c *cluster) inject(kind faultKind) {
-	n := Pick(c.World, c.nodes...)
+func (c *cluster) injectOn(kind faultKind, n *node) {
 	if n.destroyed {
 		return
 	}
@@ -133,6 +132,7 @@ func restoreBackup(c *cluster, _ *node) func() {
 		}
 	}
 	c.promises.recordRestore()
+	c.volumes.recordRestore(backup.State)
 	return nil
 }
 

@@ -136,7 +136,7 @@ func (p *promises) checkPlacement(old, job *pb.Job) {
 		}
 		return
 	}
-	if placement.Within != "" && len(racks) > 1 || placement.Where != nil && !slices.Equal(racks, []string{"r0"}) {
+	if placement.Within != "" && len(racks) > 1 || placement.Where != nil && !slices.Equal(racks, placement.Where.GetMatch().GetValues()) {
 		c.Failf("job %s runs in the racks %q, although it has the placement %v", job.Id, racks, placement)
 	}
 }

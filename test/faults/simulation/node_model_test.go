@@ -25,6 +25,7 @@ type node struct {
 	store    *storeModel
 	logs     logModel
 	prolog   prologModel
+	volumes  volumeModel
 
 	hasBadGPU  bool
 	departure  *pb.Departure
@@ -32,6 +33,8 @@ type node struct {
 	destroyed  bool
 	partitions int
 	drains     int
+
+	disconnectedAt time.Duration // the last time at which the node had no session
 }
 
 func (c *cluster) addNode(poolHost string) *node {
@@ -39,6 +42,7 @@ func (c *cluster) addNode(poolHost string) *node {
 	n.rack = fmt.Sprint("r", len(c.nodes)%2)
 	n.store = &storeModel{n: n, refs: map[refKey]*storedRef{}, unreported: map[string]time.Duration{}}
 	n.logs.copies = map[string]*logCopy{}
+	n.volumes.n = n
 	c.nodes = append(c.nodes, n)
 	n.startAgent()
 	return n
@@ -53,12 +57,14 @@ func (n *node) startAgent() {
 		n.agent = NewAgent(n.c.Servers, n.id, n)
 		n.agent.SetDeparture(n.taskLimits)
 		n.logs.restart()
+		n.volumes.restart()
 		n.store.reportAll()
 	}
 }
 
 func (n *node) stopAgent() {
 	n.agent = nil
+	n.disconnectedAt = n.c.Now()
 	n.store.toFetch = nil
 	n.c.Disconnect(n.id)
 }
@@ -74,6 +80,7 @@ func (n *node) isReachable() bool { return n.agent != nil && n.partitions == 0 }
 
 func (n *node) tick() {
 	if !n.c.IsConnected(n.id) {
+		n.disconnectedAt = n.c.Now()
 		n.store.postponeExpiry()
 	}
 	if n.agent == nil {
@@ -84,6 +91,7 @@ func (n *node) tick() {
 	}
 	n.agent.Receive(n.partitions == 0)
 	n.store.tick()
+	n.volumes.tick()
 	n.handOverLogs()
 	n.expirePrologFailures()
 	n.agent.Send()

@@ -86,6 +86,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 	for change := range c.State().DiffUnfinishedJobs(before) {
 		p.checkJobChange(change.Old, c.State().Job(cmp.Or(change.Old, change.New).Id))
 	}
+	c.volumes.checkEntry(commands, results)
 	c.checkBill(before)
 	c.checkPersonalKeys()
 	p.moves.checkEntry(before, commands)
@@ -113,6 +114,7 @@ func (p *promises) checkJobChange(old, job *pb.Job) {
 	if job.GetEpoch() > old.GetEpoch() && job.State == pb.JobState_JOB_STATE_RUNNING {
 		p.checkPlacement(old, job)
 		p.checkQueueLimits(old, job)
+		c.volumes.recordPlacement(job)
 	}
 	p.checkPriority(old, job)
 	p.excuseInterruptedOwner(job)
@@ -281,6 +283,7 @@ func (p *promises) checkPeriodically() {
 	}
 	p.checkQuota()
 	p.checkPeerHosts()
+	c.users.tendVolumes()
 	for _, n := range c.nodes {
 		for _, t := range n.tasks {
 			if n.agent == nil || t.Phase != reconcile.Ready || c.Now() < max(t.since, faultsUntil)+time.Minute {
@@ -357,6 +360,12 @@ func (p *promises) findUnfinishedWork() string {
 		if job.Spec.Name == updatedService {
 			continue
 		}
+		if hasVolumes(job) {
+			if len(c.readyEngines(job)) != 1 {
+				return "service " + job.Id + " is not ready"
+			}
+			continue
+		}
 		want, exists := c.newestWeights(job)
 		if !exists && c.Now() > usersUntil+restDuration {
 			c.commitText(`stop_job {job_id: %q, reason: "the service has no weights"}`, job.Id)
@@ -386,7 +395,7 @@ func (p *promises) findUnfinishedWork() string {
 	if c.State().OutboxLen() > 0 {
 		return "notifications are pending"
 	}
-	return ""
+	return c.volumes.findUnfinishedWork()
 }
 
 func (p *promises) checkRest() {

@@ -168,6 +168,7 @@ func (p *promises) checkNoTaskRuns(st *state.State, n *node) {
 // checkContentSurvives requires another copy of each artifact version on n, and of each job's newest
 // checkpoint. A recorded copy that a fault has destroyed also counts.
 func (p *promises) checkContentSurvives(st *state.State, n *node) {
+	p.c.volumes.checkRemoval(st, n)
 	check := func(digest []byte, holders []string) {
 		hasCopy := func(other *node) bool { return other != n && !other.destroyed && other.store.hasRef(digest) }
 		isExcused := p.exposed[string(digest)] && len(holders) > 1

@@ -114,6 +114,9 @@ func (m *replicaMoves) canMove(service *pb.Job) bool {
 	if service.StopRequested || service.Serving.Replicas == 0 || service.Serving.Rollout != pb.RolloutState_ROLLOUT_STATE_DONE {
 		return false
 	}
+	if hasVolumes(service) { // the old replica must stop first
+		return false
+	}
 	if weights := service.Serving.Weights; weights != nil && (weights.Next != nil || c.isGone(weights.Current.GetContent())) {
 		return false
 	}

@@ -131,8 +131,11 @@ func (s *storeModel) tick() {
 	s.toFetch = slices.DeleteFunc(s.toFetch, func(h *pb.Holding) bool { return s.n.c.HappensAboutEvery(2*time.Second) && s.fetch(h) })
 }
 
-func (n *node) AcknowledgeContent(saved []*pb.CheckpointReport, _ []*pb.Checkpoint) {
+func (n *node) AcknowledgeContent(saved []*pb.CheckpointReport, unknown []*pb.Checkpoint) {
 	for _, report := range saved {
+		if report.Volume != nil {
+			n.volumes.acknowledge(report, unknown)
+		}
 		if ref := n.store.refs[keyOf(report.Checkpoint)]; ref != nil && !report.Lost {
 			ref.acknowledged = true
 		}

@@ -32,6 +32,8 @@ type task struct {
 	exitAt time.Duration // when a stopped program exits by itself
 	exit   *pb.TaskReport
 
+	volumeDirs []*volumeDir
+
 	prologDone    bool
 	waitsSilently bool // llmos why had no reason at the last check
 
@@ -61,6 +63,10 @@ func (t *task) markChanged() {
 }
 
 func (t *task) end(exit *pb.TaskReport) {
+	if t.hasProgram() {
+		t.writeVolumes()
+	}
+	t.n.volumes.requestPass()
 	t.exit = exit
 	t.answers = false
 	t.n.shipLog(t.id())
@@ -110,7 +116,7 @@ func (t *task) tick() {
 	c := t.n.c
 	switch a := t.Assignment; {
 	case t.Phase == reconcile.Starting && c.HappensAboutEvery(time.Second):
-		if t.passesProlog() {
+		if t.passesProlog() && t.openVolumes() {
 			t.stage()
 		}
 	case t.Phase == reconcile.Stopping:
@@ -163,6 +169,8 @@ func (t *task) startProgram() {
 	}
 	t.answersAt = c.Now() + Pick(c.World, 0, 2*time.Second, 5*time.Second, 25*time.Second)
 	c.promises.checkStart(t)
+	c.volumes.checkStart(t)
+	t.writeVolumes()
 	t.n.writeLog(t.id())
 	t.setPhase(reconcile.Running)
 }
