@@ -169,19 +169,29 @@ func (a *applier) adoptVolume(reported *pb.VolumeDefinition) (*pb.Volume, *pb.Fa
 }
 
 // adoptVolumeVersion makes a version that a node has kept through a restore the current version, if the
-// version is newer than all that the state knows.
+// version is newer than the current one and no user has given it up.
 func (a *applier) adoptVolumeVersion(version *pb.ArtifactVersion) *pb.Fault {
 	v := state.CopyVolume(a.txn.Volume(taskconventions.VolumeOfArtifact(version.Artifact)))
-	if version.Version <= v.Lease || state.IsVolumeConfirmed(a.txn, v) {
+	number := version.Version
+	if number <= v.Version || state.IsVolumeConfirmed(a.txn, v) {
 		return nil
 	}
-	if f := a.stopSupersededWriter(v); f != nil {
-		return f
+	wasGivenUp := v.NodeId == "" // only a recovery takes a lease from its node
+	switch {
+	case number > v.Lease, number == v.Lease && !wasGivenUp: // the version shows that the state's lease has ended
+		if f := a.stopSupersededWriter(v); f != nil {
+			return f
+		}
+		if number > v.Lease {
+			v.Lease = number
+			v.NodeId = ""
+		}
+		v.Writer = nil
+	case v.Writer.GetContinued(): // the writer has newer files, so only a recovery can select the version
+	default:
+		return nil
 	}
-	v.Lease = version.Version
-	v.NodeId = ""
-	v.Writer = nil
-	a.makeVersionCurrent(v, version.Version)
+	a.makeVersionCurrent(v, number)
 	v.StoredMs = version.CreatedMs
 	a.txn.PutVolume(v)
 	return nil
