@@ -26,7 +26,7 @@ type schedulingLoop struct {
 	cutoffs            bucketCutoffs[*jobEntry] // backlog buckets that the last pass saw only in part
 	blockedKinds       blockedKindCache         // job kinds that the last pass could not place
 	runGangs           runGangs
-	volumeTurns        volumeTurns
+	volumeWaits        map[string]volumeWait // by job ID, as of the last call of schedulableJobs
 	backoffs           map[string]*placementBackoff
 	evictionRejections int                         // consecutive plans that had a rejected eviction
 	passCost           usageforecast.PassCostModel // linear model of pass duration by number of gangs placed
@@ -317,7 +317,7 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 			resumes = earlierNonZero(resumes, c.now+time.Duration(e.job.RetryMs-nowMS)*time.Millisecond)
 			continue
 		}
-		if c.explainUnreachableResume(e.job) != nil || c.explainWaitForFiles(e.job) != nil || c.explainWaitForVolume(e.job) != nil {
+		if c.explainUnreachableResume(e.job) != nil || c.explainWaitForFiles(e.job) != nil || c.unavailableVolume(e.job) != nil {
 			resumes = earlierNonZero(resumes, c.now+c.cfg.PlanInterval)
 			continue
 		}
@@ -334,7 +334,8 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 			jobs = append(jobs, job)
 		}
 	}
-	for _, e := range c.planning.volumeTurns.admit(withVolumes) {
+	withVolumes, c.planning.volumeWaits = takeVolumeTurns(withVolumes, c.planning.lastPlan)
+	for _, e := range withVolumes {
 		if job, ok := c.buildPendingRun(e, nowMS); ok {
 			jobs = append(jobs, job)
 		}

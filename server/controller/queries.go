@@ -21,6 +21,10 @@ const dryRunJobID = "(this job)"
 // so any goroutine may call it. If spec is a replica of a new revision, serviceID is the ID of the
 // running service. Otherwise, serviceID is empty.
 func (c *Controller) PrepareDryRun(spec *pb.JobSpec, user, serviceID string) func() *pb.PlanJobResponse {
+	// The replica of an update gets its volumes from the old replica.
+	if x := c.explainDryRunVolumes(spec, user); x != nil && serviceID == "" {
+		return func() *pb.PlanJobResponse { return &pb.PlanJobResponse{Explanation: x} }
+	}
 	job, snapshot, policy := c.dryRunInput(spec, user)
 	st := c.st
 	var replicas []serving.Replica

@@ -21,10 +21,39 @@ import (
 // minVolumeLocalityBytes makes the node with a volume's directory attractive even if the volume is small.
 const minVolumeLocalityBytes = 1 << 30
 
-// explainWaitForVolume returns why no task of j can get one of its volumes now, or nil.
-func (c *Controller) explainWaitForVolume(j *pb.Job) *pb.Explanation {
+// unavailableVolume returns a volume that no task of j can get now, or nil.
+func (c *Controller) unavailableVolume(j *pb.Job) *pb.Volume {
 	for _, m := range state.VolumeMounts(j.Spec) {
 		v := c.st.Volume(m.Id)
+		if isAvailable, _ := state.VolumeAvailability(c.st, v); !isAvailable {
+			return v
+		}
+	}
+	return nil
+}
+
+// explainWaitForVolume returns why j cannot get one of its volumes now, or nil.
+func (c *Controller) explainWaitForVolume(j *pb.Job) *pb.Explanation {
+	if v := c.unavailableVolume(j); v != nil {
+		return state.ExplainVolume(c.st, v)
+	}
+	wait, isWaiting := c.planning.volumeWaits[j.Id]
+	if !isWaiting || c.st.Job(wait.forJob).GetState() != pb.JobState_JOB_STATE_PENDING {
+		return nil
+	}
+	return &pb.Explanation{
+		Reason: fmt.Sprintf("job %s is next in line for volume %s", wait.forJob, wait.volume),
+		Remedy: "to see why that job is pending, run: llmos why " + wait.forJob,
+	}
+}
+
+// explainDryRunVolumes returns why a new job of user could not get one of its volumes now, or nil.
+func (c *Controller) explainDryRunVolumes(spec *pb.JobSpec, user string) *pb.Explanation {
+	for _, m := range state.VolumeMounts(spec) {
+		v := cmp.Or(c.st.Volume(m.Id), c.st.FindVolume(m.Name, state.JobQueue(spec), user))
+		if v == nil {
+			continue
+		}
 		if isAvailable, _ := state.VolumeAvailability(c.st, v); !isAvailable {
 			return state.ExplainVolume(c.st, v)
 		}
@@ -32,38 +61,74 @@ func (c *Controller) explainWaitForVolume(j *pb.Job) *pb.Explanation {
 	return nil
 }
 
-// volumeTurns lets only one pending job compete for the nodes on behalf of a volume. Otherwise every
-// waiting job could preempt others or rent a host.
-type volumeTurns struct {
-	waiting map[string]*pb.Explanation // by job ID, as of the last pass
+// volumeWait names the job that is ahead of another job in the line for a volume.
+type volumeWait struct {
+	forJob string
+	volume string // name
 }
 
-// admit returns the candidates whose turn it is. All their volumes are available.
-func (t *volumeTurns) admit(candidates []*jobEntry) (admitted []*jobEntry) {
-	*t = volumeTurns{}
+// takeVolumeTurns returns the candidates that may compete for the nodes, and the waits of the others by
+// job ID. All volumes of the candidates must be available.
+//
+// Normally one job competes for each volume. Otherwise every waiting job could preempt others or rent a
+// host. A job that the last plan could not start holds back only the jobs with the same needs, because it
+// may never start. If a plan then places two jobs, the state machine rejects the second one.
+func takeVolumeTurns(candidates []*jobEntry, last *scheduler.Plan) (admitted []*jobEntry, waits map[string]volumeWait) {
 	if len(candidates) == 0 {
-		return nil
+		return nil, nil
 	}
-	next := map[string]string{} // job ID by volume ID
-	t.waiting = map[string]*pb.Explanation{}
 	// A job with a claim has already caused preemptions. The order of submission breaks ties.
 	slices.SortStableFunc(candidates, func(a, b *jobEntry) int {
 		return cmp.Or(cmp.Compare(b.job.Spec.Priority, a.job.Spec.Priority), cmp.Compare(claimRank(a.job), claimRank(b.job)))
 	})
+	waits = map[string]volumeWait{}
+	lines := map[string][]*pb.Job{} // the admitted jobs, by volume ID
+	findWait := func(j *pb.Job) (volumeWait, bool) {
+		for _, m := range state.VolumeMounts(j.Spec) {
+			for _, ahead := range lines[m.Id] {
+				if !isBlockedInPlan(ahead, last) || haveSameNeeds(ahead, j) {
+					return volumeWait{forJob: ahead.Id, volume: m.Name}, true
+				}
+			}
+		}
+		return volumeWait{}, false
+	}
 	for _, e := range candidates {
-		mounts := state.VolumeMounts(e.job.Spec)
-		if i := slices.IndexFunc(mounts, func(m *pb.VolumeMount) bool { return next[m.Id] != "" }); i >= 0 {
-			first := next[mounts[i].Id]
-			t.waiting[e.job.Id] = &pb.Explanation{Reason: fmt.Sprintf("job %s is next in line for volume %s", first, mounts[i].Name),
-				Remedy: "to see why that job is pending, run: llmos why " + first}
+		if wait, mustWait := findWait(e.job); mustWait {
+			waits[e.job.Id] = wait
 			continue
 		}
-		for _, m := range mounts {
-			next[m.Id] = e.job.Id
+		for _, m := range state.VolumeMounts(e.job.Spec) {
+			lines[m.Id] = append(lines[m.Id], e.job)
 		}
 		admitted = append(admitted, e)
 	}
-	return admitted
+	return admitted, waits
+}
+
+// isBlockedInPlan reports whether a plan, which may be nil, has left j pending without a claim.
+func isBlockedInPlan(j *pb.Job, plan *scheduler.Plan) bool {
+	if plan == nil || j.Claim != nil {
+		return false
+	}
+	position, _ := plan.QueuePosition(j.Id)
+	return position > 0
+}
+
+// haveSameNeeds reports whether the scheduler can start either both of two jobs with volumes or neither.
+func haveSameNeeds(a, b *pb.Job) bool {
+	needs := func(j *pb.Job) *pb.JobSpec {
+		role := j.Spec.Roles[0]
+		return &pb.JobSpec{
+			Queue:       j.Spec.Queue,
+			Reservation: j.Spec.Reservation,
+			Placement:   j.Spec.Placement,
+			NoPreempt:   j.Spec.NoPreempt,
+			TimeLimitMs: j.Spec.TimeLimitMs,
+			Roles:       []*pb.RoleSpec{{Resources: role.Resources, Image: role.Image, User: role.User, Volumes: role.Volumes}},
+		}
+	}
+	return a.User == b.User && (a.Spec == b.Spec || proto.Equal(needs(a), needs(b)))
 }
 
 func claimRank(j *pb.Job) int {
@@ -78,9 +143,6 @@ func claimRank(j *pb.Job) int {
 func (c *Controller) placeNearVolumes(record *pb.Job, job *scheduler.Job) {
 	for _, m := range state.VolumeMounts(record.Spec) {
 		v := c.st.Volume(m.Id)
-		if v == nil { // the job is part of a dry run
-			continue
-		}
 		node := c.st.Node(v.NodeId)
 		if _, onlyNode := state.VolumeAvailability(c.st, v); onlyNode != "" {
 			requireNode(job, node, m.Name)
