@@ -3,7 +3,6 @@
 package simulation
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -49,6 +48,7 @@ func (u *users) volumeEventKinds() (kinds []EventKind) {
 	add("change-volume", 40*time.Second, usersUntil, u.changeVolume)
 	add("recover-volumes", 20*time.Second, usersUntil, u.recoverUnavailableVolumes)
 	add("isolate-writer", 90*time.Second, faultsUntil, u.c.isolateWriter)
+	add("restore-volumes", 3*time.Minute, faultsUntil, func() { u.c.injectOn(faultKind{"restore-backup", restoreBackup}, u.c.nodes[0]) })
 	add("fill-disk", time.Minute, faultsUntil, func() {
 		Pick(u.c.World, u.c.nodes...).volumes.diskFullUntil = min(u.c.Now()+time.Minute, faultsUntil)
 	})
@@ -105,12 +105,12 @@ func (u *users) submitVolumeJob() {
 	volumes := u.volumesField(Pick(w, []string{"a"}, []string{"a"}, []string{"b"}, []string{"a", "b"}, []string{"b", "a"})...)
 	u.submit("ada", volumeJob, Pick(w,
 		volumes,
-		volumes+", where: rack = "+Pick(w, "r0", "r0", "r1"),
+		volumes+", where: rack = "+Pick(w, "r0", "r1", "missing"),
 		volumes+", priority: low, min_run: 1s, resources: {gpus: 2}, checkpoint: {path: out}",
 		volumes+", priority: high, resources: {gpus: 2}",
 		volumes+", array: 3, resources: {gpus: 1}",
 		volumes+`, cron: {schedule: "* * * * *", overlap: replace}`,
-		"resources: {gpus: 1}, checkpoint: {path: out, each: {command: x, "+commonFields+", "+volumes+"}}"))
+		"resources: {gpus: 1}, checkpoint: {path: out, each: {command: x, "+commonFields+", "+volumes+"}}"+Pick(w, "", ", "+volumes)))
 }
 
 func (u *users) deployVolumeService() {
@@ -120,9 +120,11 @@ func (u *users) deployVolumeService() {
 		volumeService, w.Rand.Int(), volumes))
 }
 
+// interruptWriter sends a command that the state machine may reject.
 func (u *users) interruptWriter() {
 	if jobs := u.unfinishedJobs(func(j *pb.Job) bool { return hasVolumes(j) && j.Parent == "" }); len(jobs) > 0 {
-		format := Pick(u.c.World, `change_job {job_id: %q, change {requeue: true}}`, `stop_job {job_id: %q}`)
+		format := Pick(u.c.World, `change_job {job_id: %q, change {requeue: true}}`, `stop_job {job_id: %q}`,
+			`scale_service {job_id: %q, replicas_min: 2, replicas_max: 2}`)
 		u.c.commitText(format, Pick(u.c.World, jobs...).Id)
 	}
 }
@@ -180,9 +182,24 @@ func (u *users) tendVolumes() {
 			}
 		}
 	}
-	for _, job := range u.unfinishedJobs(hasVolumes) {
-		if c.Now() > usersUntil && c.waitsForAnotherOwner(job) {
-			c.commitText(`stop_job {job_id: %q, reason: "the job cannot get its volume"}`, cmp.Or(job.Parent, job.Id))
+	if c.Now() > usersUntil {
+		u.stopHopelessVolumeJobs()
+	}
+}
+
+// stopHopelessVolumeJobs stops the jobs that can never start. A job without nodes stays until no other job
+// is pending, because it must not keep an idle volume from those jobs.
+func (u *users) stopHopelessVolumeJobs() {
+	c := u.c
+	pending := u.unfinishedJobs(func(j *pb.Job) bool { return hasVolumes(j) && j.State == pb.JobState_JOB_STATE_PENDING })
+	allLackRacks := !slices.ContainsFunc(pending, func(j *pb.Job) bool { return !c.lacksRack(j) })
+	for _, job := range pending {
+		id := job.Id
+		if c.State().Job(job.Parent).GetSpec().GetArray() != nil {
+			id = job.Parent
+		}
+		if allLackRacks || c.waitsForService(job) {
+			c.commitText(`stop_job {job_id: %q, reason: "the job can never start"}`, id)
 		}
 	}
 }
@@ -197,15 +214,16 @@ func (c *cluster) hasLostFiles(v *pb.Volume) bool {
 	return n.destroyed || v.Writer.Error != "" && !slices.ContainsFunc(n.volumes.dirs, hasLease)
 }
 
-// waitsForAnotherOwner reports whether a job needs a volume that the service keeps, or a rack without nodes.
-func (c *cluster) waitsForAnotherOwner(job *pb.Job) bool {
-	if job.State != pb.JobState_JOB_STATE_PENDING || job.Spec.Service != nil || job.Replica != nil || job.StopRequested {
-		return false
-	}
-	isKept := func(m *pb.VolumeMount) bool {
-		return c.State().Job(c.State().Volume(m.Id).Writer.GetJobId()).GetReplica() != nil
-	}
+// waitsForService reports whether a job needs a volume that the service keeps.
+func (c *cluster) waitsForService(job *pb.Job) bool {
+	st := c.State()
+	isKept := func(m *pb.VolumeMount) bool { return st.Job(st.Volume(m.Id).Writer.GetJobId()).GetReplica() != nil }
+	return job.Spec.Service == nil && job.Replica == nil && slices.ContainsFunc(state.VolumeMounts(job.Spec), isKept)
+}
+
+// lacksRack reports whether a job needs a rack that has no permanent node.
+func (c *cluster) lacksRack(job *pb.Job) bool {
 	rack := job.Spec.Placement.GetWhere().GetMatch().GetValues()
-	isInRack := func(n *node) bool { return !n.destroyed && slices.Contains(rack, n.rack) }
-	return slices.ContainsFunc(state.VolumeMounts(job.Spec), isKept) || len(rack) > 0 && !slices.ContainsFunc(c.nodes, isInRack)
+	isInRack := func(n *node) bool { return !n.destroyed && n.poolHost == "" && slices.Contains(rack, n.rack) }
+	return len(rack) > 0 && !slices.ContainsFunc(c.nodes, isInRack)
 }
