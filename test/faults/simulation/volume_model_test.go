@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/agent/reconcile"
 	"llmos/agent/volume"
 	pb "llmos/proto/llmos/v1"
@@ -212,7 +214,7 @@ func (m *volumeModel) continueStore(s *volumeStore) {
 
 func (m *volumeModel) failStore(s *volumeStore, reason string) {
 	delete(m.stores, s.dir.volumeID())
-	report := &pb.VolumeReport{Definition: s.report.Definition, Lease: s.report.Lease, TaskId: s.report.TaskId, UsedBytes: s.report.UsedBytes}
+	report := proto.CloneOf(s.report)
 	report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_FAILED
 	report.Error = reason
 	m.send(report, &pb.Checkpoint{Proof: s.dir.record.Proof})
