@@ -44,7 +44,9 @@ func StatusOfVolume(r VolumeReader, v *pb.Volume) pb.VolumeStatus {
 	switch {
 	case !IsVolumeConfirmed(r, v):
 		return pb.VolumeStatus_VOLUME_STATUS_UNCONFIRMED
-	case !isNodeUp && (v.Writer != nil || !isVersionReachable(r, v, v.Version)):
+	case v.Writer != nil && !isNodeUp:
+		return pb.VolumeStatus_VOLUME_STATUS_UNREACHABLE
+	case v.Writer == nil && !isVersionReachable(r, v, v.Version): // the last node may never have got the files
 		return pb.VolumeStatus_VOLUME_STATUS_UNREACHABLE
 	case v.Writer != nil && r.Allocation(v.Writer.TaskId) != nil:
 		return pb.VolumeStatus_VOLUME_STATUS_IN_USE
@@ -65,9 +67,6 @@ func VolumeAvailability(r VolumeReader, v *pb.Volume) (isAvailable bool, onlyNod
 	case pb.VolumeStatus_VOLUME_STATUS_UNSTORED:
 		return true, v.NodeId
 	case pb.VolumeStatus_VOLUME_STATUS_IDLE:
-		if !isVersionReachable(r, v, v.Version) {
-			return true, v.NodeId
-		}
 		return true, ""
 	}
 	return false, ""
@@ -87,7 +86,7 @@ func ExplainVolume(r VolumeReader, v *pb.Volume) *pb.Explanation {
 		return explain("wait until all nodes have reconnected, and then run: "+command("recover"),
 			"may have newer files on a node, because the cluster was restored")
 	case pb.VolumeStatus_VOLUME_STATUS_UNREACHABLE:
-		if r.Node(v.NodeId) == nil {
+		if last := r.Node(v.NodeId); last == nil || isNodeReady(last) {
 			return explain(fallBack, "has its newest files only on nodes that are unreachable or were removed")
 		}
 		return explain("reconnect the node; "+fallBack, "has its newest files on node %s, which is unreachable", node)
