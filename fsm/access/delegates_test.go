@@ -16,6 +16,8 @@ var passiveFields = []string{
 	// These record who did something, or who is charged.
 	"Artifact.owner", "ArtifactPin.user", "ArtifactVersion.user", "Drain.user", "EndReason.user", "NotifiedJob.user", "RequestRecord.user",
 	"Reservation.user", "Secret.user", "UsageDay.user", "ArtifactProvenance.owner", "ArtifactProvenance.user",
+	// A volume runs nothing. Admission checks the owner of each job that mounts the volume.
+	"VolumeDefinition.owner",
 	// A revocation removes the user from the access policy.
 	"AccessGrant.to", "AccessTest.who",
 	// These name a Unix account, a job, a secret or a certificate.

@@ -19,6 +19,7 @@ type VolumeReader interface {
 	Cluster() *pb.ClusterMeta
 	Node(id string) *pb.Node
 	Allocation(taskID string) *pb.Allocation
+	Job(id string) *pb.Job
 	Task(id string) *pb.Task
 	ArtifactVersion(name string, version uint64) *pb.ArtifactVersion
 }
@@ -91,6 +92,9 @@ func ExplainVolume(r VolumeReader, v *pb.Volume) *pb.Explanation {
 		}
 		return explain("reconnect the node; "+fallBack, "has its newest files on node %s, which is unreachable", node)
 	case pb.VolumeStatus_VOLUME_STATUS_IN_USE:
+		if writer := r.Job(v.Writer.JobId); IsReplica(writer) { // the service would replace a stopped replica
+			return explain("to stop the service, run: llmos stop "+writer.Parent, "is in use by service %s on node %s", writer.Parent, node)
+		}
 		return explain("wait until that job has finished, or stop it: llmos stop "+v.Writer.JobId,
 			"is in use by job %s on node %s", v.Writer.JobId, node)
 	case pb.VolumeStatus_VOLUME_STATUS_STORING:

@@ -218,17 +218,22 @@ func (c *Controller) PrepareDrainForecast(drain *pb.DrainNode, getsHosts PoolChe
 		return func() []string { return nil }
 	}
 	var services []forecastService
+	var outages []string
 	stays := func(r *serving.Replica) bool { return !onNode[r.Job.Id] && r.LeavingNode == "" }
 	slices.Sort(serviceIDs)
 	for _, id := range slices.Compact(serviceIDs) {
 		service := c.st.Job(id)
+		if mounts := state.VolumeMounts(service.Spec); len(mounts) > 0 {
+			outages = append(outages, fmt.Sprintf("service %s is unavailable while its replica moves, because volume %s has one writer",
+				id, mounts[0].Name))
+		}
 		desired := int(service.Serving.Replicas)
 		replacement := serving.PlanReplacement(c.serviceSnapshot(service).Replicas, desired, stays)
 		services = append(services, forecastService{Replacement: replacement, id: id, desired: desired, replica: c.dryRunJob(service.Spec, service.User)})
 	}
 	f := c.newReplicaForecast(services...)
 	f.drainNode(drain.NodeId)
-	return func() []string { return f.drainWarnings(stops, getsHosts) }
+	return func() []string { return append(outages, f.drainWarnings(stops, getsHosts)...) }
 }
 
 func (f *replicaForecast) drainNode(id string) {

@@ -59,7 +59,7 @@ var flagValues = map[string]string{
 	"start": "2030-01-02T00:00", "for": "ann", "reserve --for": "2h", "node": "gpu-1", "nodes": "2",
 	"network": "none", "priority-max": "high", "account": "daemon",
 	"notify": "team:failed", "events": "failed", "notify add --format": "slack", "url-file": "job.yaml", "username": "ann", "password-file": "run.log",
-	"match": "f*", "older-than": "1d",
+	"volume": "notes", "match": "f*", "older-than": "1d",
 	"role": "operator", "user add --role": "admin", "token create --role": "server", "ttl": "2h", "label": "pool=spot", "as-server": "missing", "at": "https://example.com", "keep": "48h",
 }
 
@@ -95,6 +95,8 @@ var commandsWithoutFlagModes = []string{
 	"maintain",
 	// This command needs finished jobs; testdata/script/cleanup.txtar covers its flags.
 	"rm",
+	// These commands need stored volumes; test/e2e/laptop covers their flags.
+	"volume create", "volume ls", "volume pull", "volume recover", "volume resize", "volume rm", "workspace",
 	// These commands need programs on the server; test/e2e/pools covers their flags.
 	"pool rm", "pool set",
 	// The flags of these commands are daemon settings.

@@ -56,7 +56,7 @@ var jobFlagGroups = []struct {
 		"workdir", "code", "code-limit", "requirements", "extras", "dependency-groups", "setup",
 		"no-environment",
 	}},
-	{"Data flags", []string{"input", "save", "volume", "mount", "secret", "store"}},
+	{"Data flags", []string{"input", "save", "volume", "size", "mount", "secret", "store"}},
 	{"Scheduling flags", []string{
 		"priority", "after", "expected", "deadline", "cron", "time-zone", "overlap",
 	}},

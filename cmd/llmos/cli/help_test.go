@@ -29,7 +29,7 @@ func TestRootHelpListsCommandsBeforeExitCodes(t *testing.T) {
 
 func TestGroupedHelpListsEveryVisibleFlagOnce(t *testing.T) {
 	known := map[string]bool{}
-	for _, name := range []string{"run", "plan", "shell", "notebook", "serve"} {
+	for _, name := range []string{"run", "plan", "shell", "workspace", "notebook", "serve"} {
 		_, usage, _ := strings.Cut(helpText(t, name), "\nUsage:\n")
 		headings := regexp.MustCompile(`(?m)^\w.* flags:$`).FindAllString(usage, -1)
 		if len(headings) == 0 || headings[0] != "Common flags:" || headings[len(headings)-1] != "Connection flags:" {

@@ -47,6 +47,7 @@ update box --priority high
 signal box CONT --force
 exec box -- echo hello
 shell -- echo hello
+workspace home -- echo hello
 notebook --no-browser -e PATH
 ssh-config
 ssh-proxy box.llmos </dev/null
@@ -80,6 +81,13 @@ data unpin file
 data share file
 data rm --all file
 data quarantine -o json
+volume
+volume create notes
+volume ls
+volume resize notes 1Gi
+volume pull home pulled-home
+volume recover --all -o json
+volume rm notes
 stub: data adopt 616263646566 file
 checkpoints box -o json
 secret

@@ -37,6 +37,7 @@ var overrideCases = []overrideCase{
 	{"--name=new", engineServiceFile, "", "name: new"},
 	{"--role=b --gpus=2 --grace=1m --setup=make", twoRoleJobFile, "count: 1", "resources: {gpus: 2}, grace: 1m, setup: make"},
 	{"--role=a,b -e A=1", "roles: [{name: a, command: [a], @}, {name: b, command: [b], @}]", "count: 1", "env: {A: 1}"},
+	{"--volume=new", plainJobFile, "volumes: [old]", "volumes: [old, new]"},
 	{"--tasks=3", plainJobFile, "count: 2..8", "count: 3"},
 	{"--tasks=2..4", plainJobFile, "", "count: 2..4"},
 	{"--tasks=2", "command: [mpirun, train]\n@", "", "count: 2"},

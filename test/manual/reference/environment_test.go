@@ -102,6 +102,8 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_ENV", inBuiltEnv, "The directory of the [built environment](../jobs/dependencies.md). Its `bin` directory is first in `PATH`, and `VIRTUAL_ENV` has the same value."},
 		{"UV_PROJECT_ENVIRONMENT UV_NO_SYNC", inBuiltEnv, "Settings that make `uv run` use the built environment. uv installs packages only for a command that [requests other extras or groups](../jobs/dependencies.md#extras-and-dependency-groups)."},
 		{"LLMOS_INPUTS", "The role has `inputs`.", "The directory that contains the task's [input artifacts](../jobs/data.md)."},
+		{"LLMOS_VOLUME_NAME", "The role has `volumes`.",
+			"The directory of the [volume](../jobs/volumes.md) `NAME`. Write the name in upper case, with `_` for `-`."},
 		{"LLMOS_WEIGHTS", withWeights, "The directory with the [weights that the replica serves](../jobs/post-training.md#serve-weights-that-follow-training)."},
 		{"LLMOS_WEIGHTS_VERSION", withWeights, "The version of the weights with which the replica starts."},
 		{"LLMOS_SECRETS", "The role has `secrets`.", "The directory that contains one file for each [secret](../jobs/secrets.md)."},
