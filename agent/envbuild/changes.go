@@ -170,7 +170,7 @@ func (b *baseline) deletedPaths(root *os.Root) (names []string) {
 }
 
 // Close releases the environment's directory.
-func (c *Changes) Close() { c.root.Close() }
+func (c *Changes) Close() { _ = c.root.Close() }
 
 // CopyTo writes the changes into the new directory dest.
 func (c *Changes) CopyTo(ctx context.Context, dest string) error {

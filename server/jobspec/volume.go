@@ -60,11 +60,11 @@ func (vl *validator) checkVolumes(s *pb.JobSpec) {
 	const field = "roles[0].volumes"
 	for inner, service := range subjobs.All(&pb.JobSpec{Services: s.Services}) {
 		if admission.HasVolumes(service) {
-			vl.addErrorf(inner+".volumes", "a service that a job owns cannot mount a volume").Hint("deploy the service separately")
+			_ = vl.addErrorf(inner+".volumes", "a service that a job owns cannot mount a volume").Hint("deploy the service separately")
 		}
 	}
 	if f := admission.CheckVolumeMounts(s); f != nil {
-		vl.addErrorf(field, "%s", f.Message).Hint("%s", f.Hint)
+		_ = vl.addErrorf(field, "%s", f.Message).Hint("%s", f.Hint)
 		return
 	}
 	if !admission.HasVolumes(s) {
@@ -79,12 +79,12 @@ func (vl *validator) checkVolumes(s *pb.JobSpec) {
 		switch {
 		case m.Path == "":
 		case !path.IsAbs(m.Path) || !isCleanPath(m.Path) || len(m.Path) > maxPathBytes || strings.Contains(m.Path, ":") || m.Project != "":
-			vl.addErrorf(field, "invalid path %s for volume %s", fault.Quoted(m.Path), m.Name).Hint(volumeHint)
+			_ = vl.addErrorf(field, "invalid path %s for volume %s", fault.Quoted(m.Path), m.Name).Hint(volumeHint)
 		case role.Image == "":
-			vl.addErrorf(field, "cannot mount volume %s at %s in a task that has no container", m.Name, m.Path).
+			_ = vl.addErrorf(field, "cannot mount volume %s at %s in a task that has no container", m.Name, m.Path).
 				Hint("set an image, or omit the path and use $%s", taskconventions.VolumeEnvName(m.Name))
 		case targets[m.Path]:
-			vl.addErrorf(field, "another mount already uses the path %s", m.Path).Hint("give volume %s a different path in the container", m.Name)
+			_ = vl.addErrorf(field, "another mount already uses the path %s", m.Path).Hint("give volume %s a different path in the container", m.Name)
 		}
 		targets[m.Path] = true
 	}

@@ -79,7 +79,7 @@ func Extract(ctx context.Context, src Source, dest *os.Root, o ExtractOptions) e
 
 func (x *extractor) closeParent() {
 	if x.parent != nil {
-		x.parent.Close()
+		_ = x.parent.Close()
 		x.parent = nil
 	}
 }

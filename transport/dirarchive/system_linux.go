@@ -55,7 +55,7 @@ func writeOverlayXattrs(dir *os.Root, name string, records map[string]string) er
 			return err
 		}
 		err = unix.Fsetxattr(int(f.Fd()), attr, []byte(value), 0)
-		f.Close()
+		_ = f.Close()
 		if err != nil {
 			return err
 		}

@@ -101,7 +101,7 @@ func (w *walker) walkDir(dir *os.Root, at string, depth int) error {
 		return readError(at, err)
 	}
 	names, err := list.Readdirnames(-1)
-	list.Close()
+	_ = list.Close()
 	if err != nil {
 		return readError(at, err)
 	}

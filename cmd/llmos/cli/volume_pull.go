@@ -82,7 +82,7 @@ While a task uses the volume, only an earlier version is stored. Select that ver
 // parseNewDirectory removes the trailing separators of path. It does not clean the path, because ".." after
 // a symbolic link does not cancel the link.
 func parseNewDirectory(path string) (string, error) {
-	trimmed := strings.TrimRight(path, "/"+string(filepath.Separator))
+	trimmed := strings.TrimRightFunc(path, func(r rune) bool { return r == '/' || r == filepath.Separator })
 	if _, name := filepath.Split(trimmed); name == "" || name == "." || name == ".." {
 		return "", invalidInputf("%s is not the name of a new directory", fault.Quoted(path)).Hint(newDirectoryHint)
 	}

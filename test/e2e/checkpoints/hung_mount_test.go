@@ -22,7 +22,7 @@ func hang(t *testing.T, dir string) (disconnect func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	disconnect = sync.OnceFunc(func() { syscall.Close(device) })
+	disconnect = sync.OnceFunc(func() { _ = syscall.Close(device) })
 	t.Cleanup(func() {
 		disconnect()
 		_ = syscall.Unmount(dir, syscall.MNT_DETACH)

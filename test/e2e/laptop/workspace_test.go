@@ -132,7 +132,7 @@ func TestWorkspaceKeepsItsSettingsAndItsName(t *testing.T) {
 	l.runCLI("workspace", "dev", "--gpus", "0", "--input", "corpus", "--", "sh", "-c", "cat $LLMOS_INPUTS/corpus/*").checkOutput(0, "text")
 	l.runCLI("wait", "dev")
 	for _, in := range l.WaitForJob("dev", "a spec", func(*pb.JobView) bool { return true }).Job.Spec.Roles[0].Inputs {
-		l.runCLI("data", "rm", in.Artifact.Name).checkOutput(0)
+		l.runCLI("data", "rm", "--all", in.Artifact.Name).checkOutput(0)
 	}
 	l.runCLI("workspace", "dev", "--keep", "--idle", "1h", "--", "cat", "file").checkOutput(0, "one", "without the input corpus")
 
