@@ -167,7 +167,7 @@ func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential)
 		}
 	}
 	if credential == nil {
-		return nil
+		return chownVolumesToRoot(spec)
 	}
 	for _, p := range slices.Concat(dirs, spec.OwnedPaths, []string{spec.MemoryTierDir}) {
 		if err := chownPrivate(dirs, p, credential); err != nil && p != "" {

@@ -70,6 +70,15 @@ func chownVolumes(spec Spec, user *syscall.Credential) *startError {
 	return nil
 }
 
+// chownVolumesToRoot is chownVolumes for a process task that runs as the agent's user, if that user is root.
+// Programs such as git and ssh reject another user's files. A container's user may not be known yet.
+func chownVolumesToRoot(spec Spec) *startError {
+	if os.Geteuid() != 0 || spec.Image != "" {
+		return nil
+	}
+	return chownVolumes(spec, &syscall.Credential{})
+}
+
 // chownEntries changes the owner of everything below dir. A file with several links keeps an owner other
 // than dirOwner, because the directory's owner could have linked another user's file.
 func chownEntries(dir string, dirOwner uint32, user *syscall.Credential) error {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/fixture"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
 )
@@ -147,4 +148,17 @@ func TestVolumeKeepsFilesThatAreNewerThanTheBackup(t *testing.T) {
 	l.WaitForOutput("because the cluster was restored", "why", "reader")
 	l.runCLI("volume", "recover", "--all", "--yes").checkOutput(0)
 	l.WaitForLog("reader", "found before after.")
+}
+
+func TestVolumeBelongsToTheUserOfEachTask(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can run tasks as several users")
+	}
+	cfg := rig.Config{Dir: publicTempDir(t), Servers: 1, Agents: 1, Timing: "fast", NoSharedDir: true, CopyBinaries: true}
+	l := &laptop{Cluster: fixture.Start(t, cfg), dir: publicTempDir(t)}
+	l.runCLI("volume", "create", "db").checkOutput(0)
+	const script = "touch file; ln -f file link; stat -c %U . file"
+	l.runInVolume(script, "--follow", "--user", "nobody").checkOutput(0, "nobody\nnobody\n")
+	l.runInVolume(script, "--follow", "--user", "daemon").checkOutput(0, "daemon\ndaemon\n")
+	l.runInVolume(script, "--follow").checkOutput(0, "root\nroot\n")
 }
