@@ -165,16 +165,26 @@ func (h home) installCode(staged string) error {
 	if info, err := os.Lstat(h.project); err != nil || !info.IsDir() {
 		return fmt.Errorf("%s is not a directory", filepath.Base(h.project))
 	}
-	entries, err := os.ReadDir(staged)
+	return moveMissingEntries(staged, h.project)
+}
+
+// moveMissingEntries moves the entries below from that do not exist below to. It follows no links.
+func moveMissingEntries(from, to string) error {
+	entries, err := os.ReadDir(from)
 	if err != nil {
 		return err
 	}
 	for _, e := range entries {
-		target := filepath.Join(h.project, e.Name())
-		if _, err := os.Lstat(target); err == nil {
-			continue
+		source := filepath.Join(from, e.Name())
+		target := filepath.Join(to, e.Name())
+		existing, err := os.Lstat(target)
+		switch {
+		case err != nil:
+			err = os.Rename(source, target)
+		case existing.IsDir() && e.IsDir():
+			err = moveMissingEntries(source, target)
 		}
-		if err := os.Rename(filepath.Join(staged, e.Name()), target); err != nil {
+		if err != nil {
 			return err
 		}
 	}

@@ -111,7 +111,7 @@ func (a *app) uploadGitHistory(ctx context.Context, s *session, dir, projectDir 
 	if err := os.Mkdir(archive, 0o700); err != nil {
 		return err
 	}
-	if err := project.ArchiveGitHistory(ctx, dir, path.Join(taskconventions.VolumeDataDir, projectDir, ".git"), archive); err != nil {
+	if err := project.ArchiveGitHistory(ctx, dir, path.Join(taskconventions.VolumeDataDir, projectDir), archive); err != nil {
 		return fmt.Errorf("cannot copy the git history of %s: %w", dir, err)
 	}
 	bar := a.newTransferProgressBar()

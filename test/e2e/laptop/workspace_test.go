@@ -144,3 +144,16 @@ func TestWorkspaceKeepsItsSettingsAndItsName(t *testing.T) {
 	l.writeProjectFiles("ssh-config", l.runCLI("ssh-config", "--client-dir", l.ClientDir()).checkOutput(0).stdout)
 	l.runProgram("", "ssh", "-F", "ssh-config", "dev.llmos", "cat file").checkOutput(0, "one")
 }
+
+func TestWorkspaceKeepsTrackedLinksAndSubmodules(t *testing.T) {
+	requireProgram(t, "git")
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("library/code", "library\n", "main/lib/file", "text\n")
+	l.runProgram("", "sh", "-ec", "(cd library; git init -q; "+commitAll+"inner); cd main; git init -q; "+
+		"ln -s file lib/link; ln -s lib alias; ln -s missing broken; "+
+		"git -c protocol.file.allow=always submodule add -q ../library lib/sub; "+commitAll+"outer").checkOutput(0)
+	l.dir = filepath.Join(l.dir, "main")
+	l.runCLI("workspace", "dev", "--", "sh", "-ec",
+		"echo changes: $(git status --short).; readlink lib/link; cat alias/link lib/sub/code; git -C lib/sub log --format=%s").
+		checkOutput(0, "changes: .\nfile\ntext\nlibrary\ninner\n")
+}
