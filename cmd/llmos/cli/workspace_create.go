@@ -26,7 +26,7 @@ import (
 const defaultProjectDir = "project"
 
 // createWorkspace uploads the current directory, and returns the spec of the workspace's first job. It
-// creates the workspace's volume if existing is nil.
+// creates the workspace's volume, unless a task has already used existing, which may be nil.
 func (a *app) createWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags, name string, existing *pb.Volume) (*pb.JobSpec, error) {
 	limit, err := parseVolumeSize(f.size)
 	if err != nil {
@@ -63,10 +63,24 @@ func (a *app) createWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags,
 	}
 	role.Workdir = ""
 	role.Volumes = slices.Insert(role.Volumes, 0, home)
-	if err := validateSpec(spec, nil); err != nil || existing != nil {
-		return spec, err
+	if err := validateSpec(spec, nil); err != nil {
+		return nil, err
 	}
 	req := &pb.CreateVolumeRequest{Name: name, Queue: spec.Queue, Personal: true, LimitBytes: limit}
+	if existing != nil {
+		isRemoved, err := removeVolumeIfUnused(cmd.Context(), s, f, existing.Definition.Id)
+		if err != nil {
+			return nil, err
+		}
+		if !isRemoved {
+			a.eprintf("note: the workspace uses the existing volume %s, so it gets no git history and keeps the volume's size limit\n", name)
+			return spec, nil
+		}
+		req.Queue = existing.Definition.Queue
+		if !cmd.Flags().Changed("size") {
+			req.LimitBytes = existing.Definition.LimitBytes
+		}
+	}
 	if err := a.uploadGitHistory(cmd.Context(), s, dir, home.Project, req); err != nil {
 		return nil, err
 	}
@@ -75,8 +89,26 @@ func (a *app) createWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags,
 	if _, err := s.CreateVolume(ctx, req); err != nil {
 		return nil, err
 	}
-	a.eprintf("created workspace %s, with a limit of %s\n", name, humanize.LimitBytes(limit))
+	a.eprintf("created workspace %s, with a limit of %s\n", name, humanize.LimitBytes(req.LimitBytes))
 	return spec, nil
+}
+
+// removeVolumeIfUnused removes a volume that no task has ever had. Such a volume has at most the git history
+// of an interrupted creation, which may not match the code of this one.
+func removeVolumeIfUnused(ctx context.Context, s *session, f *workspaceFlags, id string) (isRemoved bool, err error) {
+	view, _, err := getVolume(ctx, s, f.run.conn.timeout, id, "") // a job may have run during the upload
+	if err != nil {
+		return false, err
+	}
+	v := view.Volume
+	hasOnlyFirstContent := v.Lease == v.Version && v.StoredMs <= v.CreatedMs && v.NodeId == ""
+	if !hasOnlyFirstContent || view.Status == pb.VolumeStatus_VOLUME_STATUS_UNCONFIRMED {
+		return false, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
+	defer cancel()
+	_, err = s.RemoveVolume(ctx, &pb.RemoveVolumeRequest{Name: id})
+	return err == nil, err
 }
 
 // workspaceSourceDir returns the directory that a new workspace copies. It returns "" in the user's home directory.

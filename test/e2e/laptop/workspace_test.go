@@ -157,3 +157,21 @@ func TestWorkspaceKeepsTrackedLinksAndSubmodules(t *testing.T) {
 		"echo changes: $(git status --short).; readlink lib/link; cat alias/link lib/sub/code; git -C lib/sub log --format=%s").
 		checkOutput(0, "changes: .\nfile\ntext\nlibrary\ninner\n")
 }
+
+func TestWorkspaceThatNeverStartedGetsTheCurrentProject(t *testing.T) {
+	requireProgram(t, "git")
+	l := startLaptop(t, 1)
+	top := l.dir
+	for _, name := range []string{"first", "second"} {
+		l.runProgram("", "sh", "-ec", "git init -q "+name+"; cd "+name+"; echo "+name+" >file; "+commitAll+name).checkOutput(0)
+	}
+	l.dir = filepath.Join(top, "first")
+	l.runCLI("workspace", "dev", "--size", "3Gi", "--secret", "KEY=missing").checkOutput(3, "created workspace dev")
+	l.dir = filepath.Join(top, "second")
+	l.runCLI("workspace", "dev", "--", "sh", "-ec", "cat file; git log --format=%s").checkOutput(0, "3 GiB", "second\nsecond\n")
+
+	// A volume that a job has used keeps its files.
+	l.runCLI("volume", "create", "db", "--personal").checkOutput(0)
+	l.runInVolume("echo kept >log", "--follow").checkOutput(0)
+	l.runCLI("workspace", "db", "--", "sh", "-ec", "cat ~/log file").checkOutput(0, "no git history", "kept\nsecond\n")
+}
