@@ -92,7 +92,29 @@ func (a *app) runWorkspace(cmd *cobra.Command, f *workspaceFlags, name string, c
 	if err != nil {
 		return s.diagnoseError(err)
 	}
-	return a.startShell(cmd.Context(), s, &f.shellFlags, spec, command)
+	for {
+		err := a.startShell(cmd.Context(), s, &f.shellFlags, spec, command)
+		if volume.GetWorkspace() == nil || cmd.Flags().Changed("secret") || !a.dropMissingSecret(spec, err) {
+			return err
+		}
+	}
+}
+
+// dropMissingSecret reports whether err rejects spec for a secret that no longer exists, and then removes
+// that secret from spec. No flag can remove a secret from the settings of a workspace.
+func (a *app) dropMissingSecret(spec *pb.JobSpec, err error) bool {
+	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		return false
+	}
+	role := spec.Roles[0]
+	for i, use := range role.Secrets {
+		if fault.From(err).Fault.Field == "roles[0].secrets."+use.Name {
+			a.eprintf("warning: the workspace opens without the secret %s, which no longer exists\n", use.Secret)
+			role.Secrets = slices.Delete(role.Secrets, i, i+1)
+			return true
+		}
+	}
+	return false
 }
 
 // findWorkspace returns the volume of a workspace, and the workspace's pending or running job. Both can be nil.

@@ -175,3 +175,14 @@ func TestWorkspaceThatNeverStartedGetsTheCurrentProject(t *testing.T) {
 	l.runInVolume("echo kept >log", "--follow").checkOutput(0)
 	l.runCLI("workspace", "db", "--", "sh", "-ec", "cat ~/log file").checkOutput(0, "no git history", "kept\nsecond\n")
 }
+
+func TestWorkspaceReopensWithoutDeletedSecret(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.setSecret("old", "one")
+	l.setSecret("current", "two")
+	l.runCLI("workspace", "dev", "--secret", "old=old", "--secret", "current=current", "--", "true").checkOutput(0)
+	l.runCLI("wait", "dev")
+	l.runCLI("secret", "rm", "old").checkOutput(0)
+	l.runCLI("workspace", "dev", "--", "sh", "-ec", "echo secrets: $(ls $LLMOS_SECRETS).").
+		checkOutput(0, "without the secret old", "secrets: current.")
+}
