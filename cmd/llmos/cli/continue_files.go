@@ -41,8 +41,8 @@ func (a *app) continueFrom(ctx context.Context, s *session, id string, spec *pb.
 		}
 	}
 	role := spec.Roles[0]
-	if role.Workdir != "" {
-		return nil // the files are still in the shared directory
+	if role.Workdir != "" || homeVolumeOf(spec) != nil {
+		return nil // the files are still in the shared directory or the volume
 	}
 	files, err := s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: id, StoredOnly: true})
 	if err != nil {

@@ -186,3 +186,9 @@ func TestWorkspaceReopensWithoutDeletedSecret(t *testing.T) {
 	l.runCLI("workspace", "dev", "--", "sh", "-ec", "echo secrets: $(ls $LLMOS_SECRETS).").
 		checkOutput(0, "without the secret old", "secrets: current.")
 }
+
+func TestContinuedWorkspaceReportsNoMissingFiles(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.runCLI("workspace", "dev", "--", "sh", "-c", "echo edited >file").checkOutput(0)
+	l.runCLI("shell", "--continue", "dev", "--", "cat", "file").checkOutput(0, "edited", "!stored no files")
+}
