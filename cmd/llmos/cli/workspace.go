@@ -121,9 +121,12 @@ func (a *app) dropMissingSecret(spec *pb.JobSpec, err error) bool {
 func findWorkspace(ctx context.Context, s *session, f *workspaceFlags, name string) (*pb.Volume, *pb.Job, error) {
 	view, _, err := getVolume(ctx, s, f.run.conn.timeout, name, cmp.Or(f.run.spec.schedule.queue, s.contextQueue()))
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		return nil, nil, nil
+		if f.run.spec.schedule.queue != "" {
+			return nil, nil, nil
+		}
+		view, err = findWorkspaceInAnyQueue(ctx, s, f, name)
 	}
-	if err != nil {
+	if view == nil || err != nil {
 		return nil, nil, err
 	}
 	d := view.Volume.Definition
@@ -148,6 +151,34 @@ func findWorkspace(ctx context.Context, s *session, f *workspaceFlags, name stri
 		}
 	}
 	return view.Volume, nil, nil
+}
+
+// findWorkspaceInAnyQueue returns the volume of the user's only workspace with the given name, or nil.
+func findWorkspaceInAnyQueue(ctx context.Context, s *session, f *workspaceFlags, name string) (found *pb.VolumeView, err error) {
+	listCtx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
+	defer cancel()
+	list, err := listAllVolumes(listCtx, s, "")
+	if err != nil {
+		return nil, err
+	}
+	for _, listed := range list.Volumes {
+		d := listed.Volume.Definition
+		if !d.Personal || d.Name != name {
+			continue
+		}
+		view, _, err := getVolume(ctx, s, f.run.conn.timeout, d.Id, "")
+		switch {
+		case err != nil:
+			return nil, err
+		case view.Volume.Workspace == nil: // only the owner gets the settings
+			continue
+		case found != nil:
+			return nil, invalidInputf("queues %s and %s both have your workspace %s", found.Volume.Definition.Queue, d.Queue, name).
+				Hint("select the queue with --queue")
+		}
+		found = view
+	}
+	return found, nil
 }
 
 // homeVolumeOf returns the volume that is the home directory of a job, or nil.

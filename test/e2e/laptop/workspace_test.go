@@ -192,3 +192,14 @@ func TestContinuedWorkspaceReportsNoMissingFiles(t *testing.T) {
 	l.runCLI("workspace", "dev", "--", "sh", "-c", "echo edited >file").checkOutput(0)
 	l.runCLI("shell", "--continue", "dev", "--", "cat", "file").checkOutput(0, "edited", "!stored no files")
 }
+
+func TestWorkspaceReopensInItsQueue(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("queues.yaml", "queues: [{name: default}, {name: red}, {name: blue}]")
+	l.runCLI("queue", "apply", "queues.yaml").checkOutput(0)
+	l.loginAs("bob", "blue").runCLI("workspace", "dev", "--", "true").checkOutput(0, "created workspace")
+	l.runCLI("workspace", "dev", "--queue", "red", "--", "sh", "-c", "echo edited >file").checkOutput(0, "created workspace")
+	l.runCLI("workspace", "dev", "--", "cat", "file").checkOutput(0, "edited", "!created workspace")
+	l.runCLI("workspace", "dev", "--queue", "blue", "--", "true").checkOutput(0, "created workspace")
+	l.runCLI("workspace", "dev", "--", "true").checkOutput(2, "queues blue and red both have your workspace dev")
+}
