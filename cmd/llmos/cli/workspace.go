@@ -92,16 +92,41 @@ func (a *app) runWorkspace(cmd *cobra.Command, f *workspaceFlags, name string, c
 	if err != nil {
 		return s.diagnoseError(err)
 	}
-	return a.startShell(cmd.Context(), s, &f.shellFlags, spec, command)
+	for {
+		err := a.startShell(cmd.Context(), s, &f.shellFlags, spec, command)
+		if volume.GetWorkspace() == nil || cmd.Flags().Changed("secret") || !a.dropMissingSecret(spec, err) {
+			return err
+		}
+	}
+}
+
+// dropMissingSecret reports whether err rejects spec for a secret that no longer exists, and then removes
+// that secret from spec. No flag can remove a secret from the settings of a workspace.
+func (a *app) dropMissingSecret(spec *pb.JobSpec, err error) bool {
+	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		return false
+	}
+	role := spec.Roles[0]
+	for i, use := range role.Secrets {
+		if fault.From(err).Fault.Field == "roles[0].secrets."+use.Name {
+			a.eprintf("warning: the workspace opens without the secret %s, which no longer exists\n", use.Secret)
+			role.Secrets = slices.Delete(role.Secrets, i, i+1)
+			return true
+		}
+	}
+	return false
 }
 
 // findWorkspace returns the volume of a workspace, and the workspace's pending or running job. Both can be nil.
 func findWorkspace(ctx context.Context, s *session, f *workspaceFlags, name string) (*pb.Volume, *pb.Job, error) {
 	view, _, err := getVolume(ctx, s, f.run.conn.timeout, name, cmp.Or(f.run.spec.schedule.queue, s.contextQueue()))
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		return nil, nil, nil
+		if f.run.spec.schedule.queue != "" {
+			return nil, nil, nil
+		}
+		view, err = findWorkspaceInAnyQueue(ctx, s, f, name)
 	}
-	if err != nil {
+	if view == nil || err != nil {
 		return nil, nil, err
 	}
 	d := view.Volume.Definition
@@ -126,6 +151,34 @@ func findWorkspace(ctx context.Context, s *session, f *workspaceFlags, name stri
 		}
 	}
 	return view.Volume, nil, nil
+}
+
+// findWorkspaceInAnyQueue returns the volume of the user's only workspace with the given name, or nil.
+func findWorkspaceInAnyQueue(ctx context.Context, s *session, f *workspaceFlags, name string) (found *pb.VolumeView, err error) {
+	listCtx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
+	defer cancel()
+	list, err := listAllVolumes(listCtx, s, "")
+	if err != nil {
+		return nil, err
+	}
+	for _, listed := range list.Volumes {
+		d := listed.Volume.Definition
+		if !d.Personal || d.Name != name {
+			continue
+		}
+		view, _, err := getVolume(ctx, s, f.run.conn.timeout, d.Id, "")
+		switch {
+		case err != nil:
+			return nil, err
+		case view.Volume.Workspace == nil: // only the owner gets the settings
+			continue
+		case found != nil:
+			return nil, invalidInputf("queues %s and %s both have your workspace %s", found.Volume.Definition.Queue, d.Queue, name).
+				Hint("select the queue with --queue")
+		}
+		found = view
+	}
+	return found, nil
 }
 
 // homeVolumeOf returns the volume that is the home directory of a job, or nil.

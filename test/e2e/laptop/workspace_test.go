@@ -144,3 +144,62 @@ func TestWorkspaceKeepsItsSettingsAndItsName(t *testing.T) {
 	l.writeProjectFiles("ssh-config", l.runCLI("ssh-config", "--client-dir", l.ClientDir()).checkOutput(0).stdout)
 	l.runProgram("", "ssh", "-F", "ssh-config", "dev.llmos", "cat file").checkOutput(0, "one")
 }
+
+func TestWorkspaceKeepsTrackedLinksAndSubmodules(t *testing.T) {
+	requireProgram(t, "git")
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("library/code", "library\n", "main/lib/file", "text\n")
+	l.runProgram("", "sh", "-ec", "(cd library; git init -q; "+commitAll+"inner); cd main; git init -q; "+
+		"ln -s file lib/link; ln -s lib alias; ln -s missing broken; "+
+		"git -c protocol.file.allow=always submodule add -q ../library lib/sub; "+commitAll+"outer").checkOutput(0)
+	l.dir = filepath.Join(l.dir, "main")
+	l.runCLI("workspace", "dev", "--", "sh", "-ec",
+		"echo changes: $(git status --short).; readlink lib/link; cat alias/link lib/sub/code; git -C lib/sub log --format=%s").
+		checkOutput(0, "changes: .\nfile\ntext\nlibrary\ninner\n")
+}
+
+func TestWorkspaceThatNeverStartedGetsTheCurrentProject(t *testing.T) {
+	requireProgram(t, "git")
+	l := startLaptop(t, 1)
+	top := l.dir
+	for _, name := range []string{"first", "second"} {
+		l.runProgram("", "sh", "-ec", "git init -q "+name+"; cd "+name+"; echo "+name+" >file; "+commitAll+name).checkOutput(0)
+	}
+	l.dir = filepath.Join(top, "first")
+	l.runCLI("workspace", "dev", "--size", "3Gi", "--secret", "KEY=missing").checkOutput(3, "created workspace dev")
+	l.dir = filepath.Join(top, "second")
+	l.runCLI("workspace", "dev", "--", "sh", "-ec", "cat file; git log --format=%s").checkOutput(0, "3 GiB", "second\nsecond\n")
+
+	// A volume that a job has used keeps its files.
+	l.runCLI("volume", "create", "db", "--personal").checkOutput(0)
+	l.runInVolume("echo kept >log", "--follow").checkOutput(0)
+	l.runCLI("workspace", "db", "--", "sh", "-ec", "cat ~/log file").checkOutput(0, "no git history", "kept\nsecond\n")
+}
+
+func TestWorkspaceReopensWithoutDeletedSecret(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.setSecret("old", "one")
+	l.setSecret("current", "two")
+	l.runCLI("workspace", "dev", "--secret", "old=old", "--secret", "current=current", "--", "true").checkOutput(0)
+	l.runCLI("wait", "dev")
+	l.runCLI("secret", "rm", "old").checkOutput(0)
+	l.runCLI("workspace", "dev", "--", "sh", "-ec", "echo secrets: $(ls $LLMOS_SECRETS).").
+		checkOutput(0, "without the secret old", "secrets: current.")
+}
+
+func TestContinuedWorkspaceReportsNoMissingFiles(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.runCLI("workspace", "dev", "--", "sh", "-c", "echo edited >file").checkOutput(0)
+	l.runCLI("shell", "--continue", "dev", "--", "cat", "file").checkOutput(0, "edited", "!stored no files")
+}
+
+func TestWorkspaceReopensInItsQueue(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("queues.yaml", "queues: [{name: default}, {name: red}, {name: blue}]")
+	l.runCLI("queue", "apply", "queues.yaml").checkOutput(0)
+	l.loginAs("bob", "blue").runCLI("workspace", "dev", "--", "true").checkOutput(0, "created workspace")
+	l.runCLI("workspace", "dev", "--queue", "red", "--", "sh", "-c", "echo edited >file").checkOutput(0, "created workspace")
+	l.runCLI("workspace", "dev", "--", "cat", "file").checkOutput(0, "edited", "!created workspace")
+	l.runCLI("workspace", "dev", "--queue", "blue", "--", "true").checkOutput(0, "created workspace")
+	l.runCLI("workspace", "dev", "--", "true").checkOutput(2, "queues blue and red both have your workspace dev")
+}
