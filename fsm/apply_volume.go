@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"llmos/fsm/admission"
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -77,12 +76,13 @@ func (a *applier) checkNewVolume(d *pb.VolumeDefinition) *pb.Fault {
 	switch {
 	case !taskconventions.IsValidVolumeName(d.Name):
 		f := invalidFieldError("name", "invalid volume name %q", truncateText(d.Name))
-		f.Hint = admission.VolumeNameHint
+		f.Hint = taskconventions.VolumeNameHint
 		return f
 	case len(d.Owner) > state.MaxIDBytes || !taskconventions.IsVolumeID(d.Id):
 		return invalidFieldError("user", "the volume has an invalid owner or ID")
 	case a.txn.Queue(d.Queue) == nil:
-		f := state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the queues, run: llmos queue ls", "there is no queue %q", truncateText(d.Queue))
+		f := state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the queues, run: llmos queue ls", "there is no queue %q",
+			truncateText(d.Queue))
 		return withField(f, "queue")
 	case a.txn.HasVolumeName(d):
 		return withField(conflictError("choose another name", "queue %s already has the volume %s", d.Queue, d.Name), "name")

@@ -203,6 +203,7 @@ func (a *applier) stopSupersededWriter(v *pb.Volume) *pb.Fault {
 	if !state.IsTaskLive(task.GetState()) {
 		return nil
 	}
-	why := newEndCause(pb.EndKind_END_KIND_INFRASTRUCTURE_FAILED, "another task used volume "+v.Definition.Name+" before the cluster was restored")
+	why := newEndCause(pb.EndKind_END_KIND_INFRASTRUCTURE_FAILED,
+		"another task used volume "+v.Definition.Name+" before the cluster was restored")
 	return a.beginEndingAttempt(a.txn.Attempt(task.JobId, task.Epoch), why)
 }

@@ -20,6 +20,7 @@ var ticketlessJobWriters = map[string]string{
 	"passPriorityToInnerJobs": "copies the owner's admitted priority",
 	"changeArrayTasks":        "copies the array's admitted change",
 	"rollBackService":         "restores a spec that was admitted",
+	"RecordDeletion":          "names a deleted job for the archive, and stores no job",
 	"CopyJob":                 "copies a stored job",
 	"decodeRecord":            "reads a stored job from a snapshot",
 }

@@ -59,7 +59,8 @@ func volumeReportKey(report *pb.VolumeReport) checkpoint.Key {
 // ReportVolume queues a report that has no content. proof comes from the task's assignment.
 func (mgr *Manager) ReportVolume(report *pb.VolumeReport, proof []byte) {
 	key := volumeReportKey(report)
-	mgr.send(&pb.CheckpointReport{Volume: report, Checkpoint: &pb.Checkpoint{Artifact: key.Artifact, JobId: key.Job, Epoch: key.Epoch, Proof: proof}})
+	mgr.send(&pb.CheckpointReport{Volume: report, Checkpoint: &pb.Checkpoint{Artifact: key.Artifact, JobId: key.Job, Epoch: key.Epoch,
+		Proof: proof}})
 }
 
 // ReportVolumeFiles reports the stored files of a volume, and waits until the servers have recorded them.

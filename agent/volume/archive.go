@@ -45,8 +45,9 @@ func (d *directory) walk(ctx context.Context, visit func(*os.Root, *dirarchive.P
 	}
 	defer root.Close()
 	info, err := root.Lstat(taskconventions.VolumeDataDir)
-	if err != nil {
-		return nil, err
+	if err != nil || !info.IsDir() { // a task that runs as the agent's user can do that
+		return nil, fmt.Errorf("the directory %s was deleted or replaced; create it again", filepath.Join(d.root(),
+			taskconventions.VolumeDataDir))
 	}
 	pieces := map[string]string{}
 	options := dirarchive.WalkOptions{OwnerUID: int(info.Sys().(*syscall.Stat_t).Uid)}

@@ -45,7 +45,8 @@ func (m *Manager) PrepareHome(ctx context.Context, a *pb.Assignment, spec *exec.
 		return nil, err
 	}
 	v := spec.Volumes[0]
-	h := home{Manager: m, root: v.Root, project: filepath.Join(v.Dir(), taskenv.ProjectInVolume(a)), owner: envbuild.Owner{UID: uid, GID: gid}}
+	h := home{Manager: m, root: v.Root, project: filepath.Join(v.Dir(), taskenv.ProjectInVolume(a)), owner: envbuild.Owner{UID: uid,
+		GID: gid}}
 	h.environmentPath = filepath.Join(v.Root, environmentDir)
 	if m.site.CanMountWorkdir {
 		h.environmentPath = taskconventions.EnvironmentRoot

@@ -35,7 +35,8 @@ func (m *Manager) isDue(report *pb.VolumeReport) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	maps.DeleteFunc(m.answered, func(_ answer, at time.Time) bool { return time.Since(at) >= retryInterval/2 })
-	key := answer{leaseKey{report.Definition.GetId(), report.Lease}, report.TaskId, report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE}
+	key := answer{leaseKey{report.Definition.GetId(), report.Lease}, report.TaskId,
+		report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE}
 	if _, isRecent := m.answered[key]; isRecent {
 		return false
 	}

@@ -23,11 +23,12 @@ var (
 	ExecInTasks       = &Action{name: "exec", description: "run commands in other users' tasks", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true, ownDescription: "run commands in tasks"}
 	ExecInSharedTasks = &Action{description: "run commands in shared tasks", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
 	ManageQueues      = &Action{name: "queues", description: "change queues", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
-	ManageKeys        = &Action{name: "keys", description: "manage API keys", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true, ownDescription: "use API keys"}
-	AdmitUsers        = &Action{name: "admit", description: "add users", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
-	ManageNodes       = &Action{name: "drain", description: "manage nodes", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, clusterWide: true}
-	Administer        = &Action{name: "administer", description: "administer the cluster", minRole: pb.AccessRole_ACCESS_ROLE_ADMIN, clusterWide: true}
-	RouteRequests     = &Action{name: "route", description: "route requests", minRole: pb.AccessRole_ACCESS_ROLE_GATEWAY, clusterWide: true}
+	ManageKeys        = &Action{name: "keys", description: "manage API keys", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR,
+		ownerAllowed: true, ownDescription: "use API keys"}
+	AdmitUsers    = &Action{name: "admit", description: "add users", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
+	ManageNodes   = &Action{name: "drain", description: "manage nodes", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, clusterWide: true}
+	Administer    = &Action{name: "administer", description: "administer the cluster", minRole: pb.AccessRole_ACCESS_ROLE_ADMIN, clusterWide: true}
+	RouteRequests = &Action{name: "route", description: "route requests", minRole: pb.AccessRole_ACCESS_ROLE_GATEWAY, clusterWide: true}
 )
 
 // These actions are the rights that an API key can have.

@@ -15,7 +15,8 @@ func (c *check) checkVolumes() *pb.Fault {
 		return nil
 	}
 	if c.Origin == OwnedService {
-		return c.reject(pb.ErrorKind_ERROR_KIND_INVALID, "volumes", "deploy the service separately", "a service that a job owns cannot mount a volume")
+		return c.reject(pb.ErrorKind_ERROR_KIND_INVALID, "volumes", "deploy the service separately",
+			"a service that a job owns cannot mount a volume")
 	}
 	if f := CheckVolumeMounts(c.Spec); f != nil {
 		return f
@@ -66,7 +67,8 @@ func CheckVolumeMounts(spec *pb.JobSpec) *pb.Fault {
 	role := spec.Roles[0]
 	switch {
 	case len(spec.Roles) > 1 || role.Count > 1:
-		return invalid("use one task, or pass the files as an input", "a job with a volume must have one task, because a volume has one writer")
+		return invalid("use one task, or pass the files as an input",
+			"a job with a volume must have one task, because a volume has one writer")
 	case spec.Service.GetReplicasMax() > 1:
 		return invalid("use one replica", "a service with a volume can have only one replica, because a volume has one writer")
 	case spec.Service.GetRollout().GetCanary() > 0:
@@ -79,7 +81,7 @@ func CheckVolumeMounts(spec *pb.JobSpec) *pb.Fault {
 	for i, m := range role.Volumes {
 		switch {
 		case !taskconventions.IsValidVolumeName(m.GetName()):
-			return invalid(VolumeNameHint, "invalid volume name %.80q", m.GetName())
+			return invalid(taskconventions.VolumeNameHint, "invalid volume name %.80q", m.GetName())
 		case slices.ContainsFunc(role.Volumes[:i], func(other *pb.VolumeMount) bool { return other.Name == m.Name }):
 			return invalid("list each volume once", "duplicate volume %s", m.Name)
 		case m.Project == "":
@@ -93,14 +95,11 @@ func CheckVolumeMounts(spec *pb.JobSpec) *pb.Fault {
 	return nil
 }
 
-// VolumeNameHint states the rule for the names of volumes.
-const VolumeNameHint = "use up to 31 lowercase letters, digits and inner hyphens"
-
 // UnknownVolumeError returns the error for a job in queue that mounts a volume that does not exist.
 func UnknownVolumeError(name, queue string) *pb.Fault {
 	hint := fmt.Sprintf("to create the volume, run: llmos volume create %s --queue %s", name, queue)
 	if !taskconventions.IsValidVolumeName(name) {
-		hint = VolumeNameHint
+		hint = taskconventions.VolumeNameHint
 	}
 	f := state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, hint, "queue %s has no volume %.80q", queue, name)
 	f.Field = "volumes"

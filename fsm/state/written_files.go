@@ -49,5 +49,6 @@ func WrittenFilesNameError(name string) *pb.Fault {
 // attempt.
 func RestoresWrittenFiles(job *pb.Job) bool {
 	roles := job.GetSpec().GetRoles()
-	return len(roles) > 0 && roles[0].Workdir == "" && !HasHomeVolume(job.Spec) && taskconventions.IsInteractive(roles[0].Command, roles[0].Ports)
+	return len(roles) > 0 && roles[0].Workdir == "" && !HasHomeVolume(job.Spec) &&
+		taskconventions.IsInteractive(roles[0].Command, roles[0].Ports)
 }

@@ -13,6 +13,8 @@ const (
 	VolumeIDLength = 32
 	// MaxVolumeNameLength is below VolumeIDLength, so a name is never taken for an ID.
 	MaxVolumeNameLength = VolumeIDLength - 1
+	// VolumeNameHint states the rule of IsValidVolumeName.
+	VolumeNameHint = "use up to 31 lowercase letters, digits and inner hyphens"
 	// VolumeContentName is the name of the stored content of every volume.
 	VolumeContentName = ".llmos-volume"
 	// VolumeDataDir is the directory in that content with the files that tasks and users see.

@@ -30,7 +30,8 @@ func (s *clusterService) CreateVolume(ctx context.Context, req *pb.CreateVolumeR
 		return nil, permissionDenied("a job that another user wrote cannot create a personal volume")
 	}
 	if len(req.ManifestSha256) > 0 {
-		node, stat, err := s.statUploadedContent(ctx, &pb.PublishArtifactRequest{NodeId: req.NodeId, ManifestSha256: req.ManifestSha256}, queue)
+		node, stat, err := s.statUploadedContent(ctx, &pb.PublishArtifactRequest{NodeId: req.NodeId, ManifestSha256: req.ManifestSha256},
+			queue)
 		if err != nil {
 			return nil, err
 		}
@@ -135,7 +136,8 @@ func (s *clusterService) ResizeVolume(ctx context.Context, req *pb.ResizeVolumeR
 	if err != nil {
 		return nil, err
 	}
-	return s.changeVolumeAndView(ctx, &pb.ChangeVolume{VolumeId: v.Definition.Id, Change: &pb.ChangeVolume_LimitBytes{LimitBytes: req.LimitBytes}})
+	return s.changeVolumeAndView(ctx, &pb.ChangeVolume{VolumeId: v.Definition.Id,
+		Change: &pb.ChangeVolume_LimitBytes{LimitBytes: req.LimitBytes}})
 }
 
 // RecoverVolume plans the recovery of a volume, or applies a confirmed plan.
@@ -222,7 +224,8 @@ func findReadableVolumeVersion(ctx context.Context, st *state.State, req *pb.Rea
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "volume %s has no version %d", d.Name, req.Artifact.Version).
 			Hint("a newer version may have replaced it; to list the versions, run: llmos volume ls %s", d.Name)
 	}
-	unreachable := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node stores version %d of volume %s", version.Version, d.Name).
+	unreachable := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node stores version %d of volume %s", version.Version,
+		d.Name).
 		Hint("wait for a node that stores this version to come back online")
 	return &readableContent{digest: version.ManifestSha256, nodeIDs: version.NodeIds, unreachable: unreachable}, nil
 }

@@ -45,6 +45,7 @@ var harmlessFields = map[string]string{
 	"llmos.v1.JoinToken.expire_login":              "a flag",
 	"llmos.v1.ChangeAccess.revoke_credential":      "the ID of a token or login",
 	"llmos.v1.Collect.tokens_expired_before_ms":    "a time",
+	"llmos.v1.PersonalKey.login":                   "the ID of a token or login",
 	"llmos.v1.Destination.credential":              "the ID of a token or login",
 	"llmos.v1.IdentityProvider.client_secret":      "everybody who logs in gets it",
 	"llmos.v1.SecretUse.secret":                    "the name of a secret",

@@ -162,6 +162,8 @@ func formatMessage(m *pb.ServerMessage) string {
 		return fmt.Sprintf("departure: %d tasks, to copy %q, no target %t", m.Departure.Tasks, m.Departure.ToCopy, m.Departure.NoTarget)
 	case *pb.ServerMessage_Acknowledge:
 		return fmt.Sprintf("acknowledge %d", m.Acknowledge.Seq)
+	case *pb.ServerMessage_Volumes:
+		return fmt.Sprintf("%d volumes", len(m.Volumes.Orders))
 	case *pb.ServerMessage_Desired:
 		kind := "changes"
 		if m.Desired.Full {

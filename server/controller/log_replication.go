@@ -124,7 +124,8 @@ func (c *Controller) broadcastLogRules() {
 	rules := k.rulesWith(deleted)
 	for _, e := range c.view.sortedNodes {
 		if s := c.sessions[e.id]; s != nil && s.phase == phaseLive {
-			c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: &pb.Desired{Index: c.st.Index(), LogRules: rules}}})
+			c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: &pb.Desired{Index: c.st.Index(),
+				LogRules: rules}}})
 		}
 	}
 }

@@ -317,8 +317,15 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 			resumes = earlierNonZero(resumes, c.now+time.Duration(e.job.RetryMs-nowMS)*time.Millisecond)
 			continue
 		}
-		if c.explainUnreachableResume(e.job) != nil || c.explainWaitForFiles(e.job) != nil || c.unavailableVolume(e.job) != nil {
+		if c.explainUnreachableResume(e.job) != nil || c.explainWaitForFiles(e.job) != nil {
 			resumes = earlierNonZero(resumes, c.now+c.cfg.PlanInterval)
+			continue
+		}
+		if c.unavailableVolume(e.job) != nil {
+			resumes = earlierNonZero(resumes, c.now+c.cfg.PlanInterval)
+			if c.keepsPlaceInVolumeLines(e.job) {
+				withVolumes = append(withVolumes, e)
+			}
 			continue
 		}
 		if w := c.checkpointWaitFor(e.job); w != nil {
@@ -336,6 +343,9 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 	}
 	withVolumes, c.planning.volumeWaits = takeVolumeTurns(withVolumes, c.planning.lastPlan)
 	for _, e := range withVolumes {
+		if c.unavailableVolume(e.job) != nil {
+			continue
+		}
 		if job, ok := c.buildPendingRun(e, nowMS); ok {
 			jobs = append(jobs, job)
 		}

@@ -32,6 +32,24 @@ func (c *Controller) unavailableVolume(j *pb.Job) *pb.Volume {
 	return nil
 }
 
+// keepsPlaceInVolumeLines reports whether a job that waits for some of its volumes keeps later jobs from
+// the others. Otherwise jobs with fewer volumes could overtake it forever. The job gives way while a writer
+// may never finish, or may wait for one of those later jobs.
+func (c *Controller) keepsPlaceInVolumeLines(j *pb.Job) bool {
+	mounts := state.VolumeMounts(j.Spec)
+	return len(mounts) > 1 && !slices.ContainsFunc(mounts, func(m *pb.VolumeMount) bool {
+		v := c.st.Volume(m.Id)
+		switch state.StatusOfVolume(c.st, v) {
+		case pb.VolumeStatus_VOLUME_STATUS_IDLE, pb.VolumeStatus_VOLUME_STATUS_STORING:
+			return false
+		case pb.VolumeStatus_VOLUME_STATUS_IN_USE:
+			writer := c.st.Job(v.Writer.JobId)
+			return writer == nil || state.IsReplica(writer) || len(writer.Spec.May) > 0 || writer.Spec.Roles[0].IdleAfterMs > 0
+		}
+		return true
+	})
+}
+
 // explainWaitForVolume returns why j cannot get one of its volumes now, or nil.
 func (c *Controller) explainWaitForVolume(j *pb.Job) *pb.Explanation {
 	if v := c.unavailableVolume(j); v != nil {
@@ -68,7 +86,7 @@ type volumeWait struct {
 }
 
 // takeVolumeTurns returns the candidates that may compete for the nodes, and the waits of the others by
-// job ID. All volumes of the candidates must be available.
+// job ID. A candidate with an unavailable volume only keeps its place in the lines, and the caller skips it.
 //
 // Normally one job competes for each volume. Otherwise every waiting job could preempt others or rent a
 // host. A job that the last plan could not start holds back only the jobs with the same needs, because it
@@ -188,7 +206,8 @@ func (c *Controller) assignedVolumes(t *pb.Task, role *pb.RoleSpec) (all []*pb.A
 		assigned.Continued = v.Writer.Continued
 		assigned.Proof = c.prover.VolumeProof(v.Definition, v.Lease, t.NodeId)
 		if v.Version != 0 {
-			assigned.Content = c.planner.VersionHolding(&pb.ArtifactRef{Name: taskconventions.VolumeArtifact(m.Id), Version: v.Version}, t.NodeId)
+			assigned.Content = c.planner.VersionHolding(&pb.ArtifactRef{Name: taskconventions.VolumeArtifact(m.Id), Version: v.Version},
+				t.NodeId)
 		}
 	}
 	return all

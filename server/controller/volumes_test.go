@@ -64,3 +64,32 @@ func TestDryRunReportsVolumeInUse(t *testing.T) {
 		t.Errorf("PlanJob() = %v, want the reason %q", resp, want)
 	}
 }
+
+func TestJobWithTwoVolumesIsNotOvertaken(t *testing.T) {
+	for name, c := range map[string]struct {
+		writerMay []string
+		want      pb.JobState
+	}{
+		"plain writer":             {nil, pb.JobState_JOB_STATE_PENDING},
+		"writer that submits jobs": {[]string{"submit"}, pb.JobState_JOB_STATE_RUNNING},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newControllerWithVolume(t)
+			r.runCommand(`log change_volume {user: "ann", create {definition {name: "cache", queue: "default", limit_bytes: 1073741824}}}`)
+			writer := volumeJobCommand(t, "writer gpus=0")
+			writer.GetSubmitJob().Spec.May = c.writerMay
+			r.mustApply(writer)
+			r.runCommand("settle")
+			both := volumeJobCommand(t, "both gpus=0")
+			both.GetSubmitJob().Spec.Roles[0].Volumes = []*pb.VolumeMount{{Name: "db"}, {Name: "cache"}}
+			r.mustApply(both)
+			later := volumeJobCommand(t, "later gpus=0")
+			later.GetSubmitJob().Spec.Roles[0].Volumes = []*pb.VolumeMount{{Name: "cache"}}
+			r.mustApply(later)
+			r.runCommands("settle", "ticks 1m n-a")
+			if got := r.log.State().Job("later-1").GetState(); got != c.want {
+				t.Errorf("the later job is %s, want %s", got, c.want)
+			}
+		})
+	}
+}

@@ -16,7 +16,8 @@ const maxArtifactsForWrittenFiles = 10_000
 // assignWrittenFiles tells a task whether to store the files that it writes. A shell or notebook
 // also gets the files of its previous attempt.
 func (c *Controller) assignWrittenFiles(a *pb.Assignment, job *pb.Job) {
-	if a.Role.GetWorkdir() != "" || state.HasHomeVolume(job.Spec) || job.Replica != nil || a.SpareOf != "" || !c.st.Supports(stateversion.WrittenFiles) {
+	if a.Role.GetWorkdir() != "" || state.HasHomeVolume(job.Spec) || job.Replica != nil || a.SpareOf != "" ||
+		!c.st.Supports(stateversion.WrittenFiles) {
 		return
 	}
 	a.JobSubmittedMs = job.SubmittedMs

@@ -84,7 +84,8 @@ func (vl *validator) checkVolumes(s *pb.JobSpec) {
 			_ = vl.addErrorf(field, "cannot mount volume %s at %s in a task that has no container", m.Name, m.Path).
 				Hint("set an image, or omit the path and use $%s", taskconventions.VolumeEnvName(m.Name))
 		case targets[m.Path]:
-			_ = vl.addErrorf(field, "another mount already uses the path %s", m.Path).Hint("give volume %s a different path in the container", m.Name)
+			_ = vl.addErrorf(field, "another mount already uses the path %s", m.Path).
+				Hint("give volume %s a different path in the container", m.Name)
 		}
 		targets[m.Path] = true
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cmdutil"
-	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -99,7 +98,8 @@ func (f *dataRemoveFlags) validate(cmd *cobra.Command) error {
 		return err
 	}
 	if _, err := path.Match(f.match, ""); err != nil || f.match == "" && cmd.Flags().Changed("match") {
-		return invalidInputf("invalid pattern %q for --match", f.match).Hint("use a name with the wildcards *, ? or [a-z], such as 'sweep-*'")
+		return invalidInputf("invalid pattern %q for --match", f.match).
+			Hint("use a name with the wildcards *, ? or [a-z], such as 'sweep-*'")
 	}
 	if f.user == "" && cmd.Flags().Changed("user") {
 		return invalidInputf("--user is empty").Hint("specify a user, or omit --user to delete your own versions")
@@ -168,9 +168,10 @@ func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *session, ref
 	if f.all {
 		return view, nil
 	}
+	tagged := findArtifactVersion(view, &pb.ArtifactRef{Tag: ref.Tag})
 	view.Versions = slices.DeleteFunc(view.Versions, func(v *pb.ArtifactVersion) bool {
 		if ref.Tag != "" {
-			return v.Version != state.TaggedVersion(view.Artifact, ref.Tag)
+			return v != tagged
 		}
 		if ref.Version != 0 {
 			return v.Version != ref.Version

@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cmdutil"
-	"llmos/fsm/state"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/joblabels"
@@ -252,7 +251,7 @@ func (a *app) selectJobsToRemove(ctx context.Context, s *session, f *removeFlags
 	for _, view := range views {
 		job := view.Job
 		isOwned := f.user != "" || job.User == owner // an empty user filter would match every job
-		isOld := state.IsJobFinished(job.State) && f.olderThan.accepts(a.sinceUnixMilli(job.FinishedMs))
+		isOld := client.Finished(job.State) && f.olderThan.accepts(a.sinceUnixMilli(job.FinishedMs))
 		if isOwned && isOld && !isReplica(job) {
 			selected[job.Id] = true
 		} else if job.Parent != "" && !isReplica(job) {

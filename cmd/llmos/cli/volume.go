@@ -80,7 +80,8 @@ func (a *app) volumeCreateCommand() *cobra.Command {
 			return err
 		}
 		return a.withSession(cmd, &f.conn, func(ctx context.Context, s *session) error {
-			view, err := s.CreateVolume(ctx, &pb.CreateVolumeRequest{Name: args[0], Queue: f.selectedQueue(s), Personal: *personal, LimitBytes: limit})
+			view, err := s.CreateVolume(ctx, &pb.CreateVolumeRequest{Name: args[0], Queue: f.selectedQueue(s), Personal: *personal,
+				LimitBytes: limit})
 			if err != nil {
 				return err
 			}

@@ -81,7 +81,8 @@ func (a *app) showVolumes(all []*pb.VolumeView) {
 	_, _ = fmt.Fprintln(w, "NAME\tQUEUE\tOWNER\tACCESS\tUSED\tLIMIT\tSTORED\tSTATUS\tID")
 	for _, view := range all {
 		v, d := view.Volume, view.Volume.Definition
-		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.Name, sanitizeLine(d.Queue), sanitizeLine(view.OwnerName), volumeAccess(d),
+		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.Name, sanitizeLine(d.Queue), sanitizeLine(view.OwnerName),
+			volumeAccess(d),
 			humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes), a.formatStoredTime(v.StoredMs), formatVolumeStatus(view), d.Id)
 	}
 	_ = w.Flush()

@@ -134,7 +134,8 @@ func openVolumeVersion(ctx context.Context, s *session, version *pb.ArtifactVers
 		return dirarchive.Source{}, err
 	}
 	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
-	content, err := clienttransfer.OpenRemote(digest, func(manifest bool, chunks *pb.ContentRanges, take func(*pb.ContentPart) error) error {
+	content, err := clienttransfer.OpenRemote(digest, func(manifest bool, chunks *pb.ContentRanges,
+		take func(*pb.ContentPart) error) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		stream, err := s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: ref, Index: index, Manifest: manifest, Chunks: chunks})

@@ -24,7 +24,7 @@ type volumeRecoverFlags struct {
 func (a *app) volumeRecoverCommand() *cobra.Command {
 	var f volumeRecoverFlags
 	cmd := &cobra.Command{
-		Use: "recover (NAME | --all)", Short: "Continue with the last stored version of a volume",
+		Use: "recover [NAME]", Short: "Continue with the last stored version of a volume",
 		Long: `Make a volume usable again without the node that has its newest files. The command shows the age of the
 version that the next task gets, and asks for confirmation. If the node returns, llmos stores its files as
 a separate version, which you can download or select with --version.
@@ -44,7 +44,8 @@ have reconnected first, because they report the files that the backup lacks.`,
 	}
 	f.addFlags(cmd, volumeQueueUsage)
 	cmd.Flags().Uint64Var(&f.version, "version", 0, "continue with the stored version `N` (default: the newest reachable version)")
-	cmd.Flags().BoolVar(&f.all, "all", false, "after a restore, recover all volumes that you manage and whose newest known files are reachable")
+	cmd.Flags().BoolVar(&f.all, "all", false,
+		"after a restore, recover all volumes that you manage and whose newest known files are reachable")
 	cmd.Flags().BoolVarP(&f.yes, "yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.openSession(cmd.Context(), &f.conn)

@@ -10,7 +10,6 @@ import (
 
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
-	"llmos/fsm/admission"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -45,7 +44,8 @@ delete workspaces, use "llmos volume".`,
 		Example: "  llmos workspace dev --gpus 1\n  llmos workspace dev --gpus 0 -- git status\n  llmos workspace dev --keep -- true",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if dash := cmd.ArgsLenAtDash(); dash != 1 && (dash >= 0 || len(args) != 1) {
-				return invalidInputf("%s requires one name, and -- before a command", cmd.CommandPath()).Hint("run: llmos workspace NAME -- COMMAND")
+				return invalidInputf("%s requires one name, and -- before a command", cmd.CommandPath()).
+					Hint("run: llmos workspace NAME -- COMMAND")
 			}
 			return nil
 		},
@@ -62,7 +62,7 @@ delete workspaces, use "llmos volume".`,
 
 func (a *app) runWorkspace(cmd *cobra.Command, f *workspaceFlags, name string, command []string) error {
 	if !taskconventions.IsValidVolumeName(name) {
-		return invalidInputf("invalid workspace name %s", fault.Quoted(name)).Hint(admission.VolumeNameHint)
+		return invalidInputf("invalid workspace name %s", fault.Quoted(name)).Hint(taskconventions.VolumeNameHint)
 	}
 	rejected := slices.Concat(flagsWithoutUseInWorkspace, multiJobFlags)
 	if err := cmdutil.RejectFlags(cmd.Flags(), "with llmos workspace", "omit the flag, or use: llmos shell", rejected...); err != nil {
@@ -192,7 +192,8 @@ func homeVolumeOf(spec *pb.JobSpec) *pb.VolumeMount {
 // joinWorkspace opens another shell in the job of a workspace. That shell's exit does not stop the job.
 func (a *app) joinWorkspace(cmd *cobra.Command, s *session, job *pb.Job, command []string) error {
 	flags := slices.DeleteFunc(append(specFlagNames(), "idle", "size"), func(name string) bool { return name == "queue" })
-	err := cmdutil.RejectFlags(cmd.Flags(), "while the workspace is open in job "+job.Id, "stop the job first: llmos stop "+job.Id, flags...)
+	err := cmdutil.RejectFlags(cmd.Flags(), "while the workspace is open in job "+job.Id, "stop the job first: llmos stop "+job.Id,
+		flags...)
 	if err != nil {
 		return err
 	}

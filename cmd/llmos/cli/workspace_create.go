@@ -73,7 +73,8 @@ func (a *app) createWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags,
 			return nil, err
 		}
 		if !isRemoved {
-			a.eprintf("note: the workspace uses the existing volume %s, so it gets no git history and keeps the volume's size limit\n", name)
+			a.eprintf("note: the workspace uses the existing volume %s, so it gets no git history and keeps the volume's size limit\n",
+				name)
 			return spec, nil
 		}
 		req.Queue = existing.Definition.Queue

@@ -36,7 +36,8 @@ func (l *laptop) agentNamed(name string) *rig.Process {
 // runInVolume runs a script in the directory of the volume db.
 func (l *laptop) runInVolume(script string, flags ...string) commandResult {
 	l.T.Helper()
-	return l.runCLI(slices.Concat([]string{"run", "--volume", "db"}, flags, []string{"--", "sh", "-ec", "cd $LLMOS_VOLUME_DB; " + script})...)
+	return l.runCLI(slices.Concat([]string{"run", "--volume", "db"}, flags, []string{"--", "sh", "-ec",
+		"cd $LLMOS_VOLUME_DB; " + script})...)
 }
 
 func TestVolumeHasOneWriterAndMovesWithItsFiles(t *testing.T) {

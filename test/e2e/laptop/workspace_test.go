@@ -51,9 +51,11 @@ func TestContinuedShellKeepsInstalledPackages(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := startPythonLaptop(t, prefix...)
 			l.writeProjectFiles("requirements.txt", "a==1\nb==1\n")
-			l.runCLI(slices.Concat([]string{"shell", "--name", "box"}, l.flags[2:], []string{"--", "sh", "-ec", changePackages})...).checkOutput(0)
+			l.runCLI(slices.Concat([]string{"shell", "--name", "box"}, l.flags[2:], []string{"--", "sh", "-ec", changePackages})...).
+				checkOutput(0)
 			for range 2 { // the second job must pass on what it has restored
-				l.runCLI("shell", "--continue", "box", "--", "sh", "-ec", checkPackages+"ls -A").checkOutput(0, "a is 2", "b is gone", "!.llmos-")
+				l.runCLI("shell", "--continue", "box", "--", "sh", "-ec", checkPackages+"ls -A").
+					checkOutput(0, "a is 2", "b is gone", "!.llmos-")
 			}
 			l.runCLI("wait", "box")
 			l.runCLI("pull", "box", "saved").checkOutput(0)
@@ -90,7 +92,8 @@ func TestWorkspaceReopensOnAnotherNode(t *testing.T) {
 			start := time.Now()
 			open("stat -c 'inode %i' code.txt").checkOutput(0, inode)
 			reopened := time.Since(start)
-			if view := l.waitForVolume("dev", pb.VolumeStatus_VOLUME_STATUS_IDLE); view.NodeName != first.NodeName || view.Volume.Version != first.Volume.Version {
+			if view := l.waitForVolume("dev", pb.VolumeStatus_VOLUME_STATUS_IDLE); view.NodeName != first.NodeName ||
+				view.Volume.Version != first.Volume.Version {
 				t.Errorf("the unchanged workspace is %v, want the node and the version of %v", view, first)
 			}
 			start = time.Now()
@@ -108,7 +111,8 @@ func TestWorkspaceReopensOnAnotherNode(t *testing.T) {
 			for _, node := range holders {
 				l.runCLI("drain", "--undo", node).checkOutput(0)
 			}
-			open("rm -r many; $LLMOS_PROGRAM run --follow -- sh -c 'cat code.txt .config/name; python -c \"import b\"'").checkOutput(0, "edited\nhidden\n")
+			open("rm -r many; $LLMOS_PROGRAM run --follow -- sh -c 'cat code.txt .config/name; python -c \"import b\"'").
+				checkOutput(0, "edited\nhidden\n")
 		})
 	}
 }

@@ -74,7 +74,8 @@ func TestDeletionAsksOnlyOnTerminal(t *testing.T) {
 		wantPrompt := step.prompt != ""
 		wantDeleted := !wantPrompt || step.input == "y"
 		if strings.Contains(out, "Continue?") != wantPrompt || !strings.Contains(out, step.prompt) || (err == nil) != wantDeleted {
-			t.Errorf("llmos %s printed %q and returned %v, want the prompt %q and success: %t", step.command, out, err, step.prompt, wantDeleted)
+			t.Errorf("llmos %s printed %q and returned %v, want the prompt %q and success: %t", step.command, out, err, step.prompt,
+				wantDeleted)
 		}
 	}
 	c.wantWords(olga, "data rm scripted@1", "deleted", "scripted@1")

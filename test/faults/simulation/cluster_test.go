@@ -117,7 +117,8 @@ func runCluster(w *World, covered coverage) {
 	}
 	c.users = newUsers(c)
 	c.cloud.start()
-	c.schedule = NewSchedule(w, slices.Concat(c.users.eventKinds(), c.users.volumeEventKinds(), c.operatorEventKinds(), c.faultEventKinds()))
+	c.schedule = NewSchedule(w, slices.Concat(c.users.eventKinds(), c.users.volumeEventKinds(), c.operatorEventKinds(),
+		c.faultEventKinds()))
 	for c.Now() < faultsUntil {
 		c.users.work()
 		c.faults.active.HealDue(w)
