@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"syscall"
 
 	"llmos/agent/exec/diskusage"
@@ -63,20 +64,42 @@ func (spec Spec) isInVolume(realPath string) bool {
 // volume last. No task uses the volumes meanwhile.
 func chownVolumes(spec Spec, user *syscall.Credential) *startError {
 	for _, v := range spec.Volumes {
-		if err := chownEntries(v.Root, uint32(os.Geteuid()), user); err != nil {
+		if err := v.chown(user); err != nil {
 			return newStartError(ExitCannotStart, "cannot change the owner of volume %s on node %s: %v", v.Name, spec.NodeName, err)
 		}
 	}
 	return nil
 }
 
+// ownerFile returns the file with the user ID of the last task, if that user owned all files at its start.
+func (v Volume) ownerFile() string { return filepath.Join(filepath.Dir(v.Root), "owner") }
+
+// chown visits the files only if the user has changed, so that a large volume opens quickly.
+func (v Volume) chown(user *syscall.Credential) error {
+	uid := strconv.FormatUint(uint64(user.Uid), 10)
+	if last, _ := os.ReadFile(v.ownerFile()); string(last) == uid {
+		return nil
+	}
+	if err := os.RemoveAll(v.ownerFile()); err != nil {
+		return err
+	}
+	if err := chownEntries(v.Root, uint32(os.Geteuid()), user); err != nil {
+		return err
+	}
+	_ = os.WriteFile(v.ownerFile(), []byte(uid), 0o600) // without the file, the next task visits the files again
+	return nil
+}
+
 // chownVolumesToRoot is chownVolumes for a process task that runs as the agent's user, if that user is root.
 // Programs such as git and ssh reject another user's files. A container's user may not be known yet.
 func chownVolumesToRoot(spec Spec) *startError {
-	if os.Geteuid() != 0 || spec.Image != "" {
-		return nil
+	if os.Geteuid() == 0 && spec.Image == "" {
+		return chownVolumes(spec, &syscall.Credential{})
 	}
-	return chownVolumes(spec, &syscall.Credential{})
+	for _, v := range spec.Volumes {
+		_ = os.Remove(v.ownerFile()) // the task can create files with another owner
+	}
+	return nil
 }
 
 // chownEntries changes the owner of everything below dir. A file with several links keeps an owner other
