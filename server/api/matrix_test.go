@@ -37,6 +37,8 @@ var requiredRights = map[string][2]string{
 	"StopJob":  {"operator", "own"}, "UpdateJobs": {"operator", "own"}, "GiveJob": {"operator", "own"}, "ScaleService": {"operator", "own"}, "Exec": {"operator", "own"}, "SignalJob": {"operator", "own"}, "Forward": {"operator", "own"},
 	"ReadContent": {"member", "queue"}, "InspectWorkdir": {"member", "queue"}, "ResolveInput": {"member", "queue"}, "CollectFiles": {"operator", "own"},
 	"PreparePush": {"member", "queue"}, "PublishArtifact": {"member", "queue"}, "ChangeArtifact": {"member", "queue"}, "RemoveArtifact": {"member", "queue"},
+	"CreateVolume": {"member", "queue"}, "ListVolumes": {"viewer", "anywhere"},
+	"ResizeVolume": {"operator", "own"}, "RecoverVolume": {"operator", "own"}, "RemoveVolume": {"operator", "own"},
 	"SendContent": {"member", "anywhere"}, "FetchContent": {"member", "anywhere"},
 	"SetQueues": {"operator", "queue"}, "CreateAccessKey": {"member", "queue"}, "RemoveAccessKey": {"operator", "own"},
 	"SetRole": {"operator", "queue"},
@@ -90,6 +92,12 @@ func requestsForJob(queue, job, caller string) map[string]proto.Message {
 	return map[string]proto.Message{
 		"DeleteJobs": &pb.DeleteJobsRequest{JobIds: []string{job}, DryRun: true},
 
+		// Each job has a volume of the same name and owner.
+		"CreateVolume":  &pb.CreateVolumeRequest{Name: "new", Queue: queue},
+		"ResizeVolume":  &pb.ResizeVolumeRequest{Name: job, Queue: queue, LimitBytes: 1 << 30},
+		"RecoverVolume": &pb.RecoverVolumeRequest{Name: job, Queue: queue},
+		"RemoveVolume":  &pb.RemoveVolumeRequest{Name: job, Queue: queue, Version: 9},
+
 		"GetJob": &pb.GetJobRequest{JobId: job}, "WatchJob": &pb.WatchJobRequest{JobId: job}, "ExplainJob": &pb.ExplainJobRequest{JobId: job},
 		"GetForecast": &pb.GetForecastRequest{JobId: job}, "ReadLogs": &pb.ReadLogsRequest{JobId: job, Rank: -1}, "ListCheckpoints": &pb.ListCheckpointsRequest{JobId: job}, "GetSeries": &pb.GetSeriesRequest{JobId: job}, "GetReport": &pb.GetReportRequest{JobId: job},
 		"ListRuns":  &pb.ListRunsRequest{JobIds: []string{job}},
@@ -123,6 +131,13 @@ func TestEveryRPCEnforcesPermissionMatrix(t *testing.T) {
 	r := newFakeCluster(t)
 	server := r.startServer("s-000000000001")
 	callers := r.createQueuesUsersAndJobs()
+	for _, c := range append(callers, testUser{name: "somebody"}) {
+		for _, queue := range []string{"vision", "language"} {
+			volume := &pb.NewVolume{Definition: &pb.VolumeDefinition{Name: queue + "-of-" + c.name, Queue: queue, LimitBytes: 1 << 20}}
+			create := &pb.ChangeVolume{User: c.name, Change: &pb.ChangeVolume_Create{Create: volume}}
+			r.mustApply(&pb.Command{Op: &pb.Command_ChangeVolume{ChangeVolume: create}})
+		}
+	}
 	conns := map[string]*grpc.ClientConn{}
 	for _, c := range callers {
 		conns[c.name] = r.dialAs(server, roleUser, "u-"+c.name)
@@ -171,7 +186,7 @@ func apiKeyIDFor(job, caller string) string { return "key-" + job + "-by-" + cal
 // isNotFoundFor reports whether err is a not-found error for one of the names.
 func isNotFoundFor(err error, names ...string) bool {
 	return err != nil && slices.ContainsFunc(names, func(name string) bool {
-		return slices.ContainsFunc([]string{"job", "artifact", "API key"}, func(kind string) bool {
+		return slices.ContainsFunc([]string{"job", "artifact", "API key", "volume"}, func(kind string) bool {
 			return strings.Contains(err.Error(), fmt.Sprintf("there is no %s %q", kind, name))
 		})
 	})

@@ -85,6 +85,7 @@ volume
 volume create notes
 volume ls
 volume resize notes 1Gi
+until: llmos stop home >/dev/null
 volume pull home pulled-home
 volume recover --all -o json
 volume rm notes
