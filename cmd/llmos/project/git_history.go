@@ -112,18 +112,18 @@ func copyTrackedLink(top, name string, dest *os.Root) error {
 // copySubmoduleLinks skips a submodule whose repository is not in the .git directory of top.
 func copySubmoduleLinks(ctx context.Context, top, name string, dest *os.Root) error {
 	gitFile := filepath.Join(name, ".git")
-	content, err := os.ReadFile(filepath.Join(top, gitFile))
+	content, err := readText(filepath.Join(top, gitFile), maxGitConfigBytes)
 	if err != nil || !isSelfContained(filepath.Join(top, ".git")) {
 		return nil
 	}
-	gitDir := strings.TrimSpace(strings.TrimPrefix(string(content), "gitdir:"))
+	gitDir := strings.TrimSpace(strings.TrimPrefix(content, "gitdir:"))
 	if !strings.HasPrefix(path.Join(filepath.ToSlash(name), gitDir), ".git/") {
 		return nil
 	}
 	if err := dest.MkdirAll(name, 0o755); err != nil {
 		return err
 	}
-	if err := dest.WriteFile(gitFile, content, 0o644); err != nil {
+	if err := dest.WriteFile(gitFile, []byte(content), 0o644); err != nil {
 		return err
 	}
 	return copyGitLinks(ctx, top, name, dest)
