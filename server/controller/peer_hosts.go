@@ -119,6 +119,29 @@ func (found *stateChanges) noteMovedJob(j *pb.Job) {
 	}
 }
 
+// indexPeerJob records the nodes of a newly placed job that can have peers. The state's own index omits
+// ended tasks, whose hosts stay in the lists until the attempt ends.
+func (s *schedulerView) indexPeerJob(st *state.State, j *pb.Job) {
+	if placedEpoch(j) == 0 || !canHavePeers(j) {
+		return
+	}
+	isOutdated := func(id string) bool { return id == j.Id || placedEpoch(st.Job(id)) == 0 }
+	for t := range st.JobTasks(j.Id, j.Epoch) {
+		if e := s.nodeByID[t.NodeId]; e != nil {
+			e.peerJobs = append(slices.DeleteFunc(e.peerJobs, isOutdated), j.Id)
+		}
+	}
+}
+
+// noteMovedNode records that the hosts of a node have changed, or that the node has been removed.
+func (found *stateChanges) noteMovedNode(st *state.State, e *nodeEntry) {
+	for _, id := range e.peerJobs {
+		if j := st.Job(id); placedEpoch(j) != 0 {
+			found.noteMovedJob(j)
+		}
+	}
+}
+
 // markPeerHostsStale makes the sessions check the lists of the given main jobs and their peers.
 func (c *Controller) markPeerHostsStale(mainIDs []string) {
 	slices.Sort(mainIDs)

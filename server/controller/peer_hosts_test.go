@@ -87,3 +87,16 @@ func TestPeerHostsNeedPolicyAndAgentSupport(t *testing.T) {
 	newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_ALL, "changes", trainerWithService).wantPeerHosts("")
 	newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_NONE, "fixed", trainerWithService).wantPeerHosts("")
 }
+
+func TestRemovedNodeOfEndedTaskIsNoPeer(t *testing.T) {
+	const service = "services: [{name: rollout, command: x, resources: {gpus: 3}, service: {replicas: 1}}]"
+	r := newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_NONE, "changes", "count: 2, one_per_node: true, resources: {gpus: 1}, "+service)
+	r.wantPeerHosts("n-a[n-a n-b n-c] n-b[n-a] n-c[n-a]")
+	r.reportTaskOn("n-b", 1, &pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED})
+	r.collectMessages()
+
+	lost := &pb.SetNodeState{NodeId: "n-b", State: pb.NodeState_NODE_STATE_LOST}
+	r.mustApply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: lost}})
+	r.mustApply(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: "n-b"}}})
+	r.wantPeerHosts("n-a[n-a n-c]")
+}

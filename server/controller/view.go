@@ -40,6 +40,9 @@ type nodeEntry struct {
 	node    *pb.Node
 	account *pb.NodeAccount
 	value   scheduler.Node
+	// peerJobs lists the placed jobs that can have peers and have a task on the node. It can also list jobs
+	// that have left the node.
+	peerJobs []string
 }
 
 type jobEntry struct {

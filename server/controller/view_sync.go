@@ -95,6 +95,7 @@ func (s *schedulerView) syncNodes(st *state.State, ids []string, found *stateCha
 		case n == nil && e == nil:
 			continue
 		case n == nil:
+			found.noteMovedNode(st, e)
 			s.invalidateAttempts(e.value.Holdings)
 			delete(s.nodeByID, id)
 			s.sortedNodes = updateSorted(s.sortedNodes, e, compareNodeIDs, false)
@@ -124,9 +125,7 @@ func (s *schedulerView) updateNodeEntry(st *state.State, e *nodeEntry, n *pb.Nod
 		s.drainedNodes = updateSorted(s.drainedNodes, e, compareNodeIDs, n.Drain != nil || n.Departure != nil)
 	}
 	if e.node != nil && !haveSameTaskHosts(e.node, n) {
-		for t := range st.NodeTasks(n.Id) {
-			found.noteMovedJob(st.Job(t.JobId))
-		}
+		found.noteMovedNode(st, e)
 	}
 	e.node, e.account = n, a
 	prev := e.value
@@ -174,6 +173,7 @@ func (s *schedulerView) applyJobChange(st *state.State, prev, curr *pb.Job, foun
 	}
 	if placedEpoch(prev) != placedEpoch(curr) {
 		found.noteMovedJob(j)
+		s.indexPeerJob(st, curr)
 	}
 	onlyTotals := s.isLargeGang(j.Id) && prev != nil && curr != nil && hasOnlyNewTotals(prev, curr)
 	if state.ParksProcesses(prev) && !onlyTotals { // parked processes on these nodes may no longer be needed
