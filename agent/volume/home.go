@@ -25,7 +25,7 @@ import (
 // The entries of a volume's root that tasks cannot replace.
 const (
 	environmentDir = "env"
-	installedFile  = "installed" // has an envbuild.Location once the code and the environment are complete
+	installedFile  = taskconventions.VolumeInstalledFile // has an envbuild.Location
 )
 
 const maxLocationBytes = 64 << 10

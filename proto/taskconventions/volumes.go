@@ -19,6 +19,9 @@ const (
 	VolumeContentName = ".llmos-volume"
 	// VolumeDataDir is the directory in that content with the files that tasks and users see.
 	VolumeDataDir = "data"
+	// VolumeInstalledFile exists in that content once the volume has a complete copy of a job's code and
+	// environment.
+	VolumeInstalledFile = "installed"
 
 	volumeArtifactPrefix = "_volume."
 )

@@ -5,6 +5,7 @@ package dirarchive
 import (
 	"archive/tar"
 	"bytes"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -84,6 +85,27 @@ func TestSmallChangeAffectsOnePiece(t *testing.T) {
 	changed := slices.DeleteFunc(keys(), func(key string) bool { return slices.Contains(before, key) })
 	if len(before) < 4 || len(changed) != 1 {
 		t.Errorf("%d of %d pieces changed, want 1 of at least 4", len(changed), len(before))
+	}
+}
+
+func TestHasTopEntryReadsOnlyTheLastPacks(t *testing.T) {
+	dir := t.TempDir()
+	runScript(t, dir, "mkdir data; for i in $(seq 2000); do echo $i >data/f$i; done; touch a marker")
+	source, err := DirSource(openRoot(t, writeArchive(t, dir, WalkOptions{})))
+	if err != nil {
+		t.Fatal(err)
+	}
+	open, opened := source.Open, 0
+	source.Open = func(name string) (io.ReadCloser, error) {
+		opened++
+		return open(name)
+	}
+	for name, want := range map[string]bool{"marker": true, "data": true, "f1": false, "z": false, "a": true} {
+		opened = 0
+		got, err := HasTopEntry(source, name)
+		if got != want || err != nil || name != "a" && opened > 2 {
+			t.Errorf("HasTopEntry(%q) = %v, %v after reading %d packs; want %v", name, got, err, opened, want)
+		}
 	}
 }
 

@@ -63,15 +63,37 @@ func DirSource(dir *os.Root) (Source, error) {
 // relative to within, which may be empty. The entries have no more data than the archive.
 func Read(src Source, within string, visit func(h *tar.Header, data io.Reader) error) error {
 	r := &reader{Source: src, within: within, visit: visit, unread: maps.Clone(src.Sizes)}
-	for _, name := range slices.Sorted(maps.Keys(src.Sizes)) {
-		if !strings.HasSuffix(name, packSuffix) {
-			continue
-		}
+	for _, name := range src.packs() {
 		if err := r.readPack(name); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// HasTopEntry reports whether the top directory of an archive has the given entry. It reads the packs from
+// the last to the first, so a name that sorts late costs one pack.
+func HasTopEntry(src Source, name string) (found bool, err error) {
+	hasPassedName := false
+	r := &reader{Source: src, unread: maps.Clone(src.Sizes)}
+	r.visit = func(h *tar.Header, _ io.Reader) error {
+		top, _, _ := strings.Cut(h.Name, "/")
+		found = found || top == name
+		hasPassedName = hasPassedName || top <= name
+		return nil
+	}
+	for _, pack := range slices.Backward(src.packs()) {
+		if err := r.readPack(pack); err != nil || hasPassedName {
+			return found, err
+		}
+	}
+	return false, nil
+}
+
+// packs returns the names of the packs in the order of their entries.
+func (src Source) packs() []string {
+	names := slices.Sorted(maps.Keys(src.Sizes))
+	return slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, packSuffix) })
 }
 
 type reader struct {

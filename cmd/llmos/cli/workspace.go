@@ -14,7 +14,9 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/volumes"
 	"llmos/server/jobspec"
+	"llmos/transport/dirarchive"
 )
 
 // This file implements `llmos workspace`, which runs a shell whose home directory is a personal volume.
@@ -254,12 +256,13 @@ func errHomeVolumeFlag(name string) error {
 }
 
 // dropMissingInputs removes the inputs and volumes that no longer exist, so that the workspace can always
-// open. The workspace has its own copy of the code and the environment, so only other losses get a warning.
+// open. It warns about each loss. The code and the environment are no loss if the workspace has its own copy.
 func (a *app) dropMissingInputs(ctx context.Context, s *session, f *workspaceFlags, spec *pb.JobSpec) error {
 	ctx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
 	defer cancel()
 	role := spec.Roles[0]
 	var inputs []*pb.InputSpec
+	lacksProject := false
 	for _, in := range role.Inputs {
 		list, err := s.listArtifacts(ctx, in.Artifact.GetName(), spec.Queue)
 		switch {
@@ -267,22 +270,62 @@ func (a *app) dropMissingInputs(ctx context.Context, s *session, f *workspaceFla
 			return err
 		case err == nil && findArtifactVersion(list.Artifacts[0], in.Artifact) != nil:
 			inputs = append(inputs, in)
-		case !jobspec.IsProjectInput(in):
+		case jobspec.IsProjectInput(in):
+			lacksProject = true
+		default:
 			a.eprintf("warning: the workspace opens without the input %s, which no longer exists\n", jobspec.FormatArtifact(in.Artifact))
 		}
 	}
 	role.Inputs = inputs
-	volumes := role.Volumes[:1:1]
+	if lacksProject {
+		if err := a.warnIfProjectIsNotInstalled(ctx, s, f, role.Volumes[0]); err != nil {
+			return err
+		}
+	}
+	mounts := role.Volumes[:1:1]
 	for _, m := range role.Volumes[1:] {
 		switch _, _, err := getVolume(ctx, s, f.run.conn.timeout, m.Name, spec.Queue); {
 		case err == nil:
-			volumes = append(volumes, m)
+			mounts = append(mounts, m)
 		case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND:
 			a.eprintf("warning: the workspace opens without the volume %s, which no longer exists\n", m.Name)
 		default:
 			return err
 		}
 	}
-	role.Volumes = volumes
+	role.Volumes = mounts
 	return nil
+}
+
+// warnIfProjectIsNotInstalled warns if the stored files of a workspace lack the copy of the project. That
+// happens if the workspace's first job has ended early.
+func (a *app) warnIfProjectIsNotInstalled(ctx context.Context, s *session, f *workspaceFlags, home *pb.VolumeMount) error {
+	view, index, err := getVolume(ctx, s, f.run.conn.timeout, home.Id, "")
+	if err != nil {
+		return err
+	}
+	isInstalled, err := hasInstalledProject(ctx, s, view, index)
+	switch {
+	case err != nil: // the only copies may be on nodes that are down; the job then waits for them
+		a.eprintf("warning: cannot check that workspace %s has a copy of its code and packages: %v\n", home.Name, err)
+	case !isInstalled:
+		a.eprintf("warning: workspace %s has no complete copy of its code and packages, and their upload no longer exists\n", home.Name)
+		a.eprintf("to start over, run: llmos volume rm %s\n", home.Name)
+	}
+	return nil
+}
+
+func hasInstalledProject(ctx context.Context, s *session, view *pb.VolumeView, index uint64) (bool, error) {
+	if view.Volume.Version == 0 {
+		return false, nil
+	}
+	version, err := volumes.SelectVersion(view, view.Volume.Version)
+	if err != nil {
+		return false, err
+	}
+	source, err := openVolumeVersion(ctx, s, version, index)
+	if err != nil {
+		return false, err
+	}
+	return dirarchive.HasTopEntry(source, taskconventions.VolumeInstalledFile)
 }

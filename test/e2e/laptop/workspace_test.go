@@ -117,6 +117,27 @@ func TestWorkspaceReopensOnAnotherNode(t *testing.T) {
 	}
 }
 
+// removeInputsOf waits for a job to finish, and removes the artifacts that the job has used.
+func (l *laptop) removeInputsOf(job string) {
+	l.runCLI("wait", job)
+	for _, in := range l.WaitForJob(job, "a spec", func(*pb.JobView) bool { return true }).Job.Spec.Roles[0].Inputs {
+		l.runCLI("data", "rm", "--all", in.Artifact.Name).checkOutput(0)
+	}
+}
+
+func TestWorkspaceWarnsIfItsCodeWasNeverInstalled(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("app/train.py", "print()\n")
+	l.runCLI("volume", "create", "db", "--personal").checkOutput(0)
+	l.runInVolume("touch app", "--follow").checkOutput(0) // the file blocks the project's directory
+	l.dir = filepath.Join(l.dir, "app")
+	l.env = []string{"PWD=" + l.dir}
+	l.runCLI("workspace", "db", "--", "true").checkOutput(2, "finished before the shell started")
+	l.removeInputsOf("db")
+	l.runInVolume("rm app", "--follow").checkOutput(0)
+	l.runCLI("workspace", "db", "--", "true").checkOutput(0, "workspace db has no complete copy of its code and packages")
+}
+
 func TestWorkspaceKeepsItsSettingsAndItsName(t *testing.T) {
 	requireProgram(t, "git")
 	l := startLaptop(t, 1, "--devices", "2xH100-80GB")
@@ -134,11 +155,9 @@ func TestWorkspaceKeepsItsSettingsAndItsName(t *testing.T) {
 	l.writeProjectFiles("corpus", "text\n")
 	l.runCLI("data", "push", "corpus", "corpus").checkOutput(0)
 	l.runCLI("workspace", "dev", "--gpus", "0", "--input", "corpus", "--", "sh", "-c", "cat $LLMOS_INPUTS/corpus/*").checkOutput(0, "text")
-	l.runCLI("wait", "dev")
-	for _, in := range l.WaitForJob("dev", "a spec", func(*pb.JobView) bool { return true }).Job.Spec.Roles[0].Inputs {
-		l.runCLI("data", "rm", "--all", in.Artifact.Name).checkOutput(0)
-	}
-	l.runCLI("workspace", "dev", "--keep", "--idle", "1h", "--", "cat", "file").checkOutput(0, "one", "without the input corpus")
+	l.removeInputsOf("dev")
+	l.runCLI("workspace", "dev", "--keep", "--idle", "1h", "--", "cat", "file").
+		checkOutput(0, "one", "without the input corpus", "!code and packages")
 
 	l.runCLI("workspace", "dev", "--", "cat", "file").checkOutput(0, "already open", "one")
 	l.runCLI("workspace", "dev", "--gpus", "1").checkOutput(2, "stop the job first")
