@@ -137,7 +137,8 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		volumes:    volumes,
 		endedTasks: endedTasks, logs: logs, idleTracker: idleTracker, devices: devices,
 		readDeviceUsage: func(ctx context.Context) (device.Usage, error) { return device.CollectUsage(ctx, probers) },
-		overrunPolicy:   cfg.OverrunPolicy, probes: newTaskProbeScheduler(site, host, events.post, cfg.Log), taskAPI: newTaskAPIServer(site, data, addrBook, events, cfg.Log), log: cfg.Log,
+		overrunPolicy:   cfg.OverrunPolicy, probes: newTaskProbeScheduler(site, host, events.post, cfg.Log), log: cfg.Log,
+		taskAPI:         newTaskAPIServer(contentManager, data, addrBook, events, cfg.Log),
 		portableDataDir: cfg.PortableDataDir, paths: paths, fetchGangList: newGangListFetcher(data.creds),
 	})
 	devices.DiskBytesAccounted = func() int64 {
@@ -186,8 +187,9 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 }
 
 // newTaskAPIServer creates the server for the tasks' API sockets.
-func newTaskAPIServer(site taskenv.Site, h *dataDir, addrBook *serverAddrBook, m *eventQueue, log *slog.Logger) *taskapi.Server {
-	return taskapi.NewServer(taskapi.Config{Site: site, Servers: addrBook.candidates, Dial: h.dialServer, Log: log, Connect: h.dialServerProtocol,
+func newTaskAPIServer(store *content.Manager, h *dataDir, addrBook *serverAddrBook, m *eventQueue, log *slog.Logger) *taskapi.Server {
+	return taskapi.NewServer(taskapi.Config{Site: store.Site(), Servers: addrBook.candidates, Dial: h.dialServer, Log: log,
+		Connect: h.dialServerProtocol, Rounds: store,
 		OnProgress: func(id string, progress exec.Progress) { m.post(taskProgressEvent{id, progress}) }})
 }
 

@@ -86,6 +86,8 @@ func (a *applier) adoptionObstacle(c *pb.HoldArtifact, artifact *pb.Artifact) st
 		return "the node has no record of the owner"
 	case a.isVolumeArtifact(c.Artifact) && a.txn.Volume(taskconventions.VolumeOfArtifact(c.Artifact)) == nil:
 		return "the cluster has no record of the volume"
+	case a.isRoundsArtifact(c.Artifact):
+		return "the cluster has no record of the round"
 	case c.Version == 0 || a.txn.ArtifactVersion(c.Artifact, c.Version) != nil:
 		return "the version number is not available"
 	case artifact == nil && a.txn.ArtifactCount() >= maxArtifacts, len(a.txn.ArtifactVersions(c.Artifact)) >= maxArtifactVersions+maxArrayVersions:

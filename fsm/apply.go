@@ -148,7 +148,7 @@ func (a *applier) dispatch(c *pb.Command, r *pb.Result) *pb.Fault {
 }
 
 // dispatchServing handles the commands for services, API keys, token usage, job changes, remarks,
-// notifications, node pools and volumes.
+// notifications, node pools, volumes and sites.
 func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 	switch op := c.GetOp().(type) {
 	case *pb.Command_ChangeReplicas:
@@ -181,6 +181,10 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 		return a.changeVolume(op.ChangeVolume, r)
 	case *pb.Command_ReportVolume:
 		return a.reportVolume(op.ReportVolume)
+	case *pb.Command_ChangeSite:
+		return a.changeSite(op.ChangeSite)
+	case *pb.Command_AdvanceRun:
+		return a.advanceRun(op.AdvanceRun)
 	case *pb.Command_ChargeTokens:
 		return a.chargeTokens(op.ChargeTokens)
 	case *pb.Command_ChargeGpuMeters:

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -44,6 +43,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	next := state.CopyArtifactVersion(input)
 	next.User, next.NodeIds, next.Pin, next.Array, next.Store = c.User, []string{c.NodeId}, nil, "", nil
 	next.ArrayPart = nil
+	next.SitePart = nil
 	if input.JobId != "" && a.isWrittenFilesArtifact(input.Artifact) {
 		return a.publishWrittenFiles(c.NodeId, next)
 	}
@@ -124,7 +124,7 @@ func queueOrDefault(name string) string {
 // artifact. If no such artifact exists, artifactForWrite returns a new record that is not yet
 // stored.
 func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact, *pb.Fault) {
-	if f := cmp.Or(a.checkNotWeightsName(name), a.checkNotVolumeArtifact(name)); f != nil {
+	if f := a.checkNotInternalArtifact(name); f != nil {
 		return nil, f
 	}
 	if existing := a.txn.Artifact(name); existing != nil {
@@ -138,6 +138,18 @@ func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact
 	}
 	queue, f := a.claimArtifactName(name, by.scope, by.actor)
 	return &pb.Artifact{Name: name, Owner: by.user, Queue: queue, CreatedMs: a.txn.TimeMS()}, f
+}
+
+// checkNotInternalArtifact returns an error if only llmos may add versions to an artifact.
+func (a *applier) checkNotInternalArtifact(name string) *pb.Fault {
+	const hint = "store the files under another name"
+	switch {
+	case a.isVolumeArtifact(name):
+		return conflictError(hint, "the artifact name %s is reserved for a volume", name)
+	case a.isRoundsArtifact(name):
+		return conflictError(hint, "the artifact name %s is reserved for the rounds of a job", name)
+	}
+	return a.checkNotWeightsName(name)
 }
 
 // checkArtifactAccess returns an error unless the actor may use an artifact in the actor's queue.

@@ -124,7 +124,7 @@ func (a *applier) resolveArtifactRef(ref *pb.ArtifactRef, who actor) (*pb.Artifa
 		return nil, f
 	}
 	artifact := a.txn.Artifact(ref.Name)
-	if artifact == nil || a.isArtifactHidden(artifact, who) || a.isVolumeArtifact(ref.Name) {
+	if artifact == nil || a.isArtifactHidden(artifact, who) || a.isVolumeArtifact(ref.Name) || a.isRoundsArtifact(ref.Name) {
 		return nil, a.storableError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the artifacts, run: llmos data ls; to create one, run: llmos data push PATH NAME", "there is no artifact %q", ref.Name)
 	}
 	if f := a.checkArtifactAccess(artifact, who); f != nil {

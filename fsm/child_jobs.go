@@ -67,7 +67,7 @@ func (a *applier) createArrayTasks(parent *pb.Job, ticket admission.Ticket, bloc
 			return f
 		}
 	}
-	return nil
+	return a.inheritSiteRun(parent)
 }
 
 // handleChildEnd updates a parent's counts after a child job has finished. An array job finishes

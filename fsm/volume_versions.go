@@ -16,13 +16,6 @@ func (a *applier) isVolumeArtifact(name string) bool {
 	return taskconventions.IsVolumeArtifact(name) && a.txn.Supports(stateversion.Volumes)
 }
 
-func (a *applier) checkNotVolumeArtifact(name string) *pb.Fault {
-	if a.isVolumeArtifact(name) {
-		return conflictError("store the files under another name", "the artifact name %s is reserved for a volume", name)
-	}
-	return nil
-}
-
 // putVolumeVersion records that a node stores content as the given version of a volume.
 func (a *applier) putVolumeVersion(d *pb.VolumeDefinition, number uint64, content *pb.ArtifactVersion, nodeID string) *pb.Fault {
 	name := taskconventions.VolumeArtifact(d.Id)
@@ -62,7 +55,7 @@ func (a *applier) putVolumeVersion(d *pb.VolumeDefinition, number uint64, conten
 	return nil
 }
 
-// makeVersionCurrent gives a stored version to the next task. Of the two earlier versions, the one with
+// makeVersionCurrent selects the stored version that the next task gets. Of the two earlier versions, the one with
 // more copies stays until the new version is replicated. v must be a mutable copy.
 func (a *applier) makeVersionCurrent(v *pb.Volume, number uint64) {
 	v.StoredMs = a.txn.TimeMS()

@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"cmp"
-
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
@@ -84,7 +82,7 @@ func (a *applier) checkNotReservedName(name string) *pb.Fault {
 	if a.isWrittenFilesArtifact(name) {
 		return state.WrittenFilesNameError(name)
 	}
-	return cmp.Or(a.checkNotWeightsName(name), a.checkNotVolumeArtifact(name))
+	return a.checkNotInternalArtifact(name)
 }
 
 // continuesWrittenFiles reports whether a job starts with the written files of another job.

@@ -25,6 +25,7 @@ var purePackages = []string{
 	"fsm/access",
 	"fsm/admission",
 	"fsm/btree",
+	"fsm/rounds",
 	"fsm/snapshotframes",
 	"fsm/state",
 	"fsm/stateversion",

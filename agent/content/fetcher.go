@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -40,6 +41,7 @@ type Fetcher struct {
 type pendingFetch struct {
 	name         string
 	selection    uint64        // see pb.Transfer.Selection
+	roundPart    uint64        // see pb.Transfer.RoundPart
 	ended        chan struct{} // closed when the last caller has left
 	waiters      int
 	startedAt    time.Time
@@ -55,6 +57,7 @@ type FetchRequest struct {
 	Name       string // display name
 	Files      chunk.FileSet
 	Background bool
+	RoundPart  uint64 // see pb.Transfer.RoundPart
 	// Sources to try in addition to those in the leader's route.
 	FallbackSources []*pb.CheckpointSource
 }
@@ -119,6 +122,7 @@ func (ft *Fetcher) registerFetch(p FetchRequest, selection uint64, canJoin func(
 	}
 	e.waiters++
 	e.foreground = e.foreground || !p.Background
+	e.roundPart = cmp.Or(p.RoundPart, e.roundPart)
 	return e, true
 }
 
@@ -242,7 +246,7 @@ func (ft *Fetcher) TransferReport() *pb.Transfers {
 		p := running[d]
 		out.Transfers = append(out.Transfers, &pb.Transfer{ContentSha256: d[:], Name: e.name, Selection: e.selection, SizeBytes: p.Size, DoneBytes: p.Done, MovedBytes: p.Moved,
 			WireBytes: p.Wire, Rate: int64(p.Rate), SourceIds: p.Sources, FailingIds: p.Failing, Background: !e.foreground, Reason: p.Reason,
-			BeganMs: e.startedAt.UnixMilli(), TicketWanted: e.route == nil || time.Until(e.ticketExpiry) < ticketRenewalMargin})
+			RoundPart: e.roundPart, BeganMs: e.startedAt.UnixMilli(), TicketWanted: e.route == nil || time.Until(e.ticketExpiry) < ticketRenewalMargin})
 	}
 	return out
 }

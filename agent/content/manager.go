@@ -78,6 +78,9 @@ type Manager struct {
 	sources      *chunkSources
 	environments *environmentCopies
 
+	roundReaders   digestUsers   // the reads and fetches of round parts
+	wakeRoundParts chan struct{} // signaled when there may be round parts to fetch
+
 	repairMu sync.Mutex // orders the report of a damaged copy before the report of its repair
 
 	mu sync.Mutex
@@ -127,6 +130,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 		v.now = o.Now
 	}
 	v.viewFiles = o.ViewFiles
+	v.wakeRoundParts = make(chan struct{}, 1)
 	v.sources = v.newChunkSources(o)
 	for _, ref := range store.Refs() {
 		// A task output is stored and reported again by package save if it was not recorded.
@@ -183,6 +187,7 @@ func (mgr *Manager) Task(a *pb.Assignment) taskdir.Task {
 func (mgr *Manager) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	work.Go(func() { mgr.runFetchLoop(ctx) })
+	work.Go(func() { mgr.runRoundPartLoop(ctx) })
 	work.Go(func() { mgr.runTrimLoop(ctx) })
 	work.Go(func() { mgr.runScrubLoop(ctx) })
 	work.Go(func() { mgr.runRepairLoop(ctx) })
@@ -256,7 +261,7 @@ func (mgr *Manager) SetWantedHoldings(h *pb.Holdings) {
 	mgr.linkHeldArtifacts(h.GetHoldings())
 	mgr.releaseAdopted(h.GetHoldings())
 	mgr.collectGarbage()
-	for _, loop := range []chan struct{}{mgr.wakeFetch, mgr.wakeFlush, mgr.newHoldings} {
+	for _, loop := range []chan struct{}{mgr.wakeFetch, mgr.wakeRoundParts, mgr.wakeFlush, mgr.newHoldings} {
 		select {
 		case loop <- struct{}{}:
 		default:
@@ -338,7 +343,7 @@ func (mgr *Manager) runFetchLoop(ctx context.Context) {
 // fetchMissingHoldings makes one pass over the wanted holdings and fetches those that are missing.
 // It returns the earliest retry time of a failed fetch, or the zero time.
 func (mgr *Manager) fetchMissingHoldings(ctx context.Context) (next time.Time) {
-	for _, holding := range mgr.wantedNewestFirst() {
+	for _, holding := range mgr.wantedNewestFirst(func(h *pb.Holding) bool { return !isRoundPart(h) }) {
 		if ctx.Err() != nil {
 			return next
 		}
@@ -384,13 +389,15 @@ func earliestNonzero(a, b time.Time) time.Time {
 	return a
 }
 
-// wantedNewestFirst returns the wanted holdings, most recently saved first.
-func (mgr *Manager) wantedNewestFirst() []*pb.Holding {
+// wantedNewestFirst returns the wanted holdings that satisfy include, most recently saved first.
+func (mgr *Manager) wantedNewestFirst(include func(*pb.Holding) bool) []*pb.Holding {
 	mgr.mu.Lock()
 	defer mgr.mu.Unlock()
-	out := make([]*pb.Holding, 0, len(mgr.wanted))
+	var out []*pb.Holding
 	for _, holding := range mgr.wanted {
-		out = append(out, holding)
+		if include(holding) {
+			out = append(out, holding)
+		}
 	}
 	sort.Slice(out, func(i, k int) bool {
 		a, b := out[i].GetCheckpoint(), out[k].GetCheckpoint()
@@ -468,7 +475,9 @@ func (mgr *Manager) fetchHolding(ctx context.Context, holding *pb.Holding, d che
 	if err := mgr.linkInWantedTier(ctx, holding, d); err != nil {
 		return err
 	}
-	mgr.log.Info("checkpoint replica stored", "checkpoint", KeyFromProto(c), "bytes", c.GetSizeBytes(), "took", mgr.now().Sub(start))
+	if !isRoundPart(holding) {
+		mgr.log.Info("checkpoint replica stored", "checkpoint", KeyFromProto(c), "bytes", c.GetSizeBytes(), "took", mgr.now().Sub(start))
+	}
 	return nil
 }
 

@@ -1,7 +1,8 @@
 // Package taskapi serves an HTTP API to each task on a Unix socket, $LLMOS_API. A task uses the API
-// to read its metadata, report progress, submit jobs and park its processes between attempts. The
-// agent answers from local state where possible and otherwise calls the leader on behalf of the
-// task's attempt. Requests for the cluster's HTTP or gRPC API are proxied to a server.
+// to read its metadata, report progress, submit jobs, exchange rounds with other sites and park its
+// processes between attempts. The agent answers from local state where possible and otherwise calls
+// the leader on behalf of the task's attempt. Requests for the cluster's HTTP or gRPC API are proxied
+// to a server.
 //
 // Any local user can connect to a socket, because a task's user does not always exist on the host.
 // The agent identifies the calling process with SO_PEERCRED and serves only descendants of the

@@ -45,7 +45,7 @@ var responseMarshaler = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopu
 // ServeHTTP implements http.Handler.
 func (t *TaskSocket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	err := t.authorize(w, r)
-	if err == nil && (t.tryServeAttemptRequest(w, r) || t.tryServeStepContainer(w, r) || t.tryProxyToCluster(w, r)) {
+	if err == nil && (t.tryServeAttemptRequest(w, r) || t.tryServeStepContainer(w, r) || t.tryServeRounds(w, r) || t.tryProxyToCluster(w, r)) {
 		return
 	}
 	var resp proto.Message

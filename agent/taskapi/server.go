@@ -49,6 +49,7 @@ type Config struct {
 	// not proxied.
 	Connect func(ctx context.Context, addr, alpn string) (net.Conn, error)
 	Log     *slog.Logger
+	Rounds  RoundStore // if nil, tasks cannot train across sites
 }
 
 // http1Only avoids the cost of setting up HTTP/2 for every task's socket.

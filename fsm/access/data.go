@@ -25,9 +25,9 @@ func CanReadArtifact(user *User, a *pb.Artifact) bool {
 
 // isPrivateFrom reports whether an artifact holds the written files of a task that user may not
 // enter. Such files can contain the task's secrets. The artifact of a volume is private from all users,
-// because the volume decides about access.
+// because the volume decides about access. Only the tasks of a job read its rounds.
 func isPrivateFrom(user *User, a *pb.Artifact) bool {
-	if taskconventions.IsVolumeArtifact(a.GetName()) {
+	if taskconventions.IsVolumeArtifact(a.GetName()) || taskconventions.IsRoundsArtifact(a.GetName()) {
 		return true
 	}
 	if !taskconventions.IsWrittenFilesArtifact(a.GetName()) {

@@ -79,6 +79,7 @@ func (t *Txn) DeleteJob(id string) {
 	e.Events = t.deleteEvents(jobScope(id))
 	t.archived = append(t.archived, e)
 	t.DeleteJobCheckpoints(id)
+	t.deleteSiteRun(id)
 	t.finishedByTime.Remove(timeKey(j.FinishedMs, id))
 	t.jobs.removeRecord([]byte(id))
 	t.finishedByOrder.Remove(submitOrderKey(j))

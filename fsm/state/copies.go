@@ -64,6 +64,10 @@ func (c storedContent) addTo(s *pb.ContentSummary) *pb.ContentSummary {
 		s.Names = append(s.Names, "the changes to volume "+c.volume.Definition.Name)
 	case isVolumeVersion:
 		s.Names = append(s.Names, c.version.Source)
+	case c.version.GetSitePart() != nil:
+		if !slices.Contains(s.Names, c.version.Source) {
+			s.Names = append(s.Names, c.version.Source)
+		}
 	case taskconventions.IsWrittenFilesArtifact(c.version.GetArtifact()) && c.version.Origin == nil: // a push has an origin
 		s.Names = append(s.Names, "written files of "+c.version.Source)
 	case c.version != nil:

@@ -97,6 +97,7 @@ func CopyArtifactVersion(m *pb.ArtifactVersion) *pb.ArtifactVersion {
 		Origin:         m.Origin,
 		BuildInputs:    m.BuildInputs,
 		ArrayPart:      m.ArrayPart,
+		SitePart:       m.SitePart,
 	}
 }
 

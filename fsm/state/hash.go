@@ -44,6 +44,7 @@ const (
 	tablePoolHosts
 	tableVolumes
 	tableDeletedJobs
+	tableSiteRuns
 )
 
 // hashSum is an incremental hash of a set of records: the sum of the records' SHA-256 digests

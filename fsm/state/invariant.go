@@ -62,6 +62,7 @@ var invariants = []struct {
 	{"I32", "a pool host belongs to a pool, and has a registered node exactly while it is in the state JOINED", checkPoolHosts},
 	{"I33", "a volume belongs to an existing queue and has its versions; the volumes of unfinished jobs exist; " +
 		"a live task without a stop request is the writer of its volumes", checkVolumes},
+	{"I34", "the rounds of a job follow its oldest snapshot without a gap and have all their parts; no other part is stored", checkSiteRuns},
 }
 
 // invariantChecker collects the invariant violations of one state.

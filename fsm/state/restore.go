@@ -72,6 +72,8 @@ func (s *State) SnapshotRecords() iter.Seq[*pb.SnapshotRecord] {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Volume{Volume: r}}
 		}) && yieldRecords(s.DeletedJobs(), yield, func(r *pb.DeletedJob) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_DeletedJob{DeletedJob: r}}
+		}) && yieldRecords(s.SiteRuns(), yield, func(r *pb.SiteRun) *pb.SnapshotRecord {
+			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_SiteRun{SiteRun: r}}
 		})
 	}
 }
@@ -176,6 +178,8 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 		return loadRecord(r, &t.poolHosts, []byte(rec.PoolHost.GetName()), rec.PoolHost)
 	case *pb.SnapshotRecord_Volume:
 		return r.addVolume(rec.Volume)
+	case *pb.SnapshotRecord_SiteRun:
+		return loadRecord(r, &t.siteRuns, []byte(rec.SiteRun.GetJobId()), rec.SiteRun)
 	}
 	return fmt.Errorf("the snapshot contains a record type that is unknown to this llmos version")
 }

@@ -63,6 +63,8 @@ type State struct {
 
 	volumes rowTree[*pb.Volume] // by ID
 
+	siteRuns rowTree[*pb.SiteRun] // by job ID
+
 	indexes
 }
 
@@ -136,6 +138,8 @@ func New() *State {
 		notifySettings: newRowTree[*pb.NotifySettings](),
 		pools:          newRowTree[*pb.Pool](), poolHosts: newRowTree[*pb.PoolHost](),
 		volumes: newRowTree[*pb.Volume](),
+
+		siteRuns: newRowTree[*pb.SiteRun](),
 		indexes: indexes{
 			finishedByOrder: btree.New[*pb.Job](), active: btree.New[*pb.Job](), unfinished: btree.New[*pb.Job](), finishedByTime: btree.New[string](),
 			jobNames: btree.New[string](), takenNames: btree.New[string](), taskCounts: btree.New[taskCounts](),

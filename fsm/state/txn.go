@@ -104,6 +104,8 @@ type Txn struct {
 	volumeNames btree.Editor[string]
 	nodeVolumes btree.Editor[*pb.Volume]
 	volumeJobs  btree.Editor[string]
+
+	siteRuns tableEditor[*pb.SiteRun]
 }
 
 // Begin starts the transaction for the log entry at index. The new state's time is timeMS, but
@@ -150,6 +152,7 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.volumeNames = btree.NewEditor(s.volumeNames, j)
 	t.nodeVolumes = btree.NewEditor(s.nodeVolumes, j)
 	t.volumeJobs = btree.NewEditor(s.volumeJobs, j)
+	t.siteRuns = newTableEditor(tableSiteRuns, s.siteRuns, j)
 	t.finishedByOrder, t.unfinished, t.finishedByTime = btree.NewEditor(s.finishedByOrder, j), btree.NewEditor(s.unfinished, j), btree.NewEditor(s.finishedByTime, j)
 	t.jobNames, t.takenNames, t.taskCounts = btree.NewEditor(s.jobNames, j), btree.NewEditor(s.takenNames, j), btree.NewEditor(s.taskCounts, j)
 	t.outputWriters = btree.NewEditor(s.outputWriters, j)
@@ -235,6 +238,7 @@ func (t *Txn) Commit() *State {
 	n.pools = t.pools.commitAndHash(&t.hash, &t.hasher)
 	n.poolHosts = t.poolHosts.commitAndHash(&t.hash, &t.hasher)
 	n.volumes = t.volumes.commitAndHash(&t.hash, &t.hasher)
+	n.siteRuns = t.siteRuns.commitAndHash(&t.hash, &t.hasher)
 	n.hash = t.hash
 	n.indexes = indexes{
 		finishedByOrder: t.finishedByOrder.Commit(), active: t.active.Commit(), unfinished: t.unfinished.Commit(), finishedByTime: t.finishedByTime.Commit(),

@@ -108,4 +108,6 @@ var retryPolicies = map[string]retryPolicy{
 	"/llmos.v1.JoinService/FindServers":           {idempotent: true},
 	"/llmos.v1.TaskService/SubmitForTask":         {write: true, idempotent: true},
 	"/llmos.v1.TaskService/GetForTask":            {idempotent: true},
+	"/llmos.v1.TaskService/ChangeRounds":          {write: true, idempotent: true},
+	"/llmos.v1.TaskService/GetRounds":             {idempotent: true},
 }

@@ -100,6 +100,9 @@ func (r Ref) String() string {
 	if taskconventions.IsVolumeArtifact(r.Artifact) {
 		return fmt.Sprintf("version %d of a volume", r.Version)
 	}
+	if taskconventions.IsRoundsArtifact(r.Artifact) {
+		return fmt.Sprintf("part %d of a job's rounds", r.Version)
+	}
 	switch r.Kind {
 	case CheckpointPart:
 		return fmt.Sprintf("the checkpoint of step %d", r.Step)

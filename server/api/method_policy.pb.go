@@ -136,4 +136,6 @@ var methodPolicies = map[string]methodPolicy{
 	"/llmos.v1.JoinService/FindServers":           {roles: agentRoles, needsLeader: hasTokenProof},
 	"/llmos.v1.TaskService/SubmitForTask":         {roles: agentRoles, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.TaskService/GetForTask":            {roles: agentRoles, needsLeader: alwaysNeedsLeader},
+	"/llmos.v1.TaskService/ChangeRounds":          {roles: agentRoles, needsLeader: alwaysNeedsLeader, write: true},
+	"/llmos.v1.TaskService/GetRounds":             {roles: agentRoles, needsLeader: alwaysNeedsLeader},
 }

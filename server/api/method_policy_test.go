@@ -55,6 +55,8 @@ var allowedRolesByRPC = map[string][]pb.MemberRole{
 	"CallBack":       {roleServer, roleAgent},
 	"SubmitForTask":  {roleAgent},
 	"GetForTask":     {roleAgent},
+	"ChangeRounds":   {roleAgent},
+	"GetRounds":      {roleAgent},
 	"GetSecrets":     {roleAgent},
 }
 

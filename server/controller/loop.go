@@ -40,6 +40,7 @@ func (c *Controller) initLoops() {
 		&c.replication,
 		&c.logs,
 		&c.logHandover,
+		newSiteRoundLoop(),
 		&c.planning,
 		&c.reports,
 		&c.liveness,

@@ -12,6 +12,7 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
+	"llmos/proto/taskconventions"
 	"llmos/server/replication"
 )
 
@@ -98,6 +99,9 @@ func digestOfChainKey(key string) ([]byte, error) {
 // node is not supposed to have the content, a ticket request gets an error route.
 func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []replication.SourceAssignment {
 	wanted, mayFetch := c.findWantedContent(s, string(t.ContentSha256))
+	if !mayFetch && t.RoundPart != 0 {
+		wanted, mayFetch = c.findRoundPart(s.node, t)
+	}
 	if !mayFetch {
 		if t.TicketWanted {
 			c.effects = append(c.effects, SendRoute{NodeID: s.node, Session: s.id, Route: &pb.Route{ContentSha256: t.ContentSha256, Fault: &pb.Fault{
@@ -124,6 +128,19 @@ func (c *Controller) findWantedContent(s *session, digest string) (ref stored.Re
 	for t := range c.st.NodeTasks(s.node) {
 		if ref, ok = s.tasks[t.Id].findNeed(digest); ok && !state.IsTaskTerminal(t.State) {
 			return ref, true
+		}
+	}
+	return stored.Ref{}, false
+}
+
+// findRoundPart returns the part that a transfer names, if the part belongs to the rounds of one of the
+// node's tasks.
+func (c *Controller) findRoundPart(nodeID string, transfer *pb.Transfer) (ref stored.Ref, ok bool) {
+	for t := range c.st.NodeTasks(nodeID) {
+		run := c.st.SiteRunOf(c.st.Job(t.JobId))
+		v := c.st.ArtifactVersion(run.GetArtifact(), transfer.RoundPart)
+		if v != nil && state.IsTaskLive(t.State) && bytes.Equal(v.ManifestSha256, transfer.ContentSha256) {
+			return stored.Ref{Key: stored.VersionKey(v), Digest: string(v.ManifestSha256)}, true
 		}
 	}
 	return stored.Ref{}, false
@@ -205,7 +222,7 @@ func (c *Controller) sendRoutes(orders []replication.SourceAssignment) {
 // versions of the same artifact.
 func (c *Controller) deltaBases(s *session, digest []byte) [][]byte {
 	wanted, ok := c.findWantedContent(s, string(digest))
-	if !ok {
+	if !ok || taskconventions.IsRoundsArtifact(wanted.Artifact) { // the parts of rounds do not resemble each other
 		return nil
 	}
 	var bases [][]byte

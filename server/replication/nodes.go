@@ -178,13 +178,13 @@ func (t *nodeTable) count(record *pb.Node, delta int) {
 	}
 }
 
-// planFacts holds the fields of a node's record that plans read, except for its queues.
+// planFacts holds the fields of a node's record that plans read, except for its queues and labels.
 type planFacts struct {
 	state          pb.NodeState
 	isDrained      bool
 	isDeparting    bool
 	machine        string
-	rack           string
+	isOutboundOnly bool
 	storesTrees    bool
 	restoreSupport pb.RestoreSupport
 }
@@ -195,14 +195,14 @@ func planFactsOf(n *pb.Node) planFacts {
 		isDrained:      n.GetDrain() != nil,
 		isDeparting:    n.GetDeparture() != nil,
 		machine:        n.GetBootId(),
-		rack:           rackOf(n),
+		isOutboundOnly: n.GetUnreached() != "",
 		storesTrees:    n.GetCheckpointTrees(),
 		restoreSupport: n.GetRestoreSupport(),
 	}
 }
 
 func isSameForPlans(a, b *pb.Node) bool {
-	return planFactsOf(a) == planFactsOf(b) && slices.Equal(a.GetQueues(), b.GetQueues())
+	return planFactsOf(a) == planFactsOf(b) && slices.Equal(a.GetQueues(), b.GetQueues()) && maps.Equal(a.GetLabels(), b.GetLabels())
 }
 
 func rackOf(n *pb.Node) string { return n.GetLabels()["rack"] }

@@ -48,6 +48,9 @@ func (p *Planner) planVersion(key stored.Key) *versionPlan {
 	}
 	wanted := cmp.Or(int(v.Copies), state.DefaultReplicaCount)
 	class := contentClass{isVersion: true, queue: p.artifacts[v.Artifact].GetQueue()}
+	if v.SitePart != nil {
+		return p.planSitePart(v, class)
+	}
 	if len(v.NodeIds) == wanted && p.nodes.hasCopiesInService(class, v.NodeIds, wanted) {
 		return nil
 	}
@@ -57,8 +60,7 @@ func (p *Planner) planVersion(key stored.Key) *versionPlan {
 	plan := &versionPlan{holders: v.NodeIds, usesAllNodes: slices.ContainsFunc(v.NodeIds, isExcluded)}
 	targets := replicaTargets{ids: p.nodes.targetsFor(class).ids, node: p.nodes.record, usedAll: &plan.usesAllNodes}
 	hasEnough := targets.hasEnoughReplicas(v.NodeIds, wanted)
-	hasSource := slices.ContainsFunc(v.NodeIds, func(id string) bool { return p.nodes.get(id).isSource() })
-	if !hasEnough && hasSource {
+	if !hasEnough && p.HasSource(v) {
 		ref := versionRef(v)
 		search := targets.preferNodes(p.preferredHolders(v), targets.searchFrom(peerSeed(v)))
 		if id := targets.pickNewHolder(v.NodeIds, wanted, p.stalls.stalledNodes(ref.Key), search); id != "" {

@@ -429,7 +429,9 @@ type ArtifactVersion struct {
 	// unknown.
 	BuildInputs []*BuildInput `protobuf:"bytes,1201,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
 	// Set if the version is the part of one index in the output of an array that is no sweep.
-	ArrayPart     *ArrayPart `protobuf:"bytes,3000,opt,name=array_part,json=arrayPart,proto3" json:"array_part,omitempty"`
+	ArrayPart *ArrayPart `protobuf:"bytes,3000,opt,name=array_part,json=arrayPart,proto3" json:"array_part,omitempty"`
+	// Set if the version belongs to the rounds of a job that trains across sites.
+	SitePart      *SitePart `protobuf:"bytes,3550,opt,name=site_part,json=sitePart,proto3" json:"site_part,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -621,6 +623,13 @@ func (x *ArtifactVersion) GetBuildInputs() []*BuildInput {
 func (x *ArtifactVersion) GetArrayPart() *ArrayPart {
 	if x != nil {
 		return x.ArrayPart
+	}
+	return nil
+}
+
+func (x *ArtifactVersion) GetSitePart() *SitePart {
+	if x != nil {
+		return x.SitePart
 	}
 	return nil
 }
@@ -3922,7 +3931,7 @@ var File_llmos_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\"\xe3\x01\n" +
+	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\"\xe3\x01\n" +
 	"\bArtifact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
@@ -3935,7 +3944,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04made\x18\b \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\x9e\x06\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xd6\x06\n" +
 	"\x0fArtifactVersion\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
@@ -3964,7 +3973,9 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\fbuild_inputs\x18\xb1\t \x03(\v2\x14.llmos.v1.BuildInputB\x04\xc0\xf3\x18\bR\vbuildInputs\x129\n" +
 	"\n" +
 	"array_part\x18\xb8\x17 \x01(\v2\x13.llmos.v1.ArrayPartB\x04\xc0\xf3\x18\n" +
-	"R\tarrayPart\"c\n" +
+	"R\tarrayPart\x126\n" +
+	"\tsite_part\x18\xde\x1b \x01(\v2\x12.llmos.v1.SitePartB\x04\xc0\xf3\x18\n" +
+	"R\bsitePart\"c\n" +
 	"\tArrayPart\x12\x14\n" +
 	"\x05array\x18\x01 \x01(\tR\x05array\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x18\n" +
@@ -4300,7 +4311,8 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*HubSelection)(nil),            // 47: llmos.v1.HubSelection
 	(*ArtifactProvenance)(nil),      // 48: llmos.v1.ArtifactProvenance
 	(*ArtifactStoreStatus)(nil),     // 49: llmos.v1.ArtifactStoreStatus
-	(*RightsLimit)(nil),             // 50: llmos.v1.RightsLimit
+	(*SitePart)(nil),                // 50: llmos.v1.SitePart
+	(*RightsLimit)(nil),             // 51: llmos.v1.RightsLimit
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	5,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
@@ -4309,49 +4321,50 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	9,  // 3: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
 	8,  // 4: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
 	7,  // 5: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
-	50, // 6: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
-	11, // 7: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
-	1,  // 8: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
-	2,  // 9: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
-	0,  // 10: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
-	3,  // 11: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
-	6,  // 12: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	50, // 13: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
-	6,  // 14: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	48, // 15: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
-	11, // 16: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	10, // 17: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	17, // 18: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	11, // 19: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	23, // 20: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	11, // 21: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	2,  // 22: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
-	11, // 23: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
-	8,  // 24: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
-	4,  // 25: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	6,  // 26: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	16, // 27: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	11, // 28: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	33, // 29: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	39, // 30: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	35, // 31: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	37, // 32: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	40, // 33: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	34, // 34: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
-	38, // 35: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	11, // 36: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	37, // 37: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	39, // 38: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	44, // 39: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	34, // 40: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
-	35, // 41: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
-	40, // 42: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	47, // 43: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
-	44, // [44:44] is the sub-list for method output_type
-	44, // [44:44] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	50, // 6: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
+	51, // 7: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	11, // 8: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
+	1,  // 9: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
+	2,  // 10: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
+	0,  // 11: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
+	3,  // 12: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
+	6,  // 13: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
+	51, // 14: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	6,  // 15: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	48, // 16: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	11, // 17: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	10, // 18: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	17, // 19: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	11, // 20: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	23, // 21: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	11, // 22: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	2,  // 23: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
+	11, // 24: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
+	8,  // 25: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
+	4,  // 26: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	6,  // 27: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	16, // 28: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	11, // 29: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	33, // 30: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	39, // 31: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	35, // 32: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	37, // 33: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	40, // 34: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	34, // 35: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
+	38, // 36: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	11, // 37: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	37, // 38: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	39, // 39: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	44, // 40: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	34, // 41: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
+	35, // 42: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
+	40, // 43: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	47, // 44: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	45, // [45:45] is the sub-list for method output_type
+	45, // [45:45] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -4363,6 +4376,7 @@ func file_llmos_v1_artifact_proto_init() {
 	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_since_proto_init()
+	file_llmos_v1_sites_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_artifact_proto_msgTypes[28].OneofWrappers = []any{
 		(*SendContentInput_Start)(nil),

@@ -143,6 +143,8 @@ type Command struct {
 	//	*Command_ReportIdleGpus
 	//	*Command_ChangeVolume
 	//	*Command_ReportVolume
+	//	*Command_ChangeSite
+	//	*Command_AdvanceRun
 	//	*Command_DeleteJobs
 	Op isCommand_Op `protobuf_oneof:"op"`
 	// The client that requested the command. Unset if the leader issued the command automatically or
@@ -648,6 +650,24 @@ func (x *Command) GetReportVolume() *ReportVolume {
 	return nil
 }
 
+func (x *Command) GetChangeSite() *ChangeSite {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ChangeSite); ok {
+			return x.ChangeSite
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetAdvanceRun() *AdvanceRun {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AdvanceRun); ok {
+			return x.AdvanceRun
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetDeleteJobs() *DeleteJobs {
 	if x != nil {
 		if x, ok := x.Op.(*Command_DeleteJobs); ok {
@@ -872,6 +892,14 @@ type Command_ReportVolume struct {
 	ReportVolume *ReportVolume `protobuf:"bytes,3301,opt,name=report_volume,json=reportVolume,proto3,oneof"`
 }
 
+type Command_ChangeSite struct {
+	ChangeSite *ChangeSite `protobuf:"bytes,3550,opt,name=change_site,json=changeSite,proto3,oneof"`
+}
+
+type Command_AdvanceRun struct {
+	AdvanceRun *AdvanceRun `protobuf:"bytes,3551,opt,name=advance_run,json=advanceRun,proto3,oneof"`
+}
+
 type Command_DeleteJobs struct {
 	DeleteJobs *DeleteJobs `protobuf:"bytes,3440,opt,name=delete_jobs,json=deleteJobs,proto3,oneof"`
 }
@@ -977,6 +1005,10 @@ func (*Command_ReportIdleGpus) isCommand_Op() {}
 func (*Command_ChangeVolume) isCommand_Op() {}
 
 func (*Command_ReportVolume) isCommand_Op() {}
+
+func (*Command_ChangeSite) isCommand_Op() {}
+
+func (*Command_AdvanceRun) isCommand_Op() {}
 
 func (*Command_DeleteJobs) isCommand_Op() {}
 
@@ -3641,6 +3673,7 @@ type SnapshotRecord struct {
 	//	*SnapshotRecord_Pool
 	//	*SnapshotRecord_PoolHost
 	//	*SnapshotRecord_Volume
+	//	*SnapshotRecord_SiteRun
 	//	*SnapshotRecord_DeletedJob
 	Record        isSnapshotRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
@@ -3945,6 +3978,15 @@ func (x *SnapshotRecord) GetVolume() *Volume {
 	return nil
 }
 
+func (x *SnapshotRecord) GetSiteRun() *SiteRun {
+	if x != nil {
+		if x, ok := x.Record.(*SnapshotRecord_SiteRun); ok {
+			return x.SiteRun
+		}
+	}
+	return nil
+}
+
 func (x *SnapshotRecord) GetDeletedJob() *DeletedJob {
 	if x != nil {
 		if x, ok := x.Record.(*SnapshotRecord_DeletedJob); ok {
@@ -4074,6 +4116,10 @@ type SnapshotRecord_Volume struct {
 	Volume *Volume `protobuf:"bytes,3300,opt,name=volume,proto3,oneof"`
 }
 
+type SnapshotRecord_SiteRun struct {
+	SiteRun *SiteRun `protobuf:"bytes,3550,opt,name=site_run,json=siteRun,proto3,oneof"`
+}
+
 type SnapshotRecord_DeletedJob struct {
 	DeletedJob *DeletedJob `protobuf:"bytes,3440,opt,name=deleted_job,json=deletedJob,proto3,oneof"`
 }
@@ -4135,6 +4181,8 @@ func (*SnapshotRecord_Pool) isSnapshotRecord_Record() {}
 func (*SnapshotRecord_PoolHost) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Volume) isSnapshotRecord_Record() {}
+
+func (*SnapshotRecord_SiteRun) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_DeletedJob) isSnapshotRecord_Record() {}
 
@@ -4250,11 +4298,11 @@ var File_llmos_v1_command_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/notify.proto\x1a\x13llmos/v1/pool.proto\x1a\x15llmos/v1/rights.proto\x1a\x15llmos/v1/secret.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/volume.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"k\n" +
+	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/notify.proto\x1a\x13llmos/v1/pool.proto\x1a\x15llmos/v1/rights.proto\x1a\x15llmos/v1/secret.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/volume.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"k\n" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
-	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xc3\x1b\n" +
+	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xc3\x1c\n" +
 	"\aCommand\x12:\n" +
 	"\finit_cluster\x18\x01 \x01(\v2\x15.llmos.v1.InitClusterH\x00R\vinitCluster\x124\n" +
 	"\n" +
@@ -4320,6 +4368,12 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"H\x00R\fchangeVolume\x12D\n" +
 	"\rreport_volume\x18\xe5\x19 \x01(\v2\x16.llmos.v1.ReportVolumeB\x04\xc0\xf3\x18\n" +
 	"H\x00R\freportVolume\x12>\n" +
+	"\vchange_site\x18\xde\x1b \x01(\v2\x14.llmos.v1.ChangeSiteB\x04\xc0\xf3\x18\n" +
+	"H\x00R\n" +
+	"changeSite\x12>\n" +
+	"\vadvance_run\x18\xdf\x1b \x01(\v2\x14.llmos.v1.AdvanceRunB\x04\xc0\xf3\x18\n" +
+	"H\x00R\n" +
+	"advanceRun\x12>\n" +
 	"\vdelete_jobs\x18\xf0\x1a \x01(\v2\x14.llmos.v1.DeleteJobsB\x04\xc0\xf3\x18\n" +
 	"H\x00R\n" +
 	"deleteJobs\x12/\n" +
@@ -4535,7 +4589,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
-	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xff\f\n" +
+	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xb6\r\n" +
 	"\x0eSnapshotRecord\x121\n" +
 	"\acluster\x18\x01 \x01(\v2\x15.llmos.v1.ClusterMetaH\x00R\acluster\x12!\n" +
 	"\x03job\x18\x02 \x01(\v2\r.llmos.v1.JobH\x00R\x03job\x12-\n" +
@@ -4574,7 +4628,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x04pool\x18\xd0\x0f \x01(\v2\x0e.llmos.v1.PoolB\x04\xc0\xf3\x18\bH\x00R\x04pool\x128\n" +
 	"\tpool_host\x18\xd1\x0f \x01(\v2\x12.llmos.v1.PoolHostB\x04\xc0\xf3\x18\bH\x00R\bpoolHost\x121\n" +
 	"\x06volume\x18\xe4\x19 \x01(\v2\x10.llmos.v1.VolumeB\x04\xc0\xf3\x18\n" +
-	"H\x00R\x06volume\x12>\n" +
+	"H\x00R\x06volume\x125\n" +
+	"\bsite_run\x18\xde\x1b \x01(\v2\x11.llmos.v1.SiteRunB\x04\xc0\xf3\x18\n" +
+	"H\x00R\asiteRun\x12>\n" +
 	"\vdeleted_job\x18\xf0\x1a \x01(\v2\x14.llmos.v1.DeletedJobB\x04\xc0\xf3\x18\n" +
 	"H\x00R\n" +
 	"deletedJobB\b\n" +
@@ -4665,58 +4721,61 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*ReportIdleGpus)(nil),       // 62: llmos.v1.ReportIdleGpus
 	(*ChangeVolume)(nil),         // 63: llmos.v1.ChangeVolume
 	(*ReportVolume)(nil),         // 64: llmos.v1.ReportVolume
-	(*Caller)(nil),               // 65: llmos.v1.Caller
-	(*JobChange)(nil),            // 66: llmos.v1.JobChange
-	(*ClusterMeta)(nil),          // 67: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),              // 68: llmos.v1.KeyRing
-	(*JobSpec)(nil),              // 69: llmos.v1.JobSpec
-	(*RightsLimit)(nil),          // 70: llmos.v1.RightsLimit
-	(*StoredVersion)(nil),        // 71: llmos.v1.StoredVersion
-	(*Node)(nil),                 // 72: llmos.v1.Node
-	(NodeState)(0),               // 73: llmos.v1.NodeState
-	(EvictionKind)(0),            // 74: llmos.v1.EvictionKind
-	(*Claim)(nil),                // 75: llmos.v1.Claim
-	(*AccessKey)(nil),            // 76: llmos.v1.AccessKey
-	(*DeviceGrant)(nil),          // 77: llmos.v1.DeviceGrant
-	(TaskState)(0),               // 78: llmos.v1.TaskState
-	(*FoundImage)(nil),           // 79: llmos.v1.FoundImage
-	(EndKind)(0),                 // 80: llmos.v1.EndKind
-	(*MetricSummary)(nil),        // 81: llmos.v1.MetricSummary
-	(*WeightsReport)(nil),        // 82: llmos.v1.WeightsReport
-	(*GpuMeter)(nil),             // 83: llmos.v1.GpuMeter
-	(*TaskNetwork)(nil),          // 84: llmos.v1.TaskNetwork
-	(*JoinToken)(nil),            // 85: llmos.v1.JoinToken
-	(MemberRole)(0),              // 86: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),          // 87: llmos.v1.ArtifactRef
-	(*DeletedJob)(nil),           // 88: llmos.v1.DeletedJob
-	(*Queue)(nil),                // 89: llmos.v1.Queue
-	(*SchedulerConfig)(nil),      // 90: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),          // 91: llmos.v1.Reservation
-	(*Drain)(nil),                // 92: llmos.v1.Drain
-	(*Checkpoint)(nil),           // 93: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),          // 94: llmos.v1.ResumePoint
-	(*Fault)(nil),                // 95: llmos.v1.Fault
-	(*JobDeletion)(nil),          // 96: llmos.v1.JobDeletion
-	(*Job)(nil),                  // 97: llmos.v1.Job
-	(*Attempt)(nil),              // 98: llmos.v1.Attempt
-	(*Task)(nil),                 // 99: llmos.v1.Task
-	(*NodeAccount)(nil),          // 100: llmos.v1.NodeAccount
-	(*Allocation)(nil),           // 101: llmos.v1.Allocation
-	(*RequestRecord)(nil),        // 102: llmos.v1.RequestRecord
-	(*Event)(nil),                // 103: llmos.v1.Event
-	(*UsageDay)(nil),             // 104: llmos.v1.UsageDay
-	(*Artifact)(nil),             // 105: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),      // 106: llmos.v1.ArtifactVersion
-	(*Person)(nil),               // 107: llmos.v1.Person
-	(*AccessPolicy)(nil),         // 108: llmos.v1.AccessPolicy
-	(*Secret)(nil),               // 109: llmos.v1.Secret
-	(*Enrollment)(nil),           // 110: llmos.v1.Enrollment
-	(*Destination)(nil),          // 111: llmos.v1.Destination
-	(*Notification)(nil),         // 112: llmos.v1.Notification
-	(*NotifySettings)(nil),       // 113: llmos.v1.NotifySettings
-	(*Pool)(nil),                 // 114: llmos.v1.Pool
-	(*PoolHost)(nil),             // 115: llmos.v1.PoolHost
-	(*Volume)(nil),               // 116: llmos.v1.Volume
+	(*ChangeSite)(nil),           // 65: llmos.v1.ChangeSite
+	(*AdvanceRun)(nil),           // 66: llmos.v1.AdvanceRun
+	(*Caller)(nil),               // 67: llmos.v1.Caller
+	(*JobChange)(nil),            // 68: llmos.v1.JobChange
+	(*ClusterMeta)(nil),          // 69: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),              // 70: llmos.v1.KeyRing
+	(*JobSpec)(nil),              // 71: llmos.v1.JobSpec
+	(*RightsLimit)(nil),          // 72: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),        // 73: llmos.v1.StoredVersion
+	(*Node)(nil),                 // 74: llmos.v1.Node
+	(NodeState)(0),               // 75: llmos.v1.NodeState
+	(EvictionKind)(0),            // 76: llmos.v1.EvictionKind
+	(*Claim)(nil),                // 77: llmos.v1.Claim
+	(*AccessKey)(nil),            // 78: llmos.v1.AccessKey
+	(*DeviceGrant)(nil),          // 79: llmos.v1.DeviceGrant
+	(TaskState)(0),               // 80: llmos.v1.TaskState
+	(*FoundImage)(nil),           // 81: llmos.v1.FoundImage
+	(EndKind)(0),                 // 82: llmos.v1.EndKind
+	(*MetricSummary)(nil),        // 83: llmos.v1.MetricSummary
+	(*WeightsReport)(nil),        // 84: llmos.v1.WeightsReport
+	(*GpuMeter)(nil),             // 85: llmos.v1.GpuMeter
+	(*TaskNetwork)(nil),          // 86: llmos.v1.TaskNetwork
+	(*JoinToken)(nil),            // 87: llmos.v1.JoinToken
+	(MemberRole)(0),              // 88: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),          // 89: llmos.v1.ArtifactRef
+	(*DeletedJob)(nil),           // 90: llmos.v1.DeletedJob
+	(*Queue)(nil),                // 91: llmos.v1.Queue
+	(*SchedulerConfig)(nil),      // 92: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),          // 93: llmos.v1.Reservation
+	(*Drain)(nil),                // 94: llmos.v1.Drain
+	(*Checkpoint)(nil),           // 95: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),          // 96: llmos.v1.ResumePoint
+	(*Fault)(nil),                // 97: llmos.v1.Fault
+	(*JobDeletion)(nil),          // 98: llmos.v1.JobDeletion
+	(*Job)(nil),                  // 99: llmos.v1.Job
+	(*Attempt)(nil),              // 100: llmos.v1.Attempt
+	(*Task)(nil),                 // 101: llmos.v1.Task
+	(*NodeAccount)(nil),          // 102: llmos.v1.NodeAccount
+	(*Allocation)(nil),           // 103: llmos.v1.Allocation
+	(*RequestRecord)(nil),        // 104: llmos.v1.RequestRecord
+	(*Event)(nil),                // 105: llmos.v1.Event
+	(*UsageDay)(nil),             // 106: llmos.v1.UsageDay
+	(*Artifact)(nil),             // 107: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),      // 108: llmos.v1.ArtifactVersion
+	(*Person)(nil),               // 109: llmos.v1.Person
+	(*AccessPolicy)(nil),         // 110: llmos.v1.AccessPolicy
+	(*Secret)(nil),               // 111: llmos.v1.Secret
+	(*Enrollment)(nil),           // 112: llmos.v1.Enrollment
+	(*Destination)(nil),          // 113: llmos.v1.Destination
+	(*Notification)(nil),         // 114: llmos.v1.Notification
+	(*NotifySettings)(nil),       // 115: llmos.v1.NotifySettings
+	(*Pool)(nil),                 // 116: llmos.v1.Pool
+	(*PoolHost)(nil),             // 117: llmos.v1.PoolHost
+	(*Volume)(nil),               // 118: llmos.v1.Volume
+	(*SiteRun)(nil),              // 119: llmos.v1.SiteRun
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4771,84 +4830,87 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	62,  // 49: llmos.v1.Command.report_idle_gpus:type_name -> llmos.v1.ReportIdleGpus
 	63,  // 50: llmos.v1.Command.change_volume:type_name -> llmos.v1.ChangeVolume
 	64,  // 51: llmos.v1.Command.report_volume:type_name -> llmos.v1.ReportVolume
-	22,  // 52: llmos.v1.Command.delete_jobs:type_name -> llmos.v1.DeleteJobs
-	65,  // 53: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	66,  // 54: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	67,  // 55: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	68,  // 56: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	69,  // 57: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	70,  // 58: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	71,  // 59: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	72,  // 60: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	73,  // 61: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14,  // 62: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12,  // 63: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13,  // 64: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	74,  // 65: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	75,  // 66: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15,  // 67: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	14,  // 68: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
-	76,  // 69: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
-	77,  // 70: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17,  // 71: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	78,  // 72: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	79,  // 73: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	80,  // 74: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
-	81,  // 75: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
-	82,  // 76: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
-	83,  // 77: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
-	84,  // 78: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
-	85,  // 79: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	86,  // 80: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	87,  // 81: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	88,  // 82: llmos.v1.DeleteJobs.jobs:type_name -> llmos.v1.DeletedJob
-	89,  // 83: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	90,  // 84: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	91,  // 85: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	92,  // 86: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	93,  // 87: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	93,  // 88: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	94,  // 89: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	95,  // 90: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	36,  // 91: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	95,  // 92: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	96,  // 93: llmos.v1.Result.deletions:type_name -> llmos.v1.JobDeletion
-	95,  // 94: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	67,  // 95: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	97,  // 96: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	98,  // 97: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	99,  // 98: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	72,  // 99: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	100, // 100: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	101, // 101: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	89,  // 102: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	85,  // 103: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	102, // 104: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	103, // 105: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	39,  // 106: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	104, // 107: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	91,  // 108: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	90,  // 109: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	93,  // 110: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	105, // 111: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	106, // 112: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	76,  // 113: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	107, // 114: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	108, // 115: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	109, // 116: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	110, // 117: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	111, // 118: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
-	112, // 119: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
-	113, // 120: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
-	114, // 121: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
-	115, // 122: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
-	116, // 123: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
-	88,  // 124: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
-	125, // [125:125] is the sub-list for method output_type
-	125, // [125:125] is the sub-list for method input_type
-	125, // [125:125] is the sub-list for extension type_name
-	125, // [125:125] is the sub-list for extension extendee
-	0,   // [0:125] is the sub-list for field type_name
+	65,  // 52: llmos.v1.Command.change_site:type_name -> llmos.v1.ChangeSite
+	66,  // 53: llmos.v1.Command.advance_run:type_name -> llmos.v1.AdvanceRun
+	22,  // 54: llmos.v1.Command.delete_jobs:type_name -> llmos.v1.DeleteJobs
+	67,  // 55: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	68,  // 56: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	69,  // 57: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	70,  // 58: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	71,  // 59: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	72,  // 60: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	73,  // 61: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	74,  // 62: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	75,  // 63: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14,  // 64: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12,  // 65: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13,  // 66: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	76,  // 67: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	77,  // 68: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15,  // 69: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	14,  // 70: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
+	78,  // 71: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
+	79,  // 72: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17,  // 73: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	80,  // 74: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	81,  // 75: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	82,  // 76: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
+	83,  // 77: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
+	84,  // 78: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
+	85,  // 79: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
+	86,  // 80: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
+	87,  // 81: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	88,  // 82: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	89,  // 83: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	90,  // 84: llmos.v1.DeleteJobs.jobs:type_name -> llmos.v1.DeletedJob
+	91,  // 85: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	92,  // 86: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	93,  // 87: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	94,  // 88: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	95,  // 89: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	95,  // 90: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	96,  // 91: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	97,  // 92: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	36,  // 93: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	97,  // 94: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	98,  // 95: llmos.v1.Result.deletions:type_name -> llmos.v1.JobDeletion
+	97,  // 96: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	69,  // 97: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	99,  // 98: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	100, // 99: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	101, // 100: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	74,  // 101: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	102, // 102: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	103, // 103: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	91,  // 104: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	87,  // 105: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	104, // 106: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	105, // 107: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	39,  // 108: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	106, // 109: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	93,  // 110: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	92,  // 111: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	95,  // 112: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	107, // 113: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	108, // 114: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	78,  // 115: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	109, // 116: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	110, // 117: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	111, // 118: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	112, // 119: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	113, // 120: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
+	114, // 121: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
+	115, // 122: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
+	116, // 123: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
+	117, // 124: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
+	118, // 125: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
+	119, // 126: llmos.v1.SnapshotRecord.site_run:type_name -> llmos.v1.SiteRun
+	90,  // 127: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
+	128, // [128:128] is the sub-list for method output_type
+	128, // [128:128] is the sub-list for method input_type
+	128, // [128:128] is the sub-list for extension type_name
+	128, // [128:128] is the sub-list for extension extendee
+	0,   // [0:128] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -4869,6 +4931,7 @@ func file_llmos_v1_command_proto_init() {
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_since_proto_init()
+	file_llmos_v1_sites_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_types_proto_init()
 	file_llmos_v1_volume_proto_init()
@@ -4926,6 +4989,8 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_ReportIdleGpus)(nil),
 		(*Command_ChangeVolume)(nil),
 		(*Command_ReportVolume)(nil),
+		(*Command_ChangeSite)(nil),
+		(*Command_AdvanceRun)(nil),
 		(*Command_DeleteJobs)(nil),
 	}
 	file_llmos_v1_command_proto_msgTypes[38].OneofWrappers = []any{
@@ -4958,6 +5023,7 @@ func file_llmos_v1_command_proto_init() {
 		(*SnapshotRecord_Pool)(nil),
 		(*SnapshotRecord_PoolHost)(nil),
 		(*SnapshotRecord_Volume)(nil),
+		(*SnapshotRecord_SiteRun)(nil),
 		(*SnapshotRecord_DeletedJob)(nil),
 	}
 	type x struct{}

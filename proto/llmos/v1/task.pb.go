@@ -348,6 +348,179 @@ func (x *GetForTaskResponse) GetPeers() []*TaskPeer {
 	return nil
 }
 
+type ChangeRoundsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Task          *Attempted             `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	Change        *SiteChange            `protobuf:"bytes,2,opt,name=change,proto3" json:"change,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeRoundsRequest) Reset() {
+	*x = ChangeRoundsRequest{}
+	mi := &file_llmos_v1_task_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeRoundsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeRoundsRequest) ProtoMessage() {}
+
+func (x *ChangeRoundsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_task_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeRoundsRequest.ProtoReflect.Descriptor instead.
+func (*ChangeRoundsRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ChangeRoundsRequest) GetTask() *Attempted {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+func (x *ChangeRoundsRequest) GetChange() *SiteChange {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
+type GetRoundsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Task  *Attempted             `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	// If set, the call waits for a few seconds until the run has a snapshot and this round is open or closed.
+	AwaitRound    uint64 `protobuf:"varint,2,opt,name=await_round,json=awaitRound,proto3" json:"await_round,omitempty"`
+	Part          uint64 `protobuf:"varint,3,opt,name=part,proto3" json:"part,omitempty"` // If set, the response describes the part with this version number instead of the run.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetRoundsRequest) Reset() {
+	*x = GetRoundsRequest{}
+	mi := &file_llmos_v1_task_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetRoundsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetRoundsRequest) ProtoMessage() {}
+
+func (x *GetRoundsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_task_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetRoundsRequest.ProtoReflect.Descriptor instead.
+func (*GetRoundsRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *GetRoundsRequest) GetTask() *Attempted {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+func (x *GetRoundsRequest) GetAwaitRound() uint64 {
+	if x != nil {
+		return x.AwaitRound
+	}
+	return 0
+}
+
+func (x *GetRoundsRequest) GetPart() uint64 {
+	if x != nil {
+		return x.Part
+	}
+	return 0
+}
+
+type RoundsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Run           *SiteRun               `protobuf:"bytes,1,opt,name=run,proto3" json:"run,omitempty"`    // Unset if no site has joined, and after a part is added.
+	Site          int32                  `protobuf:"varint,2,opt,name=site,proto3" json:"site,omitempty"` // The index of the calling task's site.
+	Part          *ArtifactVersion       `protobuf:"bytes,3,opt,name=part,proto3" json:"part,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RoundsResponse) Reset() {
+	*x = RoundsResponse{}
+	mi := &file_llmos_v1_task_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RoundsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RoundsResponse) ProtoMessage() {}
+
+func (x *RoundsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_task_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RoundsResponse.ProtoReflect.Descriptor instead.
+func (*RoundsResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RoundsResponse) GetRun() *SiteRun {
+	if x != nil {
+		return x.Run
+	}
+	return nil
+}
+
+func (x *RoundsResponse) GetSite() int32 {
+	if x != nil {
+		return x.Site
+	}
+	return 0
+}
+
+func (x *RoundsResponse) GetPart() *ArtifactVersion {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
 // TaskPeer is a task in the same attempt as the calling task.
 type TaskPeer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -361,7 +534,7 @@ type TaskPeer struct {
 
 func (x *TaskPeer) Reset() {
 	*x = TaskPeer{}
-	mi := &file_llmos_v1_task_proto_msgTypes[5]
+	mi := &file_llmos_v1_task_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -373,7 +546,7 @@ func (x *TaskPeer) String() string {
 func (*TaskPeer) ProtoMessage() {}
 
 func (x *TaskPeer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[5]
+	mi := &file_llmos_v1_task_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -386,7 +559,7 @@ func (x *TaskPeer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskPeer.ProtoReflect.Descriptor instead.
 func (*TaskPeer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TaskPeer) GetRank() int32 {
@@ -438,7 +611,7 @@ type TaskView struct {
 
 func (x *TaskView) Reset() {
 	*x = TaskView{}
-	mi := &file_llmos_v1_task_proto_msgTypes[6]
+	mi := &file_llmos_v1_task_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -450,7 +623,7 @@ func (x *TaskView) String() string {
 func (*TaskView) ProtoMessage() {}
 
 func (x *TaskView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[6]
+	mi := &file_llmos_v1_task_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -463,7 +636,7 @@ func (x *TaskView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskView.ProtoReflect.Descriptor instead.
 func (*TaskView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TaskView) GetTaskId() string {
@@ -561,7 +734,7 @@ type TaskInput struct {
 
 func (x *TaskInput) Reset() {
 	*x = TaskInput{}
-	mi := &file_llmos_v1_task_proto_msgTypes[7]
+	mi := &file_llmos_v1_task_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -573,7 +746,7 @@ func (x *TaskInput) String() string {
 func (*TaskInput) ProtoMessage() {}
 
 func (x *TaskInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[7]
+	mi := &file_llmos_v1_task_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -586,7 +759,7 @@ func (x *TaskInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskInput.ProtoReflect.Descriptor instead.
 func (*TaskInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TaskInput) GetArtifact() string {
@@ -617,7 +790,7 @@ type TaskWorkdir struct {
 
 func (x *TaskWorkdir) Reset() {
 	*x = TaskWorkdir{}
-	mi := &file_llmos_v1_task_proto_msgTypes[8]
+	mi := &file_llmos_v1_task_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -629,7 +802,7 @@ func (x *TaskWorkdir) String() string {
 func (*TaskWorkdir) ProtoMessage() {}
 
 func (x *TaskWorkdir) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[8]
+	mi := &file_llmos_v1_task_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -642,7 +815,7 @@ func (x *TaskWorkdir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskWorkdir.ProtoReflect.Descriptor instead.
 func (*TaskWorkdir) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TaskWorkdir) GetPaths() []string {
@@ -687,7 +860,7 @@ type InstalledFile struct {
 
 func (x *InstalledFile) Reset() {
 	*x = InstalledFile{}
-	mi := &file_llmos_v1_task_proto_msgTypes[9]
+	mi := &file_llmos_v1_task_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -699,7 +872,7 @@ func (x *InstalledFile) String() string {
 func (*InstalledFile) ProtoMessage() {}
 
 func (x *InstalledFile) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[9]
+	mi := &file_llmos_v1_task_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -712,7 +885,7 @@ func (x *InstalledFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstalledFile.ProtoReflect.Descriptor instead.
 func (*InstalledFile) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *InstalledFile) GetPath() string {
@@ -754,7 +927,7 @@ var File_llmos_v1_task_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_task_proto_rawDesc = "" +
 	"\n" +
-	"\x13llmos/v1/task.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\"C\n" +
+	"\x13llmos/v1/task.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/types.proto\"C\n" +
 	"\tAttempted\x12\x1f\n" +
 	"\atask_id\x18\x88\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x15\n" +
 	"\x05epoch\x18\x89\x04 \x01(\x04R\x05epoch\"\xe1\x01\n" +
@@ -777,7 +950,19 @@ const file_llmos_v1_task_proto_rawDesc = "" +
 	"\x05state\x18\x89\x04 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x17\n" +
 	"\x06reason\x18\x8a\x04 \x01(\tR\x06reason\x12\x1c\n" +
 	"\texit_code\x18\x8b\x04 \x01(\x05R\bexitCode\x12)\n" +
-	"\x05peers\x18\x8c\x04 \x03(\v2\x12.llmos.v1.TaskPeerR\x05peers\"`\n" +
+	"\x05peers\x18\x8c\x04 \x03(\v2\x12.llmos.v1.TaskPeerR\x05peers\"l\n" +
+	"\x13ChangeRoundsRequest\x12'\n" +
+	"\x04task\x18\x01 \x01(\v2\x13.llmos.v1.AttemptedR\x04task\x12,\n" +
+	"\x06change\x18\x02 \x01(\v2\x14.llmos.v1.SiteChangeR\x06change\"p\n" +
+	"\x10GetRoundsRequest\x12'\n" +
+	"\x04task\x18\x01 \x01(\v2\x13.llmos.v1.AttemptedR\x04task\x12\x1f\n" +
+	"\vawait_round\x18\x02 \x01(\x04R\n" +
+	"awaitRound\x12\x12\n" +
+	"\x04part\x18\x03 \x01(\x04R\x04part\"x\n" +
+	"\x0eRoundsResponse\x12#\n" +
+	"\x03run\x18\x01 \x01(\v2\x11.llmos.v1.SiteRunR\x03run\x12\x12\n" +
+	"\x04site\x18\x02 \x01(\x05R\x04site\x12-\n" +
+	"\x04part\x18\x03 \x01(\v2\x19.llmos.v1.ArtifactVersionR\x04part\"`\n" +
 	"\bTaskPeer\x12\x13\n" +
 	"\x04rank\x18\x88\x04 \x01(\x05R\x04rank\x12\x13\n" +
 	"\x04role\x18\x89\x04 \x01(\tR\x04role\x12\x15\n" +
@@ -812,11 +997,13 @@ const file_llmos_v1_task_proto_rawDesc = "" +
 	"\vmodified_ns\x18\x88\x17 \x01(\x03R\n" +
 	"modifiedNs\x12\x13\n" +
 	"\x04mode\x18\x89\x17 \x01(\rR\x04mode\x12\x15\n" +
-	"\x05inode\x18\x8a\x17 \x01(\x04R\x05inode2\xc8\x01\n" +
+	"\x05inode\x18\x8a\x17 \x01(\x04R\x05inode2\xf4\x02\n" +
 	"\vTaskService\x12`\n" +
 	"\rSubmitForTask\x12\x1e.llmos.v1.SubmitForTaskRequest\x1a\x1f.llmos.v1.SubmitForTaskResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x02\x12W\n" +
 	"\n" +
-	"GetForTask\x12\x1b.llmos.v1.GetForTaskRequest\x1a\x1c.llmos.v1.GetForTaskResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"GetForTask\x12\x1b.llmos.v1.GetForTaskRequest\x1a\x1c.llmos.v1.GetForTaskResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x01\x12W\n" +
+	"\fChangeRounds\x12\x1d.llmos.v1.ChangeRoundsRequest\x1a\x18.llmos.v1.RoundsResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x02\x12Q\n" +
+	"\tGetRounds\x12\x1a.llmos.v1.GetRoundsRequest\x1a\x18.llmos.v1.RoundsResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_task_proto_rawDescOnce sync.Once
@@ -830,39 +1017,54 @@ func file_llmos_v1_task_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_task_proto_rawDescData
 }
 
-var file_llmos_v1_task_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_llmos_v1_task_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_llmos_v1_task_proto_goTypes = []any{
 	(*Attempted)(nil),             // 0: llmos.v1.Attempted
 	(*SubmitForTaskRequest)(nil),  // 1: llmos.v1.SubmitForTaskRequest
 	(*SubmitForTaskResponse)(nil), // 2: llmos.v1.SubmitForTaskResponse
 	(*GetForTaskRequest)(nil),     // 3: llmos.v1.GetForTaskRequest
 	(*GetForTaskResponse)(nil),    // 4: llmos.v1.GetForTaskResponse
-	(*TaskPeer)(nil),              // 5: llmos.v1.TaskPeer
-	(*TaskView)(nil),              // 6: llmos.v1.TaskView
-	(*TaskInput)(nil),             // 7: llmos.v1.TaskInput
-	(*TaskWorkdir)(nil),           // 8: llmos.v1.TaskWorkdir
-	(*InstalledFile)(nil),         // 9: llmos.v1.InstalledFile
-	(*JobSpec)(nil),               // 10: llmos.v1.JobSpec
-	(JobState)(0),                 // 11: llmos.v1.JobState
+	(*ChangeRoundsRequest)(nil),   // 5: llmos.v1.ChangeRoundsRequest
+	(*GetRoundsRequest)(nil),      // 6: llmos.v1.GetRoundsRequest
+	(*RoundsResponse)(nil),        // 7: llmos.v1.RoundsResponse
+	(*TaskPeer)(nil),              // 8: llmos.v1.TaskPeer
+	(*TaskView)(nil),              // 9: llmos.v1.TaskView
+	(*TaskInput)(nil),             // 10: llmos.v1.TaskInput
+	(*TaskWorkdir)(nil),           // 11: llmos.v1.TaskWorkdir
+	(*InstalledFile)(nil),         // 12: llmos.v1.InstalledFile
+	(*JobSpec)(nil),               // 13: llmos.v1.JobSpec
+	(JobState)(0),                 // 14: llmos.v1.JobState
+	(*SiteChange)(nil),            // 15: llmos.v1.SiteChange
+	(*SiteRun)(nil),               // 16: llmos.v1.SiteRun
+	(*ArtifactVersion)(nil),       // 17: llmos.v1.ArtifactVersion
 }
 var file_llmos_v1_task_proto_depIdxs = []int32{
 	0,  // 0: llmos.v1.SubmitForTaskRequest.task:type_name -> llmos.v1.Attempted
-	10, // 1: llmos.v1.SubmitForTaskRequest.spec:type_name -> llmos.v1.JobSpec
+	13, // 1: llmos.v1.SubmitForTaskRequest.spec:type_name -> llmos.v1.JobSpec
 	0,  // 2: llmos.v1.GetForTaskRequest.task:type_name -> llmos.v1.Attempted
-	11, // 3: llmos.v1.GetForTaskResponse.state:type_name -> llmos.v1.JobState
-	5,  // 4: llmos.v1.GetForTaskResponse.peers:type_name -> llmos.v1.TaskPeer
-	5,  // 5: llmos.v1.TaskView.peers:type_name -> llmos.v1.TaskPeer
-	7,  // 6: llmos.v1.TaskView.inputs:type_name -> llmos.v1.TaskInput
-	9,  // 7: llmos.v1.TaskWorkdir.files:type_name -> llmos.v1.InstalledFile
-	1,  // 8: llmos.v1.TaskService.SubmitForTask:input_type -> llmos.v1.SubmitForTaskRequest
-	3,  // 9: llmos.v1.TaskService.GetForTask:input_type -> llmos.v1.GetForTaskRequest
-	2,  // 10: llmos.v1.TaskService.SubmitForTask:output_type -> llmos.v1.SubmitForTaskResponse
-	4,  // 11: llmos.v1.TaskService.GetForTask:output_type -> llmos.v1.GetForTaskResponse
-	10, // [10:12] is the sub-list for method output_type
-	8,  // [8:10] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	14, // 3: llmos.v1.GetForTaskResponse.state:type_name -> llmos.v1.JobState
+	8,  // 4: llmos.v1.GetForTaskResponse.peers:type_name -> llmos.v1.TaskPeer
+	0,  // 5: llmos.v1.ChangeRoundsRequest.task:type_name -> llmos.v1.Attempted
+	15, // 6: llmos.v1.ChangeRoundsRequest.change:type_name -> llmos.v1.SiteChange
+	0,  // 7: llmos.v1.GetRoundsRequest.task:type_name -> llmos.v1.Attempted
+	16, // 8: llmos.v1.RoundsResponse.run:type_name -> llmos.v1.SiteRun
+	17, // 9: llmos.v1.RoundsResponse.part:type_name -> llmos.v1.ArtifactVersion
+	8,  // 10: llmos.v1.TaskView.peers:type_name -> llmos.v1.TaskPeer
+	10, // 11: llmos.v1.TaskView.inputs:type_name -> llmos.v1.TaskInput
+	12, // 12: llmos.v1.TaskWorkdir.files:type_name -> llmos.v1.InstalledFile
+	1,  // 13: llmos.v1.TaskService.SubmitForTask:input_type -> llmos.v1.SubmitForTaskRequest
+	3,  // 14: llmos.v1.TaskService.GetForTask:input_type -> llmos.v1.GetForTaskRequest
+	5,  // 15: llmos.v1.TaskService.ChangeRounds:input_type -> llmos.v1.ChangeRoundsRequest
+	6,  // 16: llmos.v1.TaskService.GetRounds:input_type -> llmos.v1.GetRoundsRequest
+	2,  // 17: llmos.v1.TaskService.SubmitForTask:output_type -> llmos.v1.SubmitForTaskResponse
+	4,  // 18: llmos.v1.TaskService.GetForTask:output_type -> llmos.v1.GetForTaskResponse
+	7,  // 19: llmos.v1.TaskService.ChangeRounds:output_type -> llmos.v1.RoundsResponse
+	7,  // 20: llmos.v1.TaskService.GetRounds:output_type -> llmos.v1.RoundsResponse
+	17, // [17:21] is the sub-list for method output_type
+	13, // [13:17] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_task_proto_init() }
@@ -870,8 +1072,10 @@ func file_llmos_v1_task_proto_init() {
 	if File_llmos_v1_task_proto != nil {
 		return
 	}
+	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_method_options_proto_init()
+	file_llmos_v1_sites_proto_init()
 	file_llmos_v1_types_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -879,7 +1083,7 @@ func file_llmos_v1_task_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_task_proto_rawDesc), len(file_llmos_v1_task_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

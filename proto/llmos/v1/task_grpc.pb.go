@@ -24,6 +24,8 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	TaskService_SubmitForTask_FullMethodName = "/llmos.v1.TaskService/SubmitForTask"
 	TaskService_GetForTask_FullMethodName    = "/llmos.v1.TaskService/GetForTask"
+	TaskService_ChangeRounds_FullMethodName  = "/llmos.v1.TaskService/ChangeRounds"
+	TaskService_GetRounds_FullMethodName     = "/llmos.v1.TaskService/GetRounds"
 )
 
 // TaskServiceClient is the client API for TaskService service.
@@ -37,6 +39,10 @@ type TaskServiceClient interface {
 	SubmitForTask(ctx context.Context, in *SubmitForTaskRequest, opts ...grpc.CallOption) (*SubmitForTaskResponse, error)
 	// GetForTask returns the calling task's own job or a job that the task submitted.
 	GetForTask(ctx context.Context, in *GetForTaskRequest, opts ...grpc.CallOption) (*GetForTaskResponse, error)
+	// ChangeRounds changes the calling task's site in the run of the task's job or array.
+	ChangeRounds(ctx context.Context, in *ChangeRoundsRequest, opts ...grpc.CallOption) (*RoundsResponse, error)
+	// GetRounds returns the run of the calling task's job or array.
+	GetRounds(ctx context.Context, in *GetRoundsRequest, opts ...grpc.CallOption) (*RoundsResponse, error)
 }
 
 type taskServiceClient struct {
@@ -67,6 +73,26 @@ func (c *taskServiceClient) GetForTask(ctx context.Context, in *GetForTaskReques
 	return out, nil
 }
 
+func (c *taskServiceClient) ChangeRounds(ctx context.Context, in *ChangeRoundsRequest, opts ...grpc.CallOption) (*RoundsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RoundsResponse)
+	err := c.cc.Invoke(ctx, TaskService_ChangeRounds_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *taskServiceClient) GetRounds(ctx context.Context, in *GetRoundsRequest, opts ...grpc.CallOption) (*RoundsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RoundsResponse)
+	err := c.cc.Invoke(ctx, TaskService_GetRounds_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // TaskServiceServer is the server API for TaskService service.
 // All implementations must embed UnimplementedTaskServiceServer
 // for forward compatibility.
@@ -78,6 +104,10 @@ type TaskServiceServer interface {
 	SubmitForTask(context.Context, *SubmitForTaskRequest) (*SubmitForTaskResponse, error)
 	// GetForTask returns the calling task's own job or a job that the task submitted.
 	GetForTask(context.Context, *GetForTaskRequest) (*GetForTaskResponse, error)
+	// ChangeRounds changes the calling task's site in the run of the task's job or array.
+	ChangeRounds(context.Context, *ChangeRoundsRequest) (*RoundsResponse, error)
+	// GetRounds returns the run of the calling task's job or array.
+	GetRounds(context.Context, *GetRoundsRequest) (*RoundsResponse, error)
 	mustEmbedUnimplementedTaskServiceServer()
 }
 
@@ -93,6 +123,12 @@ func (UnimplementedTaskServiceServer) SubmitForTask(context.Context, *SubmitForT
 }
 func (UnimplementedTaskServiceServer) GetForTask(context.Context, *GetForTaskRequest) (*GetForTaskResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetForTask not implemented")
+}
+func (UnimplementedTaskServiceServer) ChangeRounds(context.Context, *ChangeRoundsRequest) (*RoundsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ChangeRounds not implemented")
+}
+func (UnimplementedTaskServiceServer) GetRounds(context.Context, *GetRoundsRequest) (*RoundsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetRounds not implemented")
 }
 func (UnimplementedTaskServiceServer) mustEmbedUnimplementedTaskServiceServer() {}
 func (UnimplementedTaskServiceServer) testEmbeddedByValue()                     {}
@@ -151,6 +187,42 @@ func _TaskService_GetForTask_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _TaskService_ChangeRounds_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChangeRoundsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TaskServiceServer).ChangeRounds(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TaskService_ChangeRounds_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TaskServiceServer).ChangeRounds(ctx, req.(*ChangeRoundsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _TaskService_GetRounds_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetRoundsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TaskServiceServer).GetRounds(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TaskService_GetRounds_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TaskServiceServer).GetRounds(ctx, req.(*GetRoundsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // TaskService_ServiceDesc is the grpc.ServiceDesc for TaskService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -165,6 +237,14 @@ var TaskService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetForTask",
 			Handler:    _TaskService_GetForTask_Handler,
+		},
+		{
+			MethodName: "ChangeRounds",
+			Handler:    _TaskService_ChangeRounds_Handler,
+		},
+		{
+			MethodName: "GetRounds",
+			Handler:    _TaskService_GetRounds_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

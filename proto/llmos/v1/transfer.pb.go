@@ -453,7 +453,9 @@ type Transfer struct {
 	TicketWanted bool `protobuf:"varint,13,opt,name=ticket_wanted,json=ticketWanted,proto3" json:"ticket_wanted,omitempty"`
 	// Identifies the selected files if the node fetches only some files of the content. Only nodes with
 	// the same selection relay to each other. 0 for the whole content.
-	Selection     uint64 `protobuf:"fixed64,14,opt,name=selection,proto3" json:"selection,omitempty"`
+	Selection uint64 `protobuf:"fixed64,14,opt,name=selection,proto3" json:"selection,omitempty"`
+	// If the content is a part of the rounds of one of the node's tasks, the part's version number.
+	RoundPart     uint64 `protobuf:"varint,3550,opt,name=round_part,json=roundPart,proto3" json:"round_part,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -582,6 +584,13 @@ func (x *Transfer) GetTicketWanted() bool {
 func (x *Transfer) GetSelection() uint64 {
 	if x != nil {
 		return x.Selection
+	}
+	return 0
+}
+
+func (x *Transfer) GetRoundPart() uint64 {
+	if x != nil {
+		return x.RoundPart
 	}
 	return 0
 }
@@ -898,7 +907,7 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"\fcontrol_tags\x18\x04 \x01(\bR\vcontrolTags\"u\n" +
 	"\tTransfers\x128\n" +
 	"\ttransfers\x18\x01 \x03(\v2\x12.llmos.v1.TransferB\x06\x88\x99\x19\x80\xb5\x18R\ttransfers\x12.\n" +
-	"\fwhole_sha256\x18\x02 \x03(\fB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\vwholeSha256\"\xdf\x03\n" +
+	"\fwhole_sha256\x18\x02 \x03(\fB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\vwholeSha256\"\xff\x03\n" +
 	"\bTransfer\x12,\n" +
 	"\x0econtent_sha256\x18\x01 \x01(\fB\x05\x80\x99\x19\x80 R\rcontentSha256\x12\x1a\n" +
 	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1d\n" +
@@ -922,7 +931,9 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"\x06reason\x18\v \x01(\tB\a\x80\x99\x19\x80\x80\x80\bR\x06reason\x12\x19\n" +
 	"\bbegan_ms\x18\f \x01(\x03R\abeganMs\x12#\n" +
 	"\rticket_wanted\x18\r \x01(\bR\fticketWanted\x12\x1c\n" +
-	"\tselection\x18\x0e \x01(\x06R\tselection\"\xb6\x01\n" +
+	"\tselection\x18\x0e \x01(\x06R\tselection\x12\x1e\n" +
+	"\n" +
+	"round_part\x18\xde\x1b \x01(\x04R\troundPart\"\xb6\x01\n" +
 	"\x05Route\x12%\n" +
 	"\x0econtent_sha256\x18\x01 \x01(\fR\rcontentSha256\x12/\n" +
 	"\asources\x18\x02 \x03(\v2\x15.llmos.v1.RouteSourceR\asources\x12.\n" +

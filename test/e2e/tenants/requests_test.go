@@ -89,7 +89,7 @@ func validRequestsForRedObjects(node string) map[string]proto.Message {
 var deniedRPCs = strings.Fields(`
 	RemoveNode DrainNode DivideGPU RepairNode TestNode RunNodeHook CreateReservation RemoveReservation SetPool RemovePool SetSchedulerConfig FinishUpgrade HoldUpgrade RemoveServer
 	WatchRoutes ConnectReplica ReportTraffic GetAccess SetAccess RevokeAccess CloseAccess ListAudit CheckSecurity ListKeys RotateKey TakeProfile Backup GetRecoveryKey Resume
-	SetNotifySettings GetSecrets Connect CallBack SubmitForTask GetForTask
+	SetNotifySettings GetSecrets Connect CallBack SubmitForTask GetForTask ChangeRounds GetRounds
 	AgentService.ReadLogs AgentService.Exec AgentService.Forward AgentService.SignalTask AgentService.SendContent AgentService.ReadContent
 	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored AgentService.ExtractWeights
 	AgentService.StatContent AgentService.ListQuarantine AgentService.FetchContent AgentService.Probe AgentService.DivideGPU AgentService.RepairNode

@@ -16,6 +16,7 @@ import torch
 import torch.distributed
 
 from ._checkpoint import resume_path, saving, should_save
+from ._sites import Sites as Sites
 from ._task import init as _init
 from ._task import should_stop
 
