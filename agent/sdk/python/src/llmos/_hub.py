@@ -24,6 +24,8 @@ from collections import deque
 from dataclasses import dataclass, field, replace
 from typing import Any, Callable, Deque, Dict, List, Optional, Tuple
 
+from ._memfd import create_memfd
+
 _REQUEST = struct.Struct("<BBBxIQQIIQf20x")
 _MAP, _UNMAP, _COLLECTIVE, _LEAVE = 1, 2, 3, 4
 ALL_REDUCE, BROADCAST, ALL_GATHER, BARRIER, REDUCE_SCATTER = 1, 2, 3, 4, 5
@@ -72,7 +74,7 @@ def _derive_key(key: bytes, purpose: bytes, size: int) -> bytes:
 
 def start(program: str, environment: Dict[str, str], arguments: List[str], key: bytes, inherited_fds: Tuple[int, ...] = ()) -> None:
     """Start the hub process for this host. The hub exits when its ranks have disconnected."""
-    key_fd = os.memfd_create("llmos-key")
+    key_fd = create_memfd("llmos-key")
     try:
         os.write(key_fd, key.hex().encode())
         subprocess.Popen(
@@ -183,7 +185,7 @@ class Hub:
 
     def allocate(self, size: int) -> SharedMemory:
         """Allocate zeroed memory and share it with the hub until its view is garbage-collected."""
-        descriptor = os.memfd_create("llmos-collective")
+        descriptor = create_memfd("llmos-collective")
         try:
             os.ftruncate(descriptor, size)
             mapped = mmap.mmap(descriptor, size)
