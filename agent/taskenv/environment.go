@@ -106,6 +106,9 @@ func (s Site) buildEnvOnNetwork(a *pb.Assignment, network taskNetwork, localWorl
 	if of := a.GetSpareOf(); of != "" {
 		set("LLMOS_SPARE_OF", of)
 	}
+	if ms := a.GetLostAfterMs(); ms > 0 {
+		set("LLMOS_LOST_AFTER_MS", strconv.FormatInt(ms, 10))
+	}
 	setArrayEnv(a, set)
 	setParameterEnv(a, set)
 	s.setFrameworkEnv(a, group, port, set)

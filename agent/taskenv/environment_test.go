@@ -5,7 +5,19 @@ import (
 	"testing"
 
 	"llmos/agent/exec"
+	"llmos/agent/exec/processsetup"
+	pb "llmos/proto/llmos/v1"
 )
+
+func TestTaskReceivesLostAfter(t *testing.T) {
+	for ms, want := range map[int64]string{0: "", 600_000: "600000"} {
+		site := Site{NodeID: "n1", TasksDir: t.TempDir(), ProcessDirs: &ProcessDirIndex{}}
+		env := site.buildEnv(&pb.Assignment{Task: &pb.Task{JobId: "train-1", Epoch: 1}, LostAfterMs: ms}, 1)
+		if got := processsetup.Getenv(env, "LLMOS_LOST_AFTER_MS"); got != want {
+			t.Errorf("LLMOS_LOST_AFTER_MS = %q for a lost_after of %d ms, want %q", got, ms, want)
+		}
+	}
+}
 
 // TestEnvReferencesAreExpandedWithoutShell checks that references such as ${LLMOS_HOST} in a task's
 // command and environment are replaced with the values that llmos sets.

@@ -363,6 +363,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		assignParameters(a, c.st.Job(j.Parent).GetSpec().GetArray(), s.inventory)
 		a.Framework, a.Group = roleFramework(j.GetSpec(), a.Role), rankGroup(c.st, j.GetSpec(), a)
 		a.Slurm = j.GetSpec().GetSlurm() != nil
+		a.LostAfterMs = j.GetSpec().GetLostAfterMs()
 		if k.sentWarningMS = c.dueWarningMS(t); k.sentWarningMS != 0 {
 			a.WarningSignal, a.WarningAtMs = j.Spec.Warning.GetSignal(), k.sentWarningMS
 		}

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	defaultJoinTimeout  = 60 * time.Second
 	defaultStallTimeout = 2 * time.Minute
+	maxLostAfterMillis  = 1 << 40 // keeps the timeouts within the range of time.Duration
 	keyBytes            = 32
 	maxJobIDBytes       = 256
 )
@@ -29,14 +29,17 @@ type Config struct {
 	MasterPort int           // port on which rank 0 listens
 	Key        []byte        // the 32-byte attempt key; not needed if World is 1
 	Listener   net.Listener  // optional listener for rank 0, used instead of MasterAddr and MasterPort; Join closes it
-	JoinWithin time.Duration // timeout for all ranks to join; 0 means 60 s
-	Stall      time.Duration // timeout for an unresponsive rank during a collective; 0 means 2 minutes
+	JoinWithin time.Duration // timeout for all ranks to join; 0 means Stall, but at least 2 minutes
+	Stall      time.Duration // timeout for a late or unreachable rank during a collective; 0 means 2 minutes
 }
 
 // FromEnv builds a Config from a task's environment variables: RANK, WORLD_SIZE, MASTER_ADDR,
 // MASTER_PORT, LLMOS_JOB_ID, LLMOS_EPOCH and LLMOS_ATTEMPT_KEY_FILE, the path of the key. If
 // neither RANK nor WORLD_SIZE is set, as for a program started by hand, the result is a group of
 // one rank. The error names every missing or invalid variable.
+//
+// If the job sets lost_after, Stall is 2 minutes plus that time, from LLMOS_LOST_AFTER_MS. A
+// collective therefore survives every network outage that the job tolerates.
 func FromEnv() (Config, error) {
 	if os.Getenv("RANK") == "" && os.Getenv("WORLD_SIZE") == "" {
 		return Config{Job: "local", World: 1}, nil
@@ -50,6 +53,10 @@ func FromEnv() (Config, error) {
 	}
 	if c.World > 1 || os.Getenv("LLMOS_EPOCH") != "" {
 		c.Epoch = uint64(e.requireInt("LLMOS_EPOCH", 0, 1<<62))
+	}
+	if os.Getenv("LLMOS_LOST_AFTER_MS") != "" {
+		lostAfter := time.Duration(e.requireInt("LLMOS_LOST_AFTER_MS", 0, maxLostAfterMillis)) * time.Millisecond
+		c.Stall = defaultStallTimeout + lostAfter
 	}
 	if c.Job == "" {
 		c.Job = "local"
@@ -137,7 +144,7 @@ func (c Config) joinTimeout() time.Duration {
 	if c.JoinWithin > 0 {
 		return c.JoinWithin
 	}
-	return defaultJoinTimeout
+	return max(c.Stall, defaultStallTimeout)
 }
 
 func (c Config) stallTimeout() time.Duration {

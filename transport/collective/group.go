@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -189,6 +191,7 @@ const failureGracePeriod = 150 * time.Millisecond
 type failureMonitor struct {
 	g           *Group
 	description string // for example, "all-reduce 57"
+	started     time.Time
 	mu          sync.Mutex
 	reports     []failureReport
 	timer       *time.Timer
@@ -198,7 +201,7 @@ type failureMonitor struct {
 }
 
 func (g *Group) newFailureMonitor(op operation, seq uint32) *failureMonitor {
-	return &failureMonitor{g: g, description: fmt.Sprintf("%s %d", op, seq), wake: func() {}}
+	return &failureMonitor{g: g, description: fmt.Sprintf("%s %d", op, seq), started: time.Now(), wake: func() {}}
 }
 
 // newRankError returns a RankError for a failure that this rank observed directly.
@@ -308,15 +311,19 @@ func (m *failureMonitor) reportConnError(l *peerConn, err error) {
 		m.reportFailure(failureReport{err: m.newRankError(l.rank, "sent invalid data", err.Error()), definitive: true})
 		return
 	}
-	problem := "closed its connection"
-	var timeout interface{ Timeout() bool }
-	if errors.As(err, &timeout) && timeout.Timeout() {
+	problem, detail := "closed its connection", ""
+	switch {
+	case errors.Is(err, os.ErrDeadlineExceeded):
 		if m.isHalted() {
 			return // halt caused the timeout
 		}
 		problem = fmt.Sprintf("did not respond for %v", m.g.cfg.stallTimeout())
+	case errors.Is(err, syscall.ETIMEDOUT), errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
+		// The kernel closed the connection, so the stall timeout has not passed.
+		problem = "became unreachable"
+		detail = fmt.Sprintf("the connection failed after %v: %v", time.Since(m.started).Round(time.Millisecond), err)
 	}
-	m.reportFailure(failureReport{err: m.newRankError(l.rank, problem, "")})
+	m.reportFailure(failureReport{err: m.newRankError(l.rank, problem, detail)})
 }
 
 // reportWriteError reports a write error on l. The peer may have sent an abortMessage that is still

@@ -10,8 +10,9 @@ import (
 	"time"
 )
 
-// keepAlive detects an unreachable host on an idle connection within about 25 seconds.
-var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 3}
+// keepAlive preserves the NAT mappings of an idle connection, and detects a host that has restarted.
+// On Linux, unanswered probes do not close the connection; see disableTCPTimeout.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 127}
 
 // peerConn is the connection to one other rank. One reader and one writer may use a peerConn
 // concurrently.
@@ -31,6 +32,7 @@ type peerConn struct {
 }
 
 func newPeerConn(raw net.Conn, conn *tls.Conn) *peerConn {
+	disableTCPTimeout(raw)
 	return &peerConn{tls: conn, raw: raw, rank: -1}
 }
 

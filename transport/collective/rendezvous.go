@@ -38,9 +38,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	if err != nil {
 		return nil, err
 	}
+	j := &rendezvous{cfg: c, tls: conf, group: g, started: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, c.joinTimeout())
 	defer cancel()
-	j := &rendezvous{cfg: c, tls: conf, group: g}
 	if c.Rank == 0 {
 		err = j.joinAsRankZero(ctx)
 	} else {
@@ -58,9 +58,16 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 
 // rendezvous is the state of one call to Join.
 type rendezvous struct {
-	cfg   Config
-	tls   *tls.Config
-	group *Group
+	cfg     Config
+	tls     *tls.Config
+	group   *Group
+	started time.Time
+}
+
+// waited returns the time spent in Join, for error messages. The caller's context can end Join
+// before the join timeout.
+func (r *rendezvous) waited() time.Duration {
+	return min(time.Since(r.started).Round(time.Millisecond), r.cfg.joinTimeout())
 }
 
 // handshakeResult is the outcome of the handshake on one accepted connection.
@@ -223,7 +230,7 @@ func (r *rendezvous) dialWithRetry(ctx context.Context, rank int, addr string, o
 			return nil, welcomeMessage{}, err
 		}
 		if ctxtime.Sleep(ctx, dialRetryDelay) != nil {
-			return nil, welcomeMessage{}, fmt.Errorf("cannot connect to rank %d at %s within %v: %w", rank, addr, r.cfg.joinTimeout(), last)
+			return nil, welcomeMessage{}, fmt.Errorf("cannot connect to rank %d at %s within %v: %w", rank, addr, r.waited(), last)
 		}
 	}
 }
@@ -340,7 +347,7 @@ func (r *rendezvous) acceptLoop(ctx context.Context, listener net.Listener, resu
 
 // missingRanksError returns the error for ranks that did not join in time.
 func (r *rendezvous) missingRanksError(cause error, ranks []int, lastRejection error) error {
-	err := fmt.Errorf("ranks %v did not connect within %v", ranks, r.cfg.joinTimeout())
+	err := fmt.Errorf("ranks %v did not connect within %v", ranks, r.waited())
 	if errors.Is(cause, context.Canceled) {
 		err = fmt.Errorf("stopped while ranks %v were still missing: %w", ranks, cause)
 	}

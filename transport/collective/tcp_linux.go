@@ -10,15 +10,33 @@ import (
 // on the same local network.
 const maxLocalRTTMicros = 3000
 
-// tcpUserTimeoutMillis is how long sent data may stay unacknowledged, in milliseconds. This timeout
-// detects an unreachable host on a busy connection, as keepAlive does on an idle connection.
-const tcpUserTimeoutMillis = 25_000
+// tcpUserTimeoutMillis is about 12 days, which is longer than the largest lost_after of a job.
+const tcpUserTimeoutMillis = 1 << 30
 
-// tuneTCPSocket sets TCP_USER_TIMEOUT and selects CUBIC congestion control on a local network. The
-// flows of a collective start and end together and share a NIC queue. In a measurement with four
-// hosts, BBR left 10% of the link unused and CUBIC left almost none. Longer paths lose packets for
-// other reasons and keep the system default.
+// disableTCPTimeout keeps the kernel from closing a connection during a network outage, or while a
+// late rank reads no data. TCP_USER_TIMEOUT overrides the limits on retransmissions and on
+// keepalive probes, so the timeouts in Config decide how long a rank waits.
+func disableTCPTimeout(conn net.Conn) {
+	controlTCPSocket(conn, func(fd int) {
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, tcpUserTimeoutMillis)
+	})
+}
+
+// tuneTCPSocket selects CUBIC congestion control on a local network. The flows of a collective
+// start and end together and share a NIC queue. In a measurement with four hosts, BBR left 10% of
+// the link unused and CUBIC left almost none. Longer paths lose packets for other reasons and keep
+// the system default.
 func tuneTCPSocket(conn net.Conn) {
+	controlTCPSocket(conn, func(fd int) {
+		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil && info.Rtt < maxLocalRTTMicros {
+			_ = unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, "cubic")
+		}
+	})
+}
+
+// controlTCPSocket calls f with the descriptor of a TCP connection. Socket options are best effort,
+// so errors leave the defaults in place.
+func controlTCPSocket(conn net.Conn, f func(fd int)) {
 	tcp, ok := conn.(*net.TCPConn)
 	if !ok {
 		return
@@ -27,11 +45,5 @@ func tuneTCPSocket(conn net.Conn) {
 	if err != nil {
 		return
 	}
-	// Tuning is best effort; errors leave the defaults in place.
-	_ = raw.Control(func(fd uintptr) {
-		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, tcpUserTimeoutMillis)
-		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil && info.Rtt < maxLocalRTTMicros {
-			_ = unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, "cubic")
-		}
-	})
+	_ = raw.Control(func(fd uintptr) { f(int(fd)) })
 }

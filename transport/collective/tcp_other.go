@@ -6,3 +6,6 @@ import "net"
 
 // tuneTCPSocket does nothing, because the socket options are specific to Linux.
 func tuneTCPSocket(net.Conn) {}
+
+// disableTCPTimeout does nothing, because TCP_USER_TIMEOUT is specific to Linux.
+func disableTCPTimeout(net.Conn) {}

@@ -1761,6 +1761,7 @@ type Assignment struct {
 	PeerHosts     *PeerHosts        `protobuf:"bytes,2850,opt,name=peer_hosts,json=peerHosts,proto3" json:"peer_hosts,omitempty"`
 	ArrayOutputs  []*ArrayOutput    `protobuf:"bytes,3000,rep,name=array_outputs,json=arrayOutputs,proto3" json:"array_outputs,omitempty"` // For the inputs with a layout.
 	Volumes       []*AssignedVolume `protobuf:"bytes,3300,rep,name=volumes,proto3" json:"volumes,omitempty"`                               // In the order of role.volumes.
+	LostAfterMs   int64             `protobuf:"varint,3500,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"` // The job's lost_after_ms. The task extends the timeouts of its collectives by this time.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2171,6 +2172,13 @@ func (x *Assignment) GetVolumes() []*AssignedVolume {
 		return x.Volumes
 	}
 	return nil
+}
+
+func (x *Assignment) GetLostAfterMs() int64 {
+	if x != nil {
+		return x.LostAfterMs
+	}
+	return 0
 }
 
 // AssignedVolume is the lease with which a task uses a volume.
@@ -5046,7 +5054,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\apartial\x18\xf0\x15 \x01(\bR\apartialJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xb4\x12\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xd9\x12\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -5115,7 +5123,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"peer_hosts\x18\xa2\x16 \x01(\v2\x13.llmos.v1.PeerHostsR\tpeerHosts\x12;\n" +
 	"\rarray_outputs\x18\xb8\x17 \x03(\v2\x15.llmos.v1.ArrayOutputR\farrayOutputs\x123\n" +
-	"\avolumes\x18\xe4\x19 \x03(\v2\x18.llmos.v1.AssignedVolumeR\avolumes\x1a=\n" +
+	"\avolumes\x18\xe4\x19 \x03(\v2\x18.llmos.v1.AssignedVolumeR\avolumes\x12#\n" +
+	"\rlost_after_ms\x18\xac\x1b \x01(\x03R\vlostAfterMs\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x02\n" +

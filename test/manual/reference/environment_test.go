@@ -51,6 +51,8 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_IMAGE", "The task runs in a container.", "The container image of the task."},
 		{"LLMOS_FRAMEWORK", "The job sets `framework`, or llmos detects the framework from the command.", "The job's framework: `pytorch`, `tensorflow`, `jax`, `mpi` or `none`."},
 		{"LLMOS_SPARE_OF", "The task is a [warm spare](../jobs/fault-tolerance.md#warm-spares).", "The ID of the job in which the spare can replace a failed rank."},
+		{"LLMOS_LOST_AFTER_MS", "The job sets `lost_after`.",
+			"The job's `lost_after` in milliseconds. The collective operations of llmos add this time to their default timeouts."},
 		{"LLMOS_ARRAY_INDEX", inArray, "The array index of this job."},
 		{"LLMOS_PARAM_NAME", "The job belongs to a sweep.", "The run's value of one [parameter](../jobs/sweeps.md). `NAME` is the parameter's name in uppercase, with `_` in place of `-` and `.`."},
 		{"LLMOS_ARRAY_COUNT", inArray, "The number of indices in the job array."},

@@ -49,8 +49,7 @@ func (h *hub) runCollectives(ctx context.Context) error {
 }
 
 // awaitRequests processes events until every local rank has requested a collective or left. A late
-// rank times out after 90% of the stall timeout. This hub can name the late rank, so this hub must
-// time out before the remote hubs do.
+// rank times out after the stall timeout.
 func (h *hub) awaitRequests(ctx context.Context, stallTimer *time.Timer) error {
 	defer stallTimer.Stop()
 	waiting := false
@@ -69,13 +68,13 @@ func (h *hub) awaitRequests(ctx context.Context, stallTimer *time.Timer) error {
 		}
 		if requested && !waiting {
 			waiting = true
-			stallTimer.Reset(h.stallTimeout() * 9 / 10)
+			stallTimer.Reset(h.stallTimeout())
 		}
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-stallTimer.C:
-			return h.newRankError(missing, fmt.Sprintf("did not respond for %v", h.stallTimeout()*9/10), "")
+			return h.newRankError(missing, fmt.Sprintf("did not respond for %v", h.stallTimeout()), "")
 		case e := <-h.events:
 			if err := h.handleEvent(e); err != nil {
 				return err

@@ -25,7 +25,7 @@ import (
 const (
 	handshakeMagic   = "llmos-1\n"
 	nonceBytes       = 32
-	handshakeTimeout = 5 * time.Second
+	handshakeTimeout = 5 * time.Second // for the rank's side; the hub waits until the join timeout
 )
 
 // socketName returns the abstract socket name of the attempt's hub on a node. The name does not
@@ -54,8 +54,6 @@ func handshakeMAC(key []byte, role string, rank uint32, rankNonce, hubNonce []by
 
 // authenticateRank runs the hub's side of the handshake and returns the peer's rank.
 func (h *hub) authenticateRank(conn *net.UnixConn) (int, error) {
-	conn.SetDeadline(time.Now().Add(handshakeTimeout))
-	defer conn.SetDeadline(time.Time{})
 	key, err := deriveHandshakeKey(h.cfg.Group.Key)
 	if err != nil {
 		return 0, err

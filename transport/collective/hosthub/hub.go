@@ -16,6 +16,7 @@
 package hosthub
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -124,13 +125,12 @@ func (h *hub) Serve(ctx context.Context) error {
 		return h.notifyRanksOfError(err)
 	}
 	if err := h.joinRemoteHubs(ctx); err != nil {
-		return h.notifyRanksOfError(err)
+		return h.notifyRanksOfError(cmp.Or(context.Cause(ctx), err))
 	}
 	for _, m := range h.ranks {
 		if err := sendReply(m.conn, statusReady, h.uplink.readyMessage(h)); err != nil {
 			return h.notifyRanksOfError(h.disconnectError(m, err))
 		}
-		h.readers.Go(func() { h.readRequests(ctx, m) })
 	}
 	return h.notifyRanksOfError(h.runCollectives(ctx))
 }
@@ -142,9 +142,10 @@ type handshakeResult struct {
 }
 
 // acceptRanks accepts connections until all local ranks have connected. Handshakes run
-// concurrently, so an unresponsive client does not delay the ranks.
-func (h *hub) acceptRanks(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, h.joinTimeout())
+// concurrently, so an unresponsive client does not delay the ranks. The hub reads from each rank at
+// once, so that it detects the rank's exit while it waits for the other ranks.
+func (h *hub) acceptRanks(serving context.Context) error {
+	ctx, cancel := context.WithTimeout(serving, h.joinTimeout())
 	results := make(chan handshakeResult)
 	var all sync.WaitGroup
 	all.Go(func() { h.acceptLoop(ctx, results) })
@@ -163,8 +164,13 @@ func (h *hub) acceptRanks(ctx context.Context) error {
 			if g.err != nil {
 				lastRejection = g.err
 				g.conn.conn.Close()
+				continue
 			}
+			h.readers.Go(func() { h.readRequests(serving, g.conn) })
 		case <-ctx.Done():
+			if cause := context.Cause(serving); cause != nil {
+				return cause
+			}
 			ranks := make([]int, len(h.ranks))
 			for i, m := range h.ranks {
 				ranks[i] = m.rank
@@ -221,11 +227,13 @@ func (h *hub) addRank(m *rankConn) error {
 	return nil
 }
 
+// joinTimeout returns how long the hub waits for the ranks to join. A rank can be as late for the
+// first collective as for any other. The minimum leaves time for the processes to start.
 func (h *hub) joinTimeout() time.Duration {
 	if h.cfg.Group.JoinWithin > 0 {
 		return h.cfg.Group.JoinWithin
 	}
-	return time.Minute
+	return max(h.stallTimeout(), time.Minute)
 }
 
 func (h *hub) stallTimeout() time.Duration {
@@ -242,6 +250,9 @@ func (h *hub) joinRemoteHubs(ctx context.Context) error {
 		return nil
 	}
 	c := h.cfg.Group
+	// Only the hub of a late rank can name that rank, so the other hubs wait 10% longer.
+	c.JoinWithin = h.joinTimeout() + h.joinTimeout()/10
+	c.Stall = h.stallTimeout() + h.stallTimeout()/10
 	c.Rank, c.Also = h.ranks[0].rank, nil
 	for _, m := range h.ranks[1:] {
 		c.Also = append(c.Also, m.rank)

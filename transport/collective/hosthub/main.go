@@ -55,7 +55,7 @@ func runFromArgs(args []string) error {
 	}
 	flags := flag.NewFlagSet(Subcommand, flag.ContinueOnError)
 	flags.IntVar(&c.Local, "local", c.Local, "number of ranks on this host")
-	flags.DurationVar(&c.Group.Stall, "patience", 30*time.Minute, "how long to wait for a late rank")
+	flags.DurationVar(&c.Group.Stall, "patience", 30*time.Minute, "how long to wait for a late or unreachable rank")
 	master := flags.String("master", "", "address of rank 0's hub; overrides MASTER_ADDR and MASTER_PORT")
 	listen := flags.Int("listen", -1, "file descriptor of the listening socket for rank 0's hub")
 	if err := flags.Parse(args); err != nil {

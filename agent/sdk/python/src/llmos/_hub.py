@@ -33,7 +33,8 @@ CODECS = {"none": 0, "bf16": 1, "int8": 2, "topk": 3, "auto": 255}
 
 _MAX_PACKET_BYTES = 8192
 _DONE, _READY, _FAULT = 0, 1, 2
-_CONNECT_TIMEOUT_S = 60.0
+_MIN_CONNECT_TIMEOUT_S = 60.0  # leaves time for the processes to start, even with a short patience
+_FIRST_RETRY_DELAY_S, _MAX_RETRY_DELAY_S = 0.01, 0.2
 _CLOSE_TIMEOUT_S = 1.0
 
 
@@ -72,12 +73,14 @@ def _derive_key(key: bytes, purpose: bytes, size: int) -> bytes:
     return hmac.new(inner, purpose + b"\1", hashlib.sha256).digest()[:size]
 
 
-def start(program: str, environment: Dict[str, str], arguments: List[str], key: bytes, inherited_fds: Tuple[int, ...] = ()) -> None:
+def start(
+    program: str, environment: Dict[str, str], arguments: List[str], key: bytes, inherited_fds: Tuple[int, ...] = ()
+) -> subprocess.Popen[bytes]:
     """Start the hub process for this host. The hub exits when its ranks have disconnected."""
     key_fd = create_memfd("llmos-key")
     try:
         os.write(key_fd, key.hex().encode())
-        subprocess.Popen(
+        return subprocess.Popen(
             [program, "collective-hub", *arguments],
             env={**environment, "LLMOS_ATTEMPT_KEY_FILE": f"/proc/self/fd/{key_fd}"},
             stdin=subprocess.DEVNULL,
@@ -95,7 +98,11 @@ class Hub:
     operations in the same order.
     """
 
-    def __init__(self, key: bytes, rank: int, timeout_s: float = _CONNECT_TIMEOUT_S) -> None:
+    def __init__(self) -> None:
+        self.hosts = 0
+        self.mbit = 0.0
+        self.auto_codec = "none"
+        self.keeps_residuals = False
         self._lock = threading.RLock()  # guards the fields below and writes to the socket
         self._read_lock = threading.Lock()
         self._pending: Deque[PendingOperation] = deque()
@@ -103,10 +110,21 @@ class Hub:
         self._next_segment = 1
         self._reader: Optional[threading.Thread] = None
         self._error: Optional[Exception] = None
-        self._socket = self._connect(key, timeout_s)
+        self._interrupted = threading.Event()
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        # Close the socket in forked children. Otherwise, a child would keep the connection open
+        # after this process dies, and the hub would not detect the failure.
+        os.register_at_fork(after_in_child=self._socket.close)
+
+    def join(self, key: bytes, rank: int, patience_s: float, process: Optional[subprocess.Popen[bytes]]) -> None:
+        """Connect to the hub, and wait until all ranks have joined. `process` is the hub, if this rank started it."""
         try:
+            self._connect(key, max(patience_s, _MIN_CONNECT_TIMEOUT_S), process)
             self._authenticate(_derive_key(key, b"llmos collective hub proof v1", 32), rank)
             ready = self._read_reply(_READY)
+        except OSError as error:
+            self._socket.close()
+            raise RankError(f"cannot connect to the collective hub on this host: {error}") from error
         except BaseException:
             self._socket.close()
             raise
@@ -114,32 +132,37 @@ class Hub:
         self.mbit = float(ready["mbit"])
         self.auto_codec = str(ready["auto"])
         self.keeps_residuals = int(ready["first"]) == rank
-        # Close the socket in forked children. Otherwise, a child would keep the connection open
-        # after this process dies, and the hub would not detect the failure.
-        os.register_at_fork(after_in_child=self._socket.close)
 
-    @staticmethod
-    def _connect(key: bytes, timeout_s: float) -> socket.socket:
+    def _connect(self, key: bytes, timeout_s: float, process: Optional[subprocess.Popen[bytes]]) -> None:
         node = os.environ.get("LLMOS_NODE_ID", "")
         name = "\0llmos-hub-" + _derive_key(key, f"llmos collective hub name v1 {node}".encode(), 16).hex()
-        deadline = time.monotonic() + timeout_s
+        started = time.monotonic()
+        delay_s = _FIRST_RETRY_DELAY_S
         while True:
-            connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            exit_code = None if process is None else process.poll()
             try:
-                connection.connect(name)
-                return connection
+                self._socket.connect(name)
+                return
             except OSError as error:
-                connection.close()
-                if time.monotonic() > deadline:
-                    raise RankError(f"the first rank on this host did not start the collective hub process within {timeout_s:.0f} seconds") from error
-            time.sleep(0.01)
+                if exit_code is not None:
+                    raise RankError(f"the collective hub process exited with code {exit_code}; see this rank's log") from error
+                waited_s = time.monotonic() - started
+                if waited_s > timeout_s:
+                    raise RankError(f"the first rank on this host did not start the collective hub within {waited_s:.0f} seconds; "
+                                    "to wait longer, call llmos.collective.join(patience_s=...) on every rank") from error
+            if self._interrupted.wait(delay_s):
+                if process is not None:
+                    process.kill()  # the hub would otherwise wait for this rank until its timeout
+                raise RankError("this rank was interrupted while it waited for the other ranks")
+            delay_s = min(1.2 * delay_s, _MAX_RETRY_DELAY_S)
 
     def interrupt(self) -> None:
-        """Shut down the socket, so that a thread that waits for an operation gets an error."""
+        """Shut down the socket, so that a thread that waits in `join` or for an operation gets an error."""
+        self._interrupted.set()
         try:
             self._socket.shutdown(socket.SHUT_RDWR)
         except OSError:
-            pass  # the socket is already closed
+            pass  # the socket is closed, or is not connected yet
 
     def _authenticate(self, key: bytes, rank: int) -> None:
         number, rank_nonce = struct.pack("<I", rank), secrets.token_bytes(32)

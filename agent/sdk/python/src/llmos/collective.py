@@ -21,6 +21,7 @@ import socket
 import sys
 import threading
 from collections import deque
+from datetime import timedelta
 from typing import Any, Deque, List, Optional, Protocol, Tuple
 
 from . import _hub
@@ -34,6 +35,8 @@ __all__ = ["NoProgramError", "RankError", "all_gather", "all_reduce", "barrier",
 # slot overlap with the sum of another slot while both are in the CPU cache.
 _SLOT_ELEMENTS = 256 * 1024
 _SLOT_COUNT = 4
+
+_DEFAULT_PATIENCE_S = 1800
 
 
 class NoProgramError(RankError):
@@ -54,6 +57,7 @@ class _State:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.hub: Optional[_hub.Hub] = None
+        self.joining: Optional[_hub.Hub] = None  # set while join waits for the other ranks
         self.join_count = 0  # number of joins by the current task; reset when the process gets a new task
         self.task_id = ""
         self.staging: Optional[_hub.SharedMemory] = None
@@ -66,7 +70,16 @@ def _find_binary() -> Optional[str]:
     return shutil.which(os.environ.get("LLMOS_PROGRAM") or "llmos")
 
 
-def join(store: Optional[Store] = None, patience_s: float = 1800) -> _hub.Hub:
+def _default_patience_s(store: Optional[Store]) -> float:
+    """Return a timeout that outlasts the job's `lost_after`, and is no shorter than the timeout of a PyTorch store."""
+    patience_s = _DEFAULT_PATIENCE_S + int(os.environ.get("LLMOS_LOST_AFTER_MS") or 0) / 1000
+    timeout = getattr(store, "timeout", None)
+    if isinstance(timeout, timedelta):
+        return max(patience_s, timeout.total_seconds())
+    return patience_s
+
+
+def join(store: Optional[Store] = None, patience_s: Optional[float] = None) -> _hub.Hub:
     """Connect this process to the other ranks.
 
     The other functions in this module connect automatically, so call `join` only to pass these arguments:
@@ -74,8 +87,10 @@ def join(store: Optional[Store] = None, patience_s: float = 1800) -> _hub.Hub:
     - `store`: A key-value store with `set` and `get` methods, such as `torch.distributed.Store`, through which the
       ranks find each other. Pass a store if the script does not run in an llmos job, or if another library already
       listens on `MASTER_PORT`.
-    - `patience_s`: The number of seconds that an operation waits for a late rank before it raises `RankError`. A dead
-      rank causes the error immediately.
+    - `patience_s`: The number of seconds that an operation waits for a late or unreachable rank before it raises
+      `RankError`. `join` waits equally long, but at least 60 seconds. The default is 1800 plus the `lost_after` that the
+      job sets, or the timeout of `store` if that timeout is longer. After all ranks have joined, a rank that exits causes
+      the error immediately.
 
     The return value is an internal object.
     """
@@ -86,6 +101,9 @@ def join(store: Optional[Store] = None, patience_s: float = 1800) -> _hub.Hub:
             _state.task_id = this_task.task_id
             settings = _hub_settings_from_store(this_task, store) if store is not None else _hub_settings_from_env(this_task)
             key, starts_hub, local_ranks, arguments, listeners = settings
+            if patience_s is None:
+                patience_s = _default_patience_s(store)
+            process = None
             if starts_hub:
                 environment = {**os.environ, "RANK": str(this_task.rank), "WORLD_SIZE": str(this_task.world_size),
                                "LLMOS_JOB_ID": this_task.job_id or "local", "LLMOS_EPOCH": str(this_task.epoch),
@@ -97,10 +115,15 @@ def join(store: Optional[Store] = None, patience_s: float = 1800) -> _hub.Hub:
                 if program is None:
                     raise NoProgramError("the llmos binary was not found; add llmos to PATH, or set LLMOS_PROGRAM to its path")
                 hub_arguments = ["--local", str(local_ranks), "--patience", f"{patience_s}s", *arguments]
-                _hub.start(program, environment, hub_arguments, key, tuple(s.fileno() for s in listeners))
+                process = _hub.start(program, environment, hub_arguments, key, tuple(s.fileno() for s in listeners))
             for listener in listeners:
                 listener.close()
-            _state.hub = _hub.Hub(key, this_task.rank)
+            hub = _state.joining = _hub.Hub()
+            try:
+                hub.join(key, this_task.rank, patience_s, process)
+                _state.hub = hub
+            finally:
+                _state.joining = None
             atexit.register(close)
         return _state.hub
 
@@ -163,7 +186,7 @@ def _listen_on_free_port(address: str) -> socket.socket:
 
 def interrupt() -> None:
     """Abort the collective operation that another thread is waiting for. All later operations also fail."""
-    hub = _state.hub
+    hub = _state.joining or _state.hub
     if hub is not None:
         hub.interrupt()
 
