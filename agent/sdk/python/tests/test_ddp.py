@@ -76,6 +76,104 @@ dist.destroy_process_group()  # otherwise, PyTorch's threads can use freed objec
 print("well")
 """
 
+SETUP_SCRIPT = """
+import gc, os, torch, torch.distributed as dist, llmos, llmos.torch
+from torch.nn.parallel import DistributedDataParallel
+rank, world = llmos.rank(), llmos.world_size()
+torch.set_num_threads(1)
+dist.init_process_group("gloo", store=dist.FileStore(STORE, world), rank=rank, world_size=world)
+
+def wrap(module, group=None, state=None):
+    model = DistributedDataParallel(module, process_group=group)
+    model.register_comm_hook(state, llmos.torch.ddp_hook())
+    return model
+
+def gradient(model):
+    for _ in range(2):  # DDP rebuilds its gradient buckets after the first step
+        model.zero_grad()
+        model(torch.full((1, 1), 10.0**rank)).sum().backward()
+    return model.module.weight.grad.item()
+
+def check_error(want, function, *arguments, **options):
+    try:
+        function(*arguments, **options)
+    except (TypeError, ValueError, RuntimeError) as error:  # PyTorch can wrap the error of a hook
+        assert want in str(error), error
+    else:
+        raise AssertionError(f"no error, want {want}")
+"""
+
+GROUPS_SCRIPT = """
+def linear():
+    return torch.nn.Linear(1, 1, bias=False)
+
+group = [dist.new_group([0, 1]), dist.new_group([2])][rank // 2]
+mean = [5.5, 5.5, 100.0][rank]
+for state in (group, None, "unrelated state"):
+    assert gradient(wrap(linear(), group, state)) == mean, state
+assert abs(gradient(wrap(linear(), dist.new_group([0, 1, 2]))) - 37) < 1e-4
+
+earlier = wrap(linear(), dist.new_group([0, 1, 2]))
+assert abs(gradient(wrap(earlier.module)) - 37) < 1e-4
+
+frozen = wrap(linear(), group)
+gc.freeze()
+assert gradient(frozen) == mean
+
+hint = "; pass the model's group as the state, as in model.register_comm_hook(model.process_group, llmos.torch.ddp_hook())"
+mismatch = "the hook's state is a process group with other ranks than the model's group" + hint
+check_error(mismatch, gradient, wrap(linear(), group, dist.group.WORLD))
+check_error(mismatch, gradient, wrap(linear(), None, group))
+other = wrap(linear())
+check_error("the gradients can belong to several models with different process groups" + hint, gradient, wrap(other.module, group))
+
+# The default group of a script that starts its own workers differs from the ranks of the job.
+os.environ.update(RANK="0", WORLD_SIZE="1")
+llmos._task.clear_cached_task()
+llmos.collective.close()
+assert abs(gradient(wrap(linear())) - 37) < 1e-4
+dist.barrier()
+print("well", flush=True)
+os._exit(0)  # skip PyTorch's cleanup, because some models are in the middle of a backward pass
+"""
+
+UNSUPPORTED_TENSORS_SCRIPT = """
+from llmos import collective
+
+embedding = wrap(torch.nn.Embedding(4, 2, sparse=True))
+check_error("llmos.torch.ddp_hook does not support sparse gradients, because each rank has different indices; "
+            "create the Embedding or EmbeddingBag with sparse=False, or remove the hook",
+            embedding(torch.tensor([rank])).sum().backward)
+operations = (collective.all_reduce, collective.broadcast, collective.all_gather, collective.reduce_scatter, collective.share)
+for operation in operations:
+    check_error("llmos.collective does not support sparse tensors, because each rank can have different indices; "
+                "pass tensor.to_dense()", operation, torch.eye(2).to_sparse())
+sharded_model = ("llmos.torch.ddp_hook does not support DTensors or FSDP, because each rank has a different shard of the gradients; "
+                 "remove the hook, so that PyTorch reduces the gradients")
+check_error(sharded_model, llmos.torch.ddp_hook(), None, torch.ones(4), torch.ones(2))  # the arguments that FSDP passes
+
+try:
+    from torch.distributed.tensor import Shard, distribute_tensor, init_device_mesh
+except ImportError:  # this version of PyTorch has no DTensor
+    class DTensor(torch.Tensor):
+        __module__ = "torch.distributed.tensor"
+        placements = [type("Shard", (), {"is_replicate": lambda self: False})()]
+        device_mesh = torch.empty(world)
+
+    sharded = torch.ones(4).as_subclass(DTensor)
+else:
+    sharded = distribute_tensor(torch.ones(4), init_device_mesh("cpu", (world,)), [Shard(0)])
+for operation in operations:
+    check_error("llmos.collective does not support DTensors, because each rank can have a different shard; "
+                "pass tensor.full_tensor() or tensor.to_local()", operation, sharded)
+check_error("llmos.torch.save cannot save a sharded DTensor, because rank 0 has only one shard; "
+            "call full_tensor() on every rank first, or save with torch.distributed.checkpoint",
+            llmos.torch.save, 1, model={"layers": [sharded]})
+dist.barrier()
+print("well", flush=True)
+os._exit(0)  # skip PyTorch's cleanup, because a model is in the middle of a backward pass
+"""
+
 
 @unittest.skipUnless(os.environ.get("LLMOS_PROGRAM"), "LLMOS_PROGRAM is not set")
 class DDPHookTest(unittest.TestCase):
@@ -85,21 +183,30 @@ class DDPHookTest(unittest.TestCase):
         except ImportError:
             self.skipTest("torch is not installed")
 
-    def run_two_ranks(self, script: str) -> str:
-        """Run a script on two ranks, check that both succeed, and return the output of rank 0."""
+    def run_script(self, script: str, world: int = 2) -> str:
+        """Run a script on `world` ranks, check that all succeed, and return the output of rank 0."""
         with tempfile.TemporaryDirectory() as directory:
-            results = run_ranks(script.replace("STORE", repr(directory + "/store")), 2)
+            results = run_ranks(script.replace("STORE", repr(directory + "/store")), world)
         for code, out in results:
             self.assertEqual(code, 0, out)
             self.assertTrue(out.endswith("well\n"), out)
         return results[0][1]
 
     def test_one_host_sums_in_shared_memory(self) -> None:
-        self.assertIn("summing gradients in this host's shared memory, without compression", self.run_two_ranks(TRAINING_SCRIPT))
+        self.assertIn("summing gradients in this host's shared memory, without compression", self.run_script(TRAINING_SCRIPT))
 
     def test_missing_binary_falls_back_to_torch(self) -> None:
-        output = self.run_two_ranks(MISSING_BINARY_SCRIPT)
+        output = self.run_script(MISSING_BINARY_SCRIPT)
         self.assertIn("using PyTorch's all-reduce for gradients, without compression: rank 0 cannot find the llmos binary", output)
+
+    def test_mean_follows_the_process_group_of_the_model(self) -> None:
+        output = self.run_script(SETUP_SCRIPT + GROUPS_SCRIPT, 3)
+        self.assertIn("llmos: using PyTorch's all-reduce for gradients, without compression: "
+                      "the model's process group differs from the job's ranks (group size 2, WORLD_SIZE 3)\n", output)
+        self.assertIn("summing gradients in this host's shared memory", output)
+
+    def test_sparse_tensors_and_dtensors_are_rejected(self) -> None:
+        self.run_script(SETUP_SCRIPT + UNSUPPORTED_TENSORS_SCRIPT)
 
 
 if __name__ == "__main__":

@@ -45,9 +45,11 @@ class _TorchAdapter:
         self._torch = torch
 
     def to_floats(self, array: Any) -> Any:
+        check_plain_tensor(array)
         return array.detach().reshape(-1).to(self._torch.float32)
 
     def to_words(self, array: Any) -> Any:
+        check_plain_tensor(array)
         vector = array.detach().contiguous().view(-1).view(self._torch.uint8)
         if vector.numel() % 4 or vector.storage_offset() % 4:
             vector = self._torch.cat([vector, vector.new_zeros(-vector.numel() % 4)])
@@ -109,6 +111,21 @@ def adapter_for(array: Any) -> ArrayAdapter:
             adapter: ArrayAdapter = adapter_class(module)
             return adapter
     raise TypeError(f"expected a NumPy array or a PyTorch tensor, got {type(array).__name__}")
+
+
+def is_dtensor(value: Any) -> bool:
+    """Return whether `value` is a PyTorch DTensor. The module of that class differs between PyTorch versions."""
+    return any(cls.__name__ == "DTensor" and cls.__module__.startswith("torch.") for cls in type(value).__mro__)
+
+
+def check_plain_tensor(tensor: Any) -> None:
+    """Raise `TypeError` unless a PyTorch tensor stores all its elements in this process."""
+    if is_dtensor(tensor):
+        raise TypeError("llmos.collective does not support DTensors, because each rank can have a different shard; "
+                        "pass tensor.full_tensor() or tensor.to_local()")
+    if str(tensor.layout).startswith("torch.sparse"):
+        raise TypeError("llmos.collective does not support sparse tensors, because each rank can have different indices; "
+                        "pass tensor.to_dense()")
 
 
 def check_summable(array: Any) -> None:

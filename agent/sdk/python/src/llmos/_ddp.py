@@ -13,7 +13,19 @@ import torch
 import torch.distributed as dist
 
 from . import _hub, collective
+from ._arrays import is_dtensor
+from ._ddp_group import GroupFinder, is_whole_world
 from ._task import task
+
+_FALLBACK_NOTICE = "using PyTorch's all-reduce for gradients, without compression"
+_SHARDED_MODEL_ERROR = (
+    "llmos.torch.ddp_hook does not support DTensors or FSDP, because each rank has a different shard of the gradients; "
+    "remove the hook, so that PyTorch reduces the gradients"
+)
+_SPARSE_GRADIENTS_ERROR = (
+    "llmos.torch.ddp_hook does not support sparse gradients, because each rank has different indices; "
+    "create the Embedding or EmbeddingBag with sparse=False, or remove the hook"
+)
 
 
 def _untyped_storage(tensor: Any) -> Any:
@@ -79,7 +91,7 @@ class _Bucket:
 
 
 class Reducer:
-    """Averages the gradient buckets of one model across all ranks."""
+    """Averages the gradient buckets of one model across the ranks of its process group."""
 
     def __init__(self, compress: str) -> None:
         if compress not in _hub.CODECS:
@@ -87,6 +99,8 @@ class Reducer:
         self._compress = compress
         self._hub: Optional[_hub.Hub] = None
         self._use_torch_all_reduce = False  # set if the llmos binary is missing, so no hub can run
+        self._groups = GroupFinder()
+        self._announced = False
         self._buckets: Dict[int, _Bucket] = {}
         self._new_indices: Set[int] = set()  # indices of the buckets created in this backward pass
         # Maps a parameter's ID to its residual while DDP moves the parameter to another bucket.
@@ -94,15 +108,27 @@ class Reducer:
         # This executor waits for PyTorch's all-reduce. Its thread starts on first use.
         self._waiter = ThreadPoolExecutor(1, "llmos-gradients")
 
-    def reduce(self, bucket: Any) -> Any:
-        """Start averaging a gradient bucket across all ranks, and return a future of the mean."""
+    def reduce(self, state: Any, bucket: Any) -> Any:
+        """Start averaging a gradient bucket across the model's process group, and return a future of the mean."""
+        if isinstance(bucket, torch.Tensor):  # FSDP passes a tensor instead of a bucket
+            raise TypeError(_SHARDED_MODEL_ERROR)
         gradients = bucket.buffer()
-        if dist.get_world_size() == 1:
+        group = self._groups.find(state, bucket)
+        if group.size() == 1:
             return self._completed_future(gradients)
+        if is_dtensor(gradients) or any(is_dtensor(parameter) for parameter in bucket.parameters()):
+            raise TypeError(_SHARDED_MODEL_ERROR)
+        # The hub always sums over all ranks of the job.
+        if group.size() != task().world_size or not is_whole_world(group):
+            reason = f"the model's process group differs from the job's ranks (group size {group.size()}, WORLD_SIZE {task().world_size})"
+            self._announce(group, f"{_FALLBACK_NOTICE}: {reason}")
+            return self._reduce_with_torch(gradients, group)
         if self._hub is None and not self._use_torch_all_reduce:
-            self._connect_to_hub()
+            self._connect_to_hub(group)
         if self._hub is None or gradients.dtype not in (torch.float32, torch.float16, torch.bfloat16):
-            return self._reduce_with_torch(gradients)
+            return self._reduce_with_torch(gradients, group)
+        if gradients.is_sparse:
+            raise TypeError(_SPARSE_GRADIENTS_ERROR)
         shared = self._get_bucket(self._hub, bucket.index(), gradients, bucket.parameters())
         if shared.buffer is not gradients:
             shared.buffer.copy_(gradients)
@@ -131,14 +157,14 @@ class Reducer:
 
         return pending.set_result, pending.then(finish)
 
-    def _reduce_with_torch(self, gradients: Any) -> Any:
+    def _reduce_with_torch(self, gradients: Any, group: Any) -> Any:
         """Average the gradients with PyTorch's process group, and return a future of the mean.
 
         A Python thread waits for the operation, because the interpreter joins Python threads before
         it exits. A callback on a PyTorch thread could still run during interpreter shutdown, and
         would abort a program that has finished its work.
         """
-        work = dist.all_reduce(gradients.div_(dist.get_world_size()), async_op=True)
+        work = dist.all_reduce(gradients.div_(group.size()), group=group, async_op=True)
         complete, result = self._create_future(gradients, gradients)
 
         def wait() -> None:
@@ -161,19 +187,24 @@ class Reducer:
     def _select_codec(self, hub: _hub.Hub) -> str:
         return hub.auto_codec if self._compress == "auto" else self._compress
 
-    def _connect_to_hub(self) -> None:
+    def _announce(self, group: Any, message: str) -> None:
+        """Print how the hook averages the gradients, once and only on the first rank of the group."""
+        if not self._announced and group.rank() == 0:
+            print(f"llmos: {message}", file=sys.stderr, flush=True)
+        self._announced = True
+
+    def _connect_to_hub(self, group: Any) -> None:
         try:
             hub = self._hub = collective.join(dist.distributed_c10d._get_default_store())
         except collective.NoProgramError as error:
             self._use_torch_all_reduce = True
-            message = f"using PyTorch's all-reduce for gradients, without compression: {error}"
+            message = f"{_FALLBACK_NOTICE}: {error}"
         else:
             codec = self._select_codec(hub)
             message = f"exchanging gradients between {hub.hosts} hosts with compression {codec}; the measured bandwidth is {hub.mbit:.0f} Mbit/s"
             if hub.hosts == 1:
                 message = "summing gradients in this host's shared memory, without compression"
-        if task().rank == 0:
-            print(f"llmos: {message}", file=sys.stderr, flush=True)
+        self._announce(group, message)
 
     def _get_bucket(self, hub: _hub.Hub, index: int, gradients: Any, parameters: List[Any]) -> _Bucket:
         """Return the shared memory for a DDP bucket, and allocate it if the bucket has changed.

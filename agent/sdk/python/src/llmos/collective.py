@@ -10,6 +10,7 @@ Every rank must call the same functions in the same order. If a rank dies or doe
 other ranks raise a `RankError` that identifies that rank.
 
 Each operation copies the array to shared memory and back. To avoid copying an array, allocate the array with `shared`.
+Sparse tensors and DTensors are not supported, and raise `TypeError`.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from datetime import timedelta
 from typing import Any, Deque, List, Optional, Protocol, Tuple
 
 from . import _hub
-from ._arrays import ArrayAdapter, adapter_for, check_summable
+from ._arrays import ArrayAdapter, adapter_for, check_plain_tensor, check_summable
 from ._hub import RankError
 from ._task import Task, task
 
@@ -218,6 +219,7 @@ def share(tensor: Any) -> Any:
     no longer share its memory.
     """
     if task().world_size > 1:
+        check_plain_tensor(tensor)
         with _state.lock:
             hub = join()
             if hub.find(int(tensor.data_ptr()), 1) is None:

@@ -15,6 +15,7 @@ from typing import Any, Optional
 import torch
 import torch.distributed
 
+from ._arrays import is_dtensor
 from ._checkpoint import resume_path, saving, should_save
 from ._task import init as _init
 from ._task import should_stop
@@ -53,6 +54,12 @@ def ddp_hook(compress: str = "none") -> Any:
     The ranks on a node sum their gradients in shared memory. One rank on each node exchanges the node's gradient sum
     with the other nodes. Create a separate hook for each model.
 
+    The hook averages over the model's process group. The state that you pass to `register_comm_hook` can be `None` or
+    that group. A group with other ranks raises `ValueError`. If the model's group does not consist of all ranks of the job,
+    the hook uses PyTorch's all-reduce without compression, and prints a notice.
+
+    The hook does not support sparse gradients, DTensors or FSDP, and raises `TypeError` for them.
+
     `compress` selects the compression of gradients between nodes:
 
     - `"none"`: No compression. The result is exact.
@@ -71,8 +78,9 @@ def ddp_hook(compress: str = "none") -> Any:
 
     reducer = Reducer(compress)
 
-    def hook(state, bucket):  # type: ignore[no-untyped-def]  # PyTorch rejects string annotations on a hook
-        return reducer.reduce(bucket)
+    # FSDP passes a third argument. The hook accepts that argument, so that it can explain the error.
+    def hook(state, bucket, *_):  # type: ignore[no-untyped-def]  # PyTorch rejects string annotations on a hook
+        return reducer.reduce(state, bucket)
 
     return hook
 
@@ -109,11 +117,32 @@ def save(step: int, **state: Any) -> None:
     """Save a checkpoint on rank 0 with `torch.save`. On other ranks, the function saves nothing.
 
     Pass the state as keyword arguments, as in `llmos.torch.save(step, model=model.state_dict())`.
+
+    The function raises `TypeError` if the state contains a sharded DTensor, because rank 0 has only one shard.
     """
+    if _has_sharded_tensor(state):
+        raise TypeError("llmos.torch.save cannot save a sharded DTensor, because rank 0 has only one shard; "
+                        "call full_tensor() on every rank first, or save with torch.distributed.checkpoint")
     if _init().rank != 0:
         return
     with saving(step, suffix=".pt") as path:
         torch.save({"step": step, **state}, path)
+
+
+def _has_sharded_tensor(state: Any) -> bool:
+    """Return whether nested dictionaries, lists and tuples contain a DTensor that differs between ranks."""
+    remaining = [state]
+    seen = set()
+    while remaining:
+        value = remaining.pop()
+        if is_dtensor(value):
+            placements = enumerate(value.placements)
+            if any(not placement.is_replicate() and value.device_mesh.size(axis) > 1 for axis, placement in placements):
+                return True
+        elif isinstance(value, (dict, list, tuple)) and id(value) not in seen:
+            seen.add(id(value))
+            remaining.extend(value.values() if isinstance(value, dict) else value)
+    return False
 
 
 def load(map_location: Any = "cpu") -> Optional[Any]:
