@@ -10,16 +10,13 @@ from typing import Any, Iterator, List, Optional, Tuple
 
 import torch
 
+from ._arrays import is_dtensor
 from ._site_ranks import Ranks
 
 CHUNK_VALUES = 1 << 17  # limits the temporary tensors
 _SAMPLE_VALUES = 256
 _DTYPES = (torch.float32, torch.bfloat16, torch.float16)
 _WRAPPER_NAMES = re.compile(r"^module\.|_orig_mod\.|_checkpoint_wrapped_module\.")
-
-
-def _is_sharded(parameter: Any) -> bool:
-    return hasattr(parameter, "placements")  # a DTensor
 
 
 def _memory_order(local: torch.Tensor) -> List[int]:
@@ -31,7 +28,7 @@ def _memory_order(local: torch.Tensor) -> List[int]:
 def _local_tensor(parameter: Any) -> torch.Tensor:
     # The result must not be cached, because FSDP2 and Module.to replace it.
     with torch.no_grad():
-        return (parameter.to_local() if _is_sharded(parameter) else parameter).detach()
+        return (parameter.to_local() if is_dtensor(parameter) else parameter).detach()
 
 
 def _flat_view(parameter: Any) -> torch.Tensor:
@@ -41,7 +38,7 @@ def _flat_view(parameter: Any) -> torch.Tensor:
 
 def _describe(name: str, parameter: Any) -> str:
     text = f"{name}: {str(parameter.dtype).replace('torch.', '')} {list(parameter.shape)}"
-    if _is_sharded(parameter):
+    if is_dtensor(parameter):
         text += f", sharded as {[str(p) for p in parameter.placements]} over {list(parameter.device_mesh.shape)} processes"
     if not parameter.requires_grad:
         return text + ", frozen"
@@ -95,8 +92,8 @@ class Layout:
         trainable = [(name, parameter) for name, parameter in named if parameter.requires_grad]
         _check_trainable(trainable)
         _check_optimizer(optimizer, [parameter for _, parameter in named])
-        self._replicated = [parameter for _, parameter in trainable if not _is_sharded(parameter)]
-        self._shards = [_Range(parameter, 0, len(_flat_view(parameter))) for _, parameter in trainable if _is_sharded(parameter)]
+        self._replicated = [parameter for _, parameter in trainable if not is_dtensor(parameter)]
+        self._shards = [_Range(parameter, 0, len(_flat_view(parameter))) for _, parameter in trainable if is_dtensor(parameter)]
         self._rank = ranks.rank
         self._replicated_size = sum(parameter.numel() for parameter in self._replicated)
         self._bounds = [self._replicated_size * rank // ranks.count for rank in range(ranks.count + 1)]

@@ -1,0 +1,31 @@
+"""Trains a tiny GPT-2 with the Trainer. Rank 0 prints a record at the end."""
+
+import hashlib
+import json
+
+import llmos.transformers
+import torch
+import transformers
+
+torch.set_num_threads(1)
+torch.manual_seed(0)
+model = transformers.GPT2LMHeadModel(transformers.GPT2Config(vocab_size=64, n_positions=16, n_embd=32, n_layer=1, n_head=2))
+data = [{"input_ids": tokens, "labels": tokens} for tokens in torch.randint(64, (512, 16))]
+batches = hashlib.sha256()
+
+
+def collate(rows):
+    batch = transformers.default_data_collator(rows)
+    batches.update(batch["input_ids"].numpy().tobytes())
+    return batch
+
+
+arguments = transformers.TrainingArguments("out", max_steps=23, use_cpu=True, ddp_backend="gloo", save_strategy="no", report_to=[])
+callback = llmos.transformers.sites_callback(every=5)
+trainer = transformers.Trainer(model, arguments, collate, data, callbacks=[callback])
+trainer.train()
+digest = hashlib.sha256(b"".join(parameter.detach().numpy().tobytes() for parameter in model.parameters())).hexdigest()
+if llmos.rank() == 0:
+    sites = callback._sites
+    fields = {"round": sites.round, "members": sites.members, "step": trainer.state.global_step, "batches": batches.hexdigest()}
+    print("\nrecord", json.dumps({"digest": digest, **fields}), flush=True)
