@@ -459,6 +459,7 @@ func CopyNode(m *pb.Node) *pb.Node {
 		PrologHistory:   m.PrologHistory,
 		Addresses:       m.Addresses,
 		TaskNetwork:     m.TaskNetwork,
+		NetworkGroup:    m.NetworkGroup,
 	}
 }
 

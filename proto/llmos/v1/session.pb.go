@@ -229,6 +229,7 @@ type AgentMessage struct {
 	//	*AgentMessage_Inventory
 	//	*AgentMessage_Transfers
 	//	*AgentMessage_GangListRequest
+	//	*AgentMessage_NetworkProbeResult
 	Message       isAgentMessage_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -334,6 +335,15 @@ func (x *AgentMessage) GetGangListRequest() *GangListRequest {
 	return nil
 }
 
+func (x *AgentMessage) GetNetworkProbeResult() *NetworkProbeResult {
+	if x != nil {
+		if x, ok := x.Message.(*AgentMessage_NetworkProbeResult); ok {
+			return x.NetworkProbeResult
+		}
+	}
+	return nil
+}
+
 type isAgentMessage_Message interface {
 	isAgentMessage_Message()
 }
@@ -366,6 +376,10 @@ type AgentMessage_GangListRequest struct {
 	GangListRequest *GangListRequest `protobuf:"bytes,2500,opt,name=gang_list_request,json=gangListRequest,proto3,oneof"`
 }
 
+type AgentMessage_NetworkProbeResult struct {
+	NetworkProbeResult *NetworkProbeResult `protobuf:"bytes,3520,opt,name=network_probe_result,json=networkProbeResult,proto3,oneof"`
+}
+
 func (*AgentMessage_Hello) isAgentMessage_Message() {}
 
 func (*AgentMessage_Reports) isAgentMessage_Message() {}
@@ -379,6 +393,8 @@ func (*AgentMessage_Inventory) isAgentMessage_Message() {}
 func (*AgentMessage_Transfers) isAgentMessage_Message() {}
 
 func (*AgentMessage_GangListRequest) isAgentMessage_Message() {}
+
+func (*AgentMessage_NetworkProbeResult) isAgentMessage_Message() {}
 
 // Hello opens a session. Hello lists every task known to the agent, so that the server can
 // distinguish a lost task from a task whose assignment has not arrived yet.
@@ -410,8 +426,10 @@ type Hello struct {
 	AcceptsPartialHoldings bool `protobuf:"varint,2500,opt,name=accepts_partial_holdings,json=acceptsPartialHoldings,proto3" json:"accepts_partial_holdings,omitempty"`
 	// True if the agent supports Assignment.peer_hosts.
 	AcceptsPeerHosts bool `protobuf:"varint,2850,opt,name=accepts_peer_hosts,json=acceptsPeerHosts,proto3" json:"accepts_peer_hosts,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// True if the agent supports NetworkProbe.
+	AcceptsNetworkProbes bool `protobuf:"varint,3520,opt,name=accepts_network_probes,json=acceptsNetworkProbes,proto3" json:"accepts_network_probes,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *Hello) Reset() {
@@ -524,6 +542,13 @@ func (x *Hello) GetAcceptsPartialHoldings() bool {
 func (x *Hello) GetAcceptsPeerHosts() bool {
 	if x != nil {
 		return x.AcceptsPeerHosts
+	}
+	return false
+}
+
+func (x *Hello) GetAcceptsNetworkProbes() bool {
+	if x != nil {
+		return x.AcceptsNetworkProbes
 	}
 	return false
 }
@@ -812,6 +837,7 @@ type ServerMessage struct {
 	//	*ServerMessage_LogHandover
 	//	*ServerMessage_GangList
 	//	*ServerMessage_Volumes
+	//	*ServerMessage_NetworkProbe
 	Message       isServerMessage_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -953,6 +979,15 @@ func (x *ServerMessage) GetVolumes() *VolumeOrders {
 	return nil
 }
 
+func (x *ServerMessage) GetNetworkProbe() *NetworkProbe {
+	if x != nil {
+		if x, ok := x.Message.(*ServerMessage_NetworkProbe); ok {
+			return x.NetworkProbe
+		}
+	}
+	return nil
+}
+
 type isServerMessage_Message interface {
 	isServerMessage_Message()
 }
@@ -1001,6 +1036,10 @@ type ServerMessage_Volumes struct {
 	Volumes *VolumeOrders `protobuf:"bytes,3300,opt,name=volumes,proto3,oneof"`
 }
 
+type ServerMessage_NetworkProbe struct {
+	NetworkProbe *NetworkProbe `protobuf:"bytes,3520,opt,name=network_probe,json=networkProbe,proto3,oneof"`
+}
+
 func (*ServerMessage_Welcome) isServerMessage_Message() {}
 
 func (*ServerMessage_Desired) isServerMessage_Message() {}
@@ -1023,6 +1062,123 @@ func (*ServerMessage_GangList) isServerMessage_Message() {}
 
 func (*ServerMessage_Volumes) isServerMessage_Message() {}
 
+func (*ServerMessage_NetworkProbe) isServerMessage_Message() {}
+
+// NetworkProbe instructs an agent to connect to another agent without a relay, and to verify that
+// agent's identity. See Node.network_group.
+type NetworkProbe struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	NodeId        string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Addr          string                 `protobuf:"bytes,3,opt,name=addr,proto3" json:"addr,omitempty"` // host:port of the other agent.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NetworkProbe) Reset() {
+	*x = NetworkProbe{}
+	mi := &file_llmos_v1_session_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkProbe) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkProbe) ProtoMessage() {}
+
+func (x *NetworkProbe) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkProbe.ProtoReflect.Descriptor instead.
+func (*NetworkProbe) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *NetworkProbe) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *NetworkProbe) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *NetworkProbe) GetAddr() string {
+	if x != nil {
+		return x.Addr
+	}
+	return ""
+}
+
+// NetworkProbeResult is the outcome of a NetworkProbe of the same session.
+type NetworkProbeResult struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Reached       bool                   `protobuf:"varint,2,opt,name=reached,proto3" json:"reached,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NetworkProbeResult) Reset() {
+	*x = NetworkProbeResult{}
+	mi := &file_llmos_v1_session_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkProbeResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkProbeResult) ProtoMessage() {}
+
+func (x *NetworkProbeResult) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkProbeResult.ProtoReflect.Descriptor instead.
+func (*NetworkProbeResult) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *NetworkProbeResult) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *NetworkProbeResult) GetReached() bool {
+	if x != nil {
+		return x.Reached
+	}
+	return false
+}
+
 // DepartureProgress tells a departing node what has not left the node yet. The leader sends the
 // message whenever the progress changes.
 type DepartureProgress struct {
@@ -1041,7 +1197,7 @@ type DepartureProgress struct {
 
 func (x *DepartureProgress) Reset() {
 	*x = DepartureProgress{}
-	mi := &file_llmos_v1_session_proto_msgTypes[9]
+	mi := &file_llmos_v1_session_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1209,7 @@ func (x *DepartureProgress) String() string {
 func (*DepartureProgress) ProtoMessage() {}
 
 func (x *DepartureProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[9]
+	mi := &file_llmos_v1_session_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1222,7 @@ func (x *DepartureProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DepartureProgress.ProtoReflect.Descriptor instead.
 func (*DepartureProgress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DepartureProgress) GetDeadlineMs() int64 {
@@ -1115,7 +1271,7 @@ type ShutNodes struct {
 
 func (x *ShutNodes) Reset() {
 	*x = ShutNodes{}
-	mi := &file_llmos_v1_session_proto_msgTypes[10]
+	mi := &file_llmos_v1_session_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1127,7 +1283,7 @@ func (x *ShutNodes) String() string {
 func (*ShutNodes) ProtoMessage() {}
 
 func (x *ShutNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[10]
+	mi := &file_llmos_v1_session_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1140,7 +1296,7 @@ func (x *ShutNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShutNodes.ProtoReflect.Descriptor instead.
 func (*ShutNodes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ShutNodes) GetNodes() []*ShutNode {
@@ -1175,7 +1331,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_llmos_v1_session_proto_msgTypes[11]
+	mi := &file_llmos_v1_session_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1187,7 +1343,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[11]
+	mi := &file_llmos_v1_session_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1200,7 +1356,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Welcome) GetClusterId() string {
@@ -1286,7 +1442,7 @@ type Desired struct {
 
 func (x *Desired) Reset() {
 	*x = Desired{}
-	mi := &file_llmos_v1_session_proto_msgTypes[12]
+	mi := &file_llmos_v1_session_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1298,7 +1454,7 @@ func (x *Desired) String() string {
 func (*Desired) ProtoMessage() {}
 
 func (x *Desired) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[12]
+	mi := &file_llmos_v1_session_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1311,7 +1467,7 @@ func (x *Desired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Desired.ProtoReflect.Descriptor instead.
 func (*Desired) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Desired) GetIndex() uint64 {
@@ -1383,7 +1539,7 @@ type LogRules struct {
 
 func (x *LogRules) Reset() {
 	*x = LogRules{}
-	mi := &file_llmos_v1_session_proto_msgTypes[13]
+	mi := &file_llmos_v1_session_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1395,7 +1551,7 @@ func (x *LogRules) String() string {
 func (*LogRules) ProtoMessage() {}
 
 func (x *LogRules) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[13]
+	mi := &file_llmos_v1_session_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1408,7 +1564,7 @@ func (x *LogRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogRules.ProtoReflect.Descriptor instead.
 func (*LogRules) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *LogRules) GetQueues() map[string]*LogBounds {
@@ -1443,7 +1599,7 @@ type Holdings struct {
 
 func (x *Holdings) Reset() {
 	*x = Holdings{}
-	mi := &file_llmos_v1_session_proto_msgTypes[14]
+	mi := &file_llmos_v1_session_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1455,7 +1611,7 @@ func (x *Holdings) String() string {
 func (*Holdings) ProtoMessage() {}
 
 func (x *Holdings) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[14]
+	mi := &file_llmos_v1_session_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1468,7 +1624,7 @@ func (x *Holdings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holdings.ProtoReflect.Descriptor instead.
 func (*Holdings) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Holdings) GetHoldings() []*Holding {
@@ -1520,7 +1676,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_llmos_v1_session_proto_msgTypes[15]
+	mi := &file_llmos_v1_session_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1532,7 +1688,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[15]
+	mi := &file_llmos_v1_session_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1545,7 +1701,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Holding) GetCheckpoint() *Checkpoint {
@@ -1608,7 +1764,7 @@ type CheckpointSource struct {
 
 func (x *CheckpointSource) Reset() {
 	*x = CheckpointSource{}
-	mi := &file_llmos_v1_session_proto_msgTypes[16]
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1620,7 +1776,7 @@ func (x *CheckpointSource) String() string {
 func (*CheckpointSource) ProtoMessage() {}
 
 func (x *CheckpointSource) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[16]
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1633,7 +1789,7 @@ func (x *CheckpointSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointSource.ProtoReflect.Descriptor instead.
 func (*CheckpointSource) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CheckpointSource) GetNodeId() string {
@@ -1767,7 +1923,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_llmos_v1_session_proto_msgTypes[17]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1779,7 +1935,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[17]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1792,7 +1948,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Assignment) GetTask() *Task {
@@ -2190,7 +2346,7 @@ type AssignedVolume struct {
 
 func (x *AssignedVolume) Reset() {
 	*x = AssignedVolume{}
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2202,7 +2358,7 @@ func (x *AssignedVolume) String() string {
 func (*AssignedVolume) ProtoMessage() {}
 
 func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2215,7 +2371,7 @@ func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedVolume.ProtoReflect.Descriptor instead.
 func (*AssignedVolume) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AssignedVolume) GetDefinition() *VolumeDefinition {
@@ -2287,7 +2443,7 @@ type PeerHosts struct {
 
 func (x *PeerHosts) Reset() {
 	*x = PeerHosts{}
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2299,7 +2455,7 @@ func (x *PeerHosts) String() string {
 func (*PeerHosts) ProtoMessage() {}
 
 func (x *PeerHosts) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2312,7 +2468,7 @@ func (x *PeerHosts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerHosts.ProtoReflect.Descriptor instead.
 func (*PeerHosts) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PeerHosts) GetHosts() []string {
@@ -2345,7 +2501,7 @@ type GangList struct {
 
 func (x *GangList) Reset() {
 	*x = GangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2357,7 +2513,7 @@ func (x *GangList) String() string {
 func (*GangList) ProtoMessage() {}
 
 func (x *GangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2370,7 +2526,7 @@ func (x *GangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangList.ProtoReflect.Descriptor instead.
 func (*GangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GangList) GetSalt() []byte {
@@ -2440,7 +2596,7 @@ type FrameworkPeers struct {
 
 func (x *FrameworkPeers) Reset() {
 	*x = FrameworkPeers{}
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2452,7 +2608,7 @@ func (x *FrameworkPeers) String() string {
 func (*FrameworkPeers) ProtoMessage() {}
 
 func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2465,7 +2621,7 @@ func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrameworkPeers.ProtoReflect.Descriptor instead.
 func (*FrameworkPeers) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FrameworkPeers) GetFramework() Framework {
@@ -2498,7 +2654,7 @@ type GangListRef struct {
 
 func (x *GangListRef) Reset() {
 	*x = GangListRef{}
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2510,7 +2666,7 @@ func (x *GangListRef) String() string {
 func (*GangListRef) ProtoMessage() {}
 
 func (x *GangListRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2523,7 +2679,7 @@ func (x *GangListRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRef.ProtoReflect.Descriptor instead.
 func (*GangListRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GangListRef) GetSha256() []byte {
@@ -2559,7 +2715,7 @@ type GangListRequest struct {
 
 func (x *GangListRequest) Reset() {
 	*x = GangListRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2727,7 @@ func (x *GangListRequest) String() string {
 func (*GangListRequest) ProtoMessage() {}
 
 func (x *GangListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2740,7 @@ func (x *GangListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRequest.ProtoReflect.Descriptor instead.
 func (*GangListRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GangListRequest) GetJobId() string {
@@ -2620,7 +2776,7 @@ type EncodedGangList struct {
 
 func (x *EncodedGangList) Reset() {
 	*x = EncodedGangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2788,7 @@ func (x *EncodedGangList) String() string {
 func (*EncodedGangList) ProtoMessage() {}
 
 func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2801,7 @@ func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncodedGangList.ProtoReflect.Descriptor instead.
 func (*EncodedGangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *EncodedGangList) GetJobId() string {
@@ -2683,7 +2839,7 @@ type ServiceAccess struct {
 
 func (x *ServiceAccess) Reset() {
 	*x = ServiceAccess{}
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2851,7 @@ func (x *ServiceAccess) String() string {
 func (*ServiceAccess) ProtoMessage() {}
 
 func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2864,7 @@ func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAccess.ProtoReflect.Descriptor instead.
 func (*ServiceAccess) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ServiceAccess) GetKey() string {
@@ -2751,7 +2907,7 @@ type ServiceAddresses struct {
 
 func (x *ServiceAddresses) Reset() {
 	*x = ServiceAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2763,7 +2919,7 @@ func (x *ServiceAddresses) String() string {
 func (*ServiceAddresses) ProtoMessage() {}
 
 func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2776,7 +2932,7 @@ func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAddresses.ProtoReflect.Descriptor instead.
 func (*ServiceAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ServiceAddresses) GetName() string {
@@ -2811,7 +2967,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2823,7 +2979,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2836,7 +2992,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PortForward) GetPort() int32 {
@@ -2864,7 +3020,7 @@ type AssignedWeights struct {
 
 func (x *AssignedWeights) Reset() {
 	*x = AssignedWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2876,7 +3032,7 @@ func (x *AssignedWeights) String() string {
 func (*AssignedWeights) ProtoMessage() {}
 
 func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2889,7 +3045,7 @@ func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedWeights.ProtoReflect.Descriptor instead.
 func (*AssignedWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AssignedWeights) GetTarget() *HeldWeights {
@@ -2917,7 +3073,7 @@ type HeldWeights struct {
 
 func (x *HeldWeights) Reset() {
 	*x = HeldWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2929,7 +3085,7 @@ func (x *HeldWeights) String() string {
 func (*HeldWeights) ProtoMessage() {}
 
 func (x *HeldWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2942,7 +3098,7 @@ func (x *HeldWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldWeights.ProtoReflect.Descriptor instead.
 func (*HeldWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *HeldWeights) GetVersion() *WeightVersion {
@@ -2976,7 +3132,7 @@ type RankGroup struct {
 
 func (x *RankGroup) Reset() {
 	*x = RankGroup{}
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2988,7 +3144,7 @@ func (x *RankGroup) String() string {
 func (*RankGroup) ProtoMessage() {}
 
 func (x *RankGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3001,7 +3157,7 @@ func (x *RankGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankGroup.ProtoReflect.Descriptor instead.
 func (*RankGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RankGroup) GetRank() int32 {
@@ -3069,7 +3225,7 @@ type RoleAddresses struct {
 
 func (x *RoleAddresses) Reset() {
 	*x = RoleAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3081,7 +3237,7 @@ func (x *RoleAddresses) String() string {
 func (*RoleAddresses) ProtoMessage() {}
 
 func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3094,7 +3250,7 @@ func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleAddresses.ProtoReflect.Descriptor instead.
 func (*RoleAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RoleAddresses) GetRole() string {
@@ -3148,7 +3304,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3160,7 +3316,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3173,7 +3329,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Standing) GetConfined() bool {
@@ -3214,7 +3370,7 @@ type AssignedInput struct {
 
 func (x *AssignedInput) Reset() {
 	*x = AssignedInput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3226,7 +3382,7 @@ func (x *AssignedInput) String() string {
 func (*AssignedInput) ProtoMessage() {}
 
 func (x *AssignedInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3239,7 +3395,7 @@ func (x *AssignedInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedInput.ProtoReflect.Descriptor instead.
 func (*AssignedInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AssignedInput) GetPath() string {
@@ -3304,7 +3460,7 @@ type ArrayOutput struct {
 
 func (x *ArrayOutput) Reset() {
 	*x = ArrayOutput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3316,7 +3472,7 @@ func (x *ArrayOutput) String() string {
 func (*ArrayOutput) ProtoMessage() {}
 
 func (x *ArrayOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3329,7 +3485,7 @@ func (x *ArrayOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayOutput.ProtoReflect.Descriptor instead.
 func (*ArrayOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ArrayOutput) GetName() string {
@@ -3375,7 +3531,7 @@ type ArrayOutputPart struct {
 
 func (x *ArrayOutputPart) Reset() {
 	*x = ArrayOutputPart{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3387,7 +3543,7 @@ func (x *ArrayOutputPart) String() string {
 func (*ArrayOutputPart) ProtoMessage() {}
 
 func (x *ArrayOutputPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3400,7 +3556,7 @@ func (x *ArrayOutputPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayOutputPart.ProtoReflect.Descriptor instead.
 func (*ArrayOutputPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ArrayOutputPart) GetIndex() int32 {
@@ -3463,7 +3619,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3475,7 +3631,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3488,7 +3644,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Peer) GetRole() string {
@@ -3539,7 +3695,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3551,7 +3707,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3564,7 +3720,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -3593,7 +3749,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3605,7 +3761,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3618,7 +3774,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -3654,7 +3810,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3666,7 +3822,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3679,7 +3835,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -3709,7 +3865,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3721,7 +3877,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3734,7 +3890,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -3774,7 +3930,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3786,7 +3942,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3799,7 +3955,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -3870,7 +4026,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +4038,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +4051,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -3914,7 +4070,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3926,7 +4082,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3939,7 +4095,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -3952,7 +4108,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3964,7 +4120,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3977,7 +4133,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -4004,7 +4160,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4016,7 +4172,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4029,7 +4185,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -4062,7 +4218,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4074,7 +4230,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4087,7 +4243,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -4109,7 +4265,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4121,7 +4277,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4134,7 +4290,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -4160,7 +4316,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4328,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4341,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -4236,7 +4392,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4248,7 +4404,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4261,7 +4417,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -4376,7 +4532,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4388,7 +4544,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4401,7 +4557,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -4473,7 +4629,7 @@ type FindServersRequest struct {
 
 func (x *FindServersRequest) Reset() {
 	*x = FindServersRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4485,7 +4641,7 @@ func (x *FindServersRequest) String() string {
 func (*FindServersRequest) ProtoMessage() {}
 
 func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4498,7 +4654,7 @@ func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersRequest.ProtoReflect.Descriptor instead.
 func (*FindServersRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *FindServersRequest) GetTokenId() string {
@@ -4524,7 +4680,7 @@ type FindServersResponse struct {
 
 func (x *FindServersResponse) Reset() {
 	*x = FindServersResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4536,7 +4692,7 @@ func (x *FindServersResponse) String() string {
 func (*FindServersResponse) ProtoMessage() {}
 
 func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4549,7 +4705,7 @@ func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersResponse.ProtoReflect.Descriptor instead.
 func (*FindServersResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FindServersResponse) GetServerAddrs() []string {
@@ -4575,7 +4731,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4587,7 +4743,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4600,7 +4756,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -4672,7 +4828,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4684,7 +4840,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4697,7 +4853,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -4779,7 +4935,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[55]
+	mi := &file_llmos_v1_session_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4791,7 +4947,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[55]
+	mi := &file_llmos_v1_session_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4804,7 +4960,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -4828,7 +4984,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[56]
+	mi := &file_llmos_v1_session_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4840,7 +4996,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[56]
+	mi := &file_llmos_v1_session_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4853,7 +5009,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -4883,7 +5039,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[57]
+	mi := &file_llmos_v1_session_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4895,7 +5051,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[57]
+	mi := &file_llmos_v1_session_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4908,7 +5064,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -4933,7 +5089,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x0fCallBackRequest\x12\x1b\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
-	"\tunreached\x18\x8e\x02 \x01(\tR\tunreached\"\x8a\x03\n" +
+	"\tunreached\x18\x8e\x02 \x01(\tR\tunreached\"\xdd\x03\n" +
 	"\fAgentMessage\x12'\n" +
 	"\x05hello\x18\x01 \x01(\v2\x0f.llmos.v1.HelloH\x00R\x05hello\x12-\n" +
 	"\areports\x18\x02 \x01(\v2\x11.llmos.v1.ReportsH\x00R\areports\x123\n" +
@@ -4941,8 +5097,9 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\ttelemetry\x18\x04 \x01(\v2\x13.llmos.v1.TelemetryH\x00R\ttelemetry\x12.\n" +
 	"\tinventory\x18\x05 \x01(\v2\x0e.llmos.v1.NodeH\x00R\tinventory\x123\n" +
 	"\ttransfers\x18\x14 \x01(\v2\x13.llmos.v1.TransfersH\x00R\ttransfers\x12H\n" +
-	"\x11gang_list_request\x18\xc4\x13 \x01(\v2\x19.llmos.v1.GangListRequestH\x00R\x0fgangListRequestB\t\n" +
-	"\amessage\"\xee\x03\n" +
+	"\x11gang_list_request\x18\xc4\x13 \x01(\v2\x19.llmos.v1.GangListRequestH\x00R\x0fgangListRequest\x12Q\n" +
+	"\x14network_probe_result\x18\xc0\x1b \x01(\v2\x1c.llmos.v1.NetworkProbeResultH\x00R\x12networkProbeResultB\t\n" +
+	"\amessage\"\xa5\x04\n" +
 	"\x05Hello\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x122\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportB\x06\x88\x99\x19\x80\xb5\x18R\x05tasks\x12\x1d\n" +
@@ -4959,7 +5116,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x0egeneration_tag\x18\xa3\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\rgenerationTag\x123\n" +
 	"\x15accepts_desired_parts\x18\xac\a \x01(\bR\x13acceptsDesiredParts\x129\n" +
 	"\x18accepts_partial_holdings\x18\xc4\x13 \x01(\bR\x16acceptsPartialHoldings\x12-\n" +
-	"\x12accepts_peer_hosts\x18\xa2\x16 \x01(\bR\x10acceptsPeerHosts\"\x99\x01\n" +
+	"\x12accepts_peer_hosts\x18\xa2\x16 \x01(\bR\x10acceptsPeerHosts\x125\n" +
+	"\x16accepts_network_probes\x18\xc0\x1b \x01(\bR\x14acceptsNetworkProbes\"\x99\x01\n" +
 	"\aReports\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x126\n" +
 	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportB\x06\x88\x99\x19\x80\xb5\x18R\areports\x12D\n" +
@@ -4979,7 +5137,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tTelemetry\x126\n" +
 	"\bprogress\x18\x01 \x03(\v2\x12.llmos.v1.ProgressB\x06\x88\x99\x19\x80\xb5\x18R\bprogress\x12(\n" +
 	"\x04node\x18\x02 \x01(\v2\x14.llmos.v1.NodeSampleR\x04node\x126\n" +
-	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportB\x06\x88\x99\x19\x80\xb5\x18R\x06leases\"\xcf\x04\n" +
+	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportB\x06\x88\x99\x19\x80\xb5\x18R\x06leases\"\x8f\x05\n" +
 	"\rServerMessage\x12-\n" +
 	"\awelcome\x18\x01 \x01(\v2\x11.llmos.v1.WelcomeH\x00R\awelcome\x12-\n" +
 	"\adesired\x18\x02 \x01(\v2\x11.llmos.v1.DesiredH\x00R\adesired\x129\n" +
@@ -4991,8 +5149,16 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tdeparture\x18\xe8\a \x01(\v2\x1b.llmos.v1.DepartureProgressH\x00R\tdeparture\x12;\n" +
 	"\flog_handover\x18\xb4\x10 \x01(\v2\x15.llmos.v1.LogHandoverH\x00R\vlogHandover\x129\n" +
 	"\tgang_list\x18\xc4\x13 \x01(\v2\x19.llmos.v1.EncodedGangListH\x00R\bgangList\x123\n" +
-	"\avolumes\x18\xe4\x19 \x01(\v2\x16.llmos.v1.VolumeOrdersH\x00R\avolumesB\t\n" +
-	"\amessage\"\x9b\x01\n" +
+	"\avolumes\x18\xe4\x19 \x01(\v2\x16.llmos.v1.VolumeOrdersH\x00R\avolumes\x12>\n" +
+	"\rnetwork_probe\x18\xc0\x1b \x01(\v2\x16.llmos.v1.NetworkProbeH\x00R\fnetworkProbeB\t\n" +
+	"\amessage\"K\n" +
+	"\fNetworkProbe\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x12\n" +
+	"\x04addr\x18\x03 \x01(\tR\x04addr\">\n" +
+	"\x12NetworkProbeResult\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
+	"\areached\x18\x02 \x01(\bR\areached\"\x9b\x01\n" +
 	"\x11DepartureProgress\x12 \n" +
 	"\vdeadline_ms\x18\xe8\a \x01(\x03R\n" +
 	"deadlineMs\x12\x15\n" +
@@ -5393,7 +5559,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(AutoMetrics)(0),                  // 1: llmos.v1.AutoMetrics
@@ -5406,289 +5572,293 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Heartbeat)(nil),                 // 8: llmos.v1.Heartbeat
 	(*Telemetry)(nil),                 // 9: llmos.v1.Telemetry
 	(*ServerMessage)(nil),             // 10: llmos.v1.ServerMessage
-	(*DepartureProgress)(nil),         // 11: llmos.v1.DepartureProgress
-	(*ShutNodes)(nil),                 // 12: llmos.v1.ShutNodes
-	(*Welcome)(nil),                   // 13: llmos.v1.Welcome
-	(*Desired)(nil),                   // 14: llmos.v1.Desired
-	(*LogRules)(nil),                  // 15: llmos.v1.LogRules
-	(*Holdings)(nil),                  // 16: llmos.v1.Holdings
-	(*Holding)(nil),                   // 17: llmos.v1.Holding
-	(*CheckpointSource)(nil),          // 18: llmos.v1.CheckpointSource
-	(*Assignment)(nil),                // 19: llmos.v1.Assignment
-	(*AssignedVolume)(nil),            // 20: llmos.v1.AssignedVolume
-	(*PeerHosts)(nil),                 // 21: llmos.v1.PeerHosts
-	(*GangList)(nil),                  // 22: llmos.v1.GangList
-	(*FrameworkPeers)(nil),            // 23: llmos.v1.FrameworkPeers
-	(*GangListRef)(nil),               // 24: llmos.v1.GangListRef
-	(*GangListRequest)(nil),           // 25: llmos.v1.GangListRequest
-	(*EncodedGangList)(nil),           // 26: llmos.v1.EncodedGangList
-	(*ServiceAccess)(nil),             // 27: llmos.v1.ServiceAccess
-	(*ServiceAddresses)(nil),          // 28: llmos.v1.ServiceAddresses
-	(*PortForward)(nil),               // 29: llmos.v1.PortForward
-	(*AssignedWeights)(nil),           // 30: llmos.v1.AssignedWeights
-	(*HeldWeights)(nil),               // 31: llmos.v1.HeldWeights
-	(*RankGroup)(nil),                 // 32: llmos.v1.RankGroup
-	(*RoleAddresses)(nil),             // 33: llmos.v1.RoleAddresses
-	(*Standing)(nil),                  // 34: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 35: llmos.v1.AssignedInput
-	(*ArrayOutput)(nil),               // 36: llmos.v1.ArrayOutput
-	(*ArrayOutputPart)(nil),           // 37: llmos.v1.ArrayOutputPart
-	(*Peer)(nil),                      // 38: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 39: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 40: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 41: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 42: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 43: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 44: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 45: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 46: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 47: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 48: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 49: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 50: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 51: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 52: llmos.v1.LogChunk
-	(*FindServersRequest)(nil),        // 53: llmos.v1.FindServersRequest
-	(*FindServersResponse)(nil),       // 54: llmos.v1.FindServersResponse
-	(*JoinRequest)(nil),               // 55: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 56: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 57: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 58: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 59: llmos.v1.RenewResponse
-	nil,                               // 60: llmos.v1.LogRules.QueuesEntry
-	nil,                               // 61: llmos.v1.Assignment.ParametersEntry
-	(*Node)(nil),                      // 62: llmos.v1.Node
-	(*Transfers)(nil),                 // 63: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 64: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 65: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 66: llmos.v1.BuildInput
-	(*VolumeReport)(nil),              // 67: llmos.v1.VolumeReport
-	(*Progress)(nil),                  // 68: llmos.v1.Progress
-	(*NodeSample)(nil),                // 69: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 70: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 71: llmos.v1.Route
-	(*MemberKeys)(nil),                // 72: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 73: llmos.v1.LeaseOrder
-	(*LogHandover)(nil),               // 74: llmos.v1.LogHandover
-	(*VolumeOrders)(nil),              // 75: llmos.v1.VolumeOrders
-	(*ShutNode)(nil),                  // 76: llmos.v1.ShutNode
-	(*DeletedJob)(nil),                // 77: llmos.v1.DeletedJob
-	(*TreeRetention)(nil),             // 78: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 79: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 80: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 81: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 82: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 83: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 84: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 85: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 86: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 87: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 88: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 89: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 90: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 91: llmos.v1.HookContext
-	(*VolumeDefinition)(nil),          // 92: llmos.v1.VolumeDefinition
-	(*ResumePoint)(nil),               // 93: llmos.v1.ResumePoint
-	(*WeightVersion)(nil),             // 94: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 95: llmos.v1.InputUse
-	(InputLayout)(0),                  // 96: llmos.v1.InputLayout
-	(*Device)(nil),                    // 97: llmos.v1.Device
-	(MemberRole)(0),                   // 98: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 99: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 100: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 101: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 102: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 103: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 104: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 105: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 106: llmos.v1.StoreWrittenFilesRequest
-	(*StoreSavedFilesRequest)(nil),    // 107: llmos.v1.StoreSavedFilesRequest
-	(*StatContentRequest)(nil),        // 108: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 109: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 110: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 111: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 112: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 113: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 114: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 115: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 116: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 117: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 118: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 119: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 120: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 121: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 122: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 123: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 124: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 125: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 126: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 127: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 128: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 129: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 130: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 131: llmos.v1.RunNodeHookResponse
+	(*NetworkProbe)(nil),              // 11: llmos.v1.NetworkProbe
+	(*NetworkProbeResult)(nil),        // 12: llmos.v1.NetworkProbeResult
+	(*DepartureProgress)(nil),         // 13: llmos.v1.DepartureProgress
+	(*ShutNodes)(nil),                 // 14: llmos.v1.ShutNodes
+	(*Welcome)(nil),                   // 15: llmos.v1.Welcome
+	(*Desired)(nil),                   // 16: llmos.v1.Desired
+	(*LogRules)(nil),                  // 17: llmos.v1.LogRules
+	(*Holdings)(nil),                  // 18: llmos.v1.Holdings
+	(*Holding)(nil),                   // 19: llmos.v1.Holding
+	(*CheckpointSource)(nil),          // 20: llmos.v1.CheckpointSource
+	(*Assignment)(nil),                // 21: llmos.v1.Assignment
+	(*AssignedVolume)(nil),            // 22: llmos.v1.AssignedVolume
+	(*PeerHosts)(nil),                 // 23: llmos.v1.PeerHosts
+	(*GangList)(nil),                  // 24: llmos.v1.GangList
+	(*FrameworkPeers)(nil),            // 25: llmos.v1.FrameworkPeers
+	(*GangListRef)(nil),               // 26: llmos.v1.GangListRef
+	(*GangListRequest)(nil),           // 27: llmos.v1.GangListRequest
+	(*EncodedGangList)(nil),           // 28: llmos.v1.EncodedGangList
+	(*ServiceAccess)(nil),             // 29: llmos.v1.ServiceAccess
+	(*ServiceAddresses)(nil),          // 30: llmos.v1.ServiceAddresses
+	(*PortForward)(nil),               // 31: llmos.v1.PortForward
+	(*AssignedWeights)(nil),           // 32: llmos.v1.AssignedWeights
+	(*HeldWeights)(nil),               // 33: llmos.v1.HeldWeights
+	(*RankGroup)(nil),                 // 34: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 35: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 36: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 37: llmos.v1.AssignedInput
+	(*ArrayOutput)(nil),               // 38: llmos.v1.ArrayOutput
+	(*ArrayOutputPart)(nil),           // 39: llmos.v1.ArrayOutputPart
+	(*Peer)(nil),                      // 40: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 41: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 42: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 43: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 44: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 45: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 46: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 47: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 48: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 49: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 50: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 51: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 52: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 53: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 54: llmos.v1.LogChunk
+	(*FindServersRequest)(nil),        // 55: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 56: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 57: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 58: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 59: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 60: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 61: llmos.v1.RenewResponse
+	nil,                               // 62: llmos.v1.LogRules.QueuesEntry
+	nil,                               // 63: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 64: llmos.v1.Node
+	(*Transfers)(nil),                 // 65: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 66: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 67: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 68: llmos.v1.BuildInput
+	(*VolumeReport)(nil),              // 69: llmos.v1.VolumeReport
+	(*Progress)(nil),                  // 70: llmos.v1.Progress
+	(*NodeSample)(nil),                // 71: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 72: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 73: llmos.v1.Route
+	(*MemberKeys)(nil),                // 74: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 75: llmos.v1.LeaseOrder
+	(*LogHandover)(nil),               // 76: llmos.v1.LogHandover
+	(*VolumeOrders)(nil),              // 77: llmos.v1.VolumeOrders
+	(*ShutNode)(nil),                  // 78: llmos.v1.ShutNode
+	(*DeletedJob)(nil),                // 79: llmos.v1.DeletedJob
+	(*TreeRetention)(nil),             // 80: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 81: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 82: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 83: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 84: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 85: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 86: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 87: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 88: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 89: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 90: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 91: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 92: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 93: llmos.v1.HookContext
+	(*VolumeDefinition)(nil),          // 94: llmos.v1.VolumeDefinition
+	(*ResumePoint)(nil),               // 95: llmos.v1.ResumePoint
+	(*WeightVersion)(nil),             // 96: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 97: llmos.v1.InputUse
+	(InputLayout)(0),                  // 98: llmos.v1.InputLayout
+	(*Device)(nil),                    // 99: llmos.v1.Device
+	(MemberRole)(0),                   // 100: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 101: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 102: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 103: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 104: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 105: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 106: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 107: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 108: llmos.v1.StoreWrittenFilesRequest
+	(*StoreSavedFilesRequest)(nil),    // 109: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 110: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 111: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 112: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 113: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 114: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 115: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 116: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 117: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 118: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 119: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 120: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 121: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 122: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 123: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 124: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 125: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 126: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 127: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 128: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 129: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 130: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 131: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 132: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 133: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	6,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	8,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	9,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	62,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	63,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	25,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
-	62,  // 7: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	64,  // 8: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	64,  // 9: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
-	7,   // 10: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	65,  // 11: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	66,  // 12: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	67,  // 13: llmos.v1.CheckpointReport.volume:type_name -> llmos.v1.VolumeReport
-	68,  // 14: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	69,  // 15: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	70,  // 16: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
-	13,  // 17: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
-	14,  // 18: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	39,  // 19: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	71,  // 20: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	72,  // 21: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
-	12,  // 22: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	73,  // 23: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
-	11,  // 24: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	74,  // 25: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
-	26,  // 26: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
-	75,  // 27: llmos.v1.ServerMessage.volumes:type_name -> llmos.v1.VolumeOrders
-	76,  // 28: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
-	19,  // 29: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
-	16,  // 30: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
-	15,  // 31: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	60,  // 32: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	77,  // 33: llmos.v1.LogRules.deleted_jobs:type_name -> llmos.v1.DeletedJob
-	17,  // 34: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	78,  // 35: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	65,  // 36: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
-	65,  // 37: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	18,  // 38: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
-	0,   // 39: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	79,  // 40: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	80,  // 41: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	81,  // 42: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	82,  // 43: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	83,  // 44: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	84,  // 45: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	17,  // 46: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	85,  // 47: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	38,  // 48: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	18,  // 49: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	35,  // 50: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	86,  // 51: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	87,  // 52: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	88,  // 53: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	89,  // 54: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	90,  // 55: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	34,  // 56: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	32,  // 57: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	33,  // 58: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	17,  // 59: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	61,  // 60: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	27,  // 61: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	30,  // 62: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
-	1,   // 63: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	91,  // 64: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	24,  // 65: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
-	21,  // 66: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
-	36,  // 67: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
-	20,  // 68: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
-	92,  // 69: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
-	17,  // 70: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
-	17,  // 71: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	23,  // 72: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	33,  // 73: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	93,  // 74: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	36,  // 75: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
-	85,  // 76: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	38,  // 77: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	18,  // 78: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	28,  // 79: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	29,  // 80: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	31,  // 81: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	31,  // 82: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	94,  // 83: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	17,  // 84: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	17,  // 85: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	95,  // 86: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	96,  // 87: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
-	37,  // 88: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
-	18,  // 89: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
-	65,  // 90: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	43,  // 91: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	97,  // 92: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	98,  // 93: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	99,  // 94: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 95: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 96: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	51,  // 97: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	100, // 98: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	101, // 99: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	102, // 100: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	103, // 101: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	104, // 102: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	105, // 103: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	106, // 104: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	107, // 105: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	108, // 106: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	109, // 107: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	110, // 108: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	111, // 109: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	112, // 110: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	113, // 111: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	114, // 112: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	45,  // 113: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	47,  // 114: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	49,  // 115: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	115, // 116: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	116, // 117: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	42,  // 118: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	25,  // 119: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	40,  // 120: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	55,  // 121: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	57,  // 122: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	58,  // 123: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	53,  // 124: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 125: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 126: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	52,  // 127: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	117, // 128: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	118, // 129: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	119, // 130: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	120, // 131: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	121, // 132: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	122, // 133: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	123, // 134: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	123, // 135: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	124, // 136: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	125, // 137: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	126, // 138: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	127, // 139: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	128, // 140: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	79,  // 141: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	129, // 142: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	46,  // 143: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	48,  // 144: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	50,  // 145: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	130, // 146: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	131, // 147: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	44,  // 148: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	26,  // 149: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	41,  // 150: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	56,  // 151: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	59,  // 152: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	59,  // 153: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	54,  // 154: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	125, // [125:155] is the sub-list for method output_type
-	95,  // [95:125] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	64,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	65,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	27,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
+	12,  // 7: llmos.v1.AgentMessage.network_probe_result:type_name -> llmos.v1.NetworkProbeResult
+	64,  // 8: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	66,  // 9: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	66,  // 10: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	7,   // 11: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
+	67,  // 12: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	68,  // 13: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	69,  // 14: llmos.v1.CheckpointReport.volume:type_name -> llmos.v1.VolumeReport
+	70,  // 15: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	71,  // 16: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	72,  // 17: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	15,  // 18: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
+	16,  // 19: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
+	41,  // 20: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	73,  // 21: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	74,  // 22: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	14,  // 23: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
+	75,  // 24: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	13,  // 25: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
+	76,  // 26: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
+	28,  // 27: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
+	77,  // 28: llmos.v1.ServerMessage.volumes:type_name -> llmos.v1.VolumeOrders
+	11,  // 29: llmos.v1.ServerMessage.network_probe:type_name -> llmos.v1.NetworkProbe
+	78,  // 30: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	21,  // 31: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
+	18,  // 32: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
+	17,  // 33: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
+	62,  // 34: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	79,  // 35: llmos.v1.LogRules.deleted_jobs:type_name -> llmos.v1.DeletedJob
+	19,  // 36: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	80,  // 37: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	67,  // 38: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
+	67,  // 39: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	20,  // 40: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	0,   // 41: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
+	81,  // 42: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	82,  // 43: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	83,  // 44: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	84,  // 45: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	85,  // 46: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	86,  // 47: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	19,  // 48: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	87,  // 49: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	40,  // 50: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	20,  // 51: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	37,  // 52: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	88,  // 53: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	89,  // 54: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	90,  // 55: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	91,  // 56: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	92,  // 57: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	36,  // 58: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	34,  // 59: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	35,  // 60: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	19,  // 61: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	63,  // 62: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	29,  // 63: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	32,  // 64: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	1,   // 65: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
+	93,  // 66: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	26,  // 67: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
+	23,  // 68: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
+	38,  // 69: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
+	22,  // 70: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
+	94,  // 71: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
+	19,  // 72: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
+	19,  // 73: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	25,  // 74: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	35,  // 75: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	95,  // 76: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	38,  // 77: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
+	87,  // 78: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	40,  // 79: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	20,  // 80: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	30,  // 81: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	31,  // 82: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	33,  // 83: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	33,  // 84: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	96,  // 85: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	19,  // 86: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	19,  // 87: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	97,  // 88: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	98,  // 89: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
+	39,  // 90: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
+	20,  // 91: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
+	67,  // 92: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	45,  // 93: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	99,  // 94: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	100, // 95: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	101, // 96: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 97: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 98: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	53,  // 99: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	102, // 100: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	103, // 101: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	104, // 102: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	105, // 103: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	106, // 104: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	107, // 105: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	108, // 106: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	109, // 107: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	110, // 108: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	111, // 109: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	112, // 110: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	113, // 111: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	114, // 112: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	115, // 113: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	116, // 114: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	47,  // 115: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	49,  // 116: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	51,  // 117: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	117, // 118: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	118, // 119: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	44,  // 120: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	27,  // 121: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	42,  // 122: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	57,  // 123: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	59,  // 124: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	60,  // 125: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	55,  // 126: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 127: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 128: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	54,  // 129: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	119, // 130: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	120, // 131: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	121, // 132: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	122, // 133: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	123, // 134: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	124, // 135: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	125, // 136: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	125, // 137: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	126, // 138: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	127, // 139: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	128, // 140: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	129, // 141: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	130, // 142: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	81,  // 143: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	131, // 144: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	48,  // 145: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	50,  // 146: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	52,  // 147: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	132, // 148: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	133, // 149: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	46,  // 150: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	28,  // 151: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	43,  // 152: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	58,  // 153: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	61,  // 154: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	61,  // 155: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	56,  // 156: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	127, // [127:157] is the sub-list for method output_type
+	97,  // [97:127] is the sub-list for method input_type
+	97,  // [97:97] is the sub-list for extension type_name
+	97,  // [97:97] is the sub-list for extension extendee
+	0,   // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -5725,6 +5895,7 @@ func file_llmos_v1_session_proto_init() {
 		(*AgentMessage_Inventory)(nil),
 		(*AgentMessage_Transfers)(nil),
 		(*AgentMessage_GangListRequest)(nil),
+		(*AgentMessage_NetworkProbeResult)(nil),
 	}
 	file_llmos_v1_session_proto_msgTypes[8].OneofWrappers = []any{
 		(*ServerMessage_Welcome)(nil),
@@ -5738,6 +5909,7 @@ func file_llmos_v1_session_proto_init() {
 		(*ServerMessage_LogHandover)(nil),
 		(*ServerMessage_GangList)(nil),
 		(*ServerMessage_Volumes)(nil),
+		(*ServerMessage_NetworkProbe)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -5745,7 +5917,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   60,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -6212,7 +6212,11 @@ type Node struct {
 	// The host's IP addresses, sorted, except for loopback and link-local addresses.
 	Addresses []string `protobuf:"bytes,2200,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// Unset if the agent does not report it.
-	TaskNetwork   *TaskNetwork `protobuf:"bytes,2800,opt,name=task_network,json=taskNetwork,proto3" json:"task_network,omitempty"`
+	TaskNetwork *TaskNetwork `protobuf:"bytes,2800,opt,name=task_network,json=taskNetwork,proto3" json:"task_network,omitempty"`
+	// Opaque ID that outbound-only nodes share if they reach each other. A gang can run on the nodes of
+	// one group. Empty if the servers can connect to the node, or if the node has not been probed. The
+	// servers ignore the value that the agent reports.
+	NetworkGroup  string `protobuf:"bytes,3520,opt,name=network_group,json=networkGroup,proto3" json:"network_group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6658,6 +6662,13 @@ func (x *Node) GetTaskNetwork() *TaskNetwork {
 		return x.TaskNetwork
 	}
 	return nil
+}
+
+func (x *Node) GetNetworkGroup() string {
+	if x != nil {
+		return x.NetworkGroup
+	}
+	return ""
 }
 
 // TaskNetwork describes the network that NCCL uses on a node, unless a job sets another one.
@@ -10869,7 +10880,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12/\n" +
 	"\rnvlink_domain\x18\x12 \x01(\tB\n" +
-	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\x92\x15\n" +
+	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\xc4\x15\n" +
 	"\x04Node\x12\x15\n" +
 	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1a\n" +
 	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1a\n" +
@@ -10956,7 +10967,10 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\taddresses\x18\x98\x11 \x03(\tB\x10\xc0\xf3\x18\n" +
 	"\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\taddresses\x12?\n" +
 	"\ftask_network\x18\xf0\x15 \x01(\v2\x15.llmos.v1.TaskNetworkB\x04\xc0\xf3\x18\n" +
-	"R\vtaskNetwork\x1a9\n" +
+	"R\vtaskNetwork\x120\n" +
+	"\rnetwork_group\x18\xc0\x1b \x01(\tB\n" +
+	"\xc0\xf3\x18\n" +
+	"\x80\x99\x19\x80\x80@R\fnetworkGroup\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x04\n" +
