@@ -150,7 +150,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		clusterID: data.id.ClusterID, location: data.location, fence: data.fence, addrBook: addrBook, supervisor: sup, content: contentManager, logs: logs,
 		outbox: outbox, node: devices.Record, minServerTimeout: defaultServerTimeout, log: cfg.Log,
 		registered: newRegistrationLock(data.Path(registeredFile)),
-		keyUpdates: make(chan *pb.MemberKeys, 1), revokeNodes: port.SetRevokedNodes,
+		keyUpdates: make(chan *pb.MemberKeys, 1), revokeNodes: port.SetRevokedNodes, creds: data.creds,
 	}
 	reachability.Servers = addrBook.candidates
 	data.creds.SetRelayServers(addrBook.candidates)

@@ -24,6 +24,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/backoff"
 	"llmos/proto/util/ctxtime"
+	"llmos/transport"
 	"llmos/transport/sessionmsg"
 )
 
@@ -52,6 +53,7 @@ type sessionManager struct {
 	location         nodestatus.DataDirLocation
 	fence            *serverconn.GenerationFence
 	conns            *serverconn.ConnPool
+	creds            *transport.Credentials
 	addrBook         *serverAddrBook
 	supervisor       *supervisor
 	content          *content.Manager
@@ -186,6 +188,7 @@ type leaderSession struct {
 	lastTransferReport time.Time
 
 	desiredParts sessionmsg.DesiredJoiner
+	prober       *serverconn.NetworkProber
 }
 
 // runSession opens a session with the server at addr and runs it until it ends.
@@ -212,13 +215,14 @@ func (s *sessionManager) runSession(parent context.Context, addr string) (welcom
 	}
 	l := &leaderSession{sessionManager: s, stream: stream, addr: addr, heartbeat: time.NewTicker(time.Hour)}
 	defer l.heartbeat.Stop()
+	l.prober = serverconn.NewNetworkProber(s.creds, s.log)
 	s.cancelSession.Store(&cancel)
 	defer s.cancelSession.Store(nil)
 	s.outbox.ResetForNewSession()
 	node, changed := s.node.Watch()
 	hello := &pb.Hello{Node: node, Tasks: s.supervisor.taskReports(), SeenIndex: s.supervisor.seenIndex.Load(), ClusterId: s.clusterID, Protocol: compat.ProtocolVersion,
 		Host: s.location.Host, Folder: s.location.FileID, Generation: s.fence.Current().Number, GenerationTag: s.fence.Current().Tag,
-		AcceptsDesiredParts: true, AcceptsPartialHoldings: true, AcceptsPeerHosts: true}
+		AcceptsDesiredParts: true, AcceptsPartialHoldings: true, AcceptsPeerHosts: true, AcceptsNetworkProbes: true}
 	inbound := make(chan *pb.ServerMessage, inboundQueueSize)
 	failed := make(chan error, 1)
 	var receiving sync.WaitGroup
@@ -315,6 +319,8 @@ func (l *leaderSession) runEventLoop(ctx context.Context, inventory <-chan struc
 			err = l.send(l.supervisor.runner.leases.takeReports())
 		case req := <-listRequests:
 			err = l.send(&pb.AgentMessage{Message: &pb.AgentMessage_GangListRequest{GangListRequest: req}})
+		case result := <-l.prober.Results:
+			err = l.send(&pb.AgentMessage{Message: &pb.AgentMessage_NetworkProbeResult{NetworkProbeResult: result}})
 		case <-transfers:
 			err = l.sendTransferReport()
 		case <-telemetry.C:
@@ -437,6 +443,8 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 		l.supervisor.volumes.SetOrders(m.Volumes)
 	case *pb.ServerMessage_GangList:
 		return l.supervisor.gangLists.add(m.GangList)
+	case *pb.ServerMessage_NetworkProbe:
+		l.prober.Start(l.stream.Context(), m.NetworkProbe)
 	case *pb.ServerMessage_Route:
 		l.content.Fetcher.SetRoute(m.Route)
 	case *pb.ServerMessage_Acknowledge:

@@ -76,6 +76,9 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if !a.txn.Supports(stateversion.NodeAddresses) || len(next.Addresses) > limits.NodeAddresses || slices.ContainsFunc(next.Addresses, isNotIP) {
 		next.Addresses = nil
 	}
+	if next.NetworkGroup = truncateText(next.NetworkGroup); !a.txn.Supports(stateversion.NetworkGroups) {
+		next.NetworkGroup = ""
+	}
 	next.TaskNetwork = a.taskNetworkAtStateVersion(n.TaskNetwork)
 	if next.TaskPlatform = truncateText(next.TaskPlatform); !a.txn.Supports(stateversion.UploadedCode) {
 		next.TaskPlatform = ""

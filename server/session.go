@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
+
+	"google.golang.org/grpc/peer"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -47,7 +50,8 @@ func (ss *sessionService) Connect(stream agentsessions.Stream) error {
 		return err
 	}
 	defer t.hub.RemoveSession(s)
-	if !t.enqueueEvent(stream.Context(), controller.SessionOpened{NodeID: s.Node, Session: s.Number, Hello: hello}) {
+	opened := controller.SessionOpened{NodeID: s.Node, Session: s.Number, Hello: hello, SourceHost: sourceHost(stream.Context())}
+	if !t.enqueueEvent(stream.Context(), opened) {
 		return ss.server.notLeaderError()
 	}
 	ss.server.log.Info("agent connected", "node", s.Node, "name", hello.Node.Name, "session", s.Number)
@@ -55,6 +59,16 @@ func (ss *sessionService) Connect(stream agentsessions.Stream) error {
 	t.enqueueEvent(context.WithoutCancel(stream.Context()), controller.SessionClosed{NodeID: s.Node, Session: s.Number})
 	ss.server.log.Info("agent disconnected", "node", s.Node, "session", s.Number, "reason", err)
 	return err
+}
+
+// sourceHost returns the IP address from which a call arrived, or "" if the address is unknown.
+func sourceHost(ctx context.Context) string {
+	caller, known := peer.FromContext(ctx)
+	if !known || caller.Addr == nil {
+		return ""
+	}
+	host, _, _ := net.SplitHostPort(caller.Addr.String())
+	return host
 }
 
 // lastKnownNode returns the state's record of a node, including whether the node has live tasks.
@@ -198,6 +212,8 @@ func (ss *sessionService) receiveLoop(stream agentsessions.Stream, t *leaderTerm
 			ev = controller.TransfersReceived{NodeID: s.Node, Session: s.Number, Transfers: m.GetTransfers()}
 		case m.GetGangListRequest() != nil:
 			ev = controller.GangListRequested{NodeID: s.Node, Session: s.Number, Request: m.GetGangListRequest()}
+		case m.GetNetworkProbeResult() != nil:
+			ev = controller.NetworkProbeDone{NodeID: s.Node, Session: s.Number, Result: m.GetNetworkProbeResult()}
 		case m.GetHeartbeat() != nil:
 			ss.server.clock.RecordPeerTime(s.Node, m.GetHeartbeat().TimeMs)
 		case m.GetHello() != nil:

@@ -61,6 +61,7 @@ var purePackages = []string{
 	"server/hang",
 	"server/jobspec",
 	"server/liveness",
+	"server/netgroup",
 	"server/replication",
 	"server/scheduler",
 	"server/scheduler/elastic",

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -41,12 +42,14 @@ type ReachabilityMonitor struct {
 
 	mu        sync.Mutex
 	lastCheck time.Time
+	hasResult atomic.Bool // some check has succeeded
 }
 
 // CheckIfDue requests a callback from the server on conn if a check is due, and stores the result
 // in the node record. With an older server that lacks the RPC, the agent counts as reachable.
+// A check is always due before the first result, because the node would register as reachable.
 func (m *ReachabilityMonitor) CheckIfDue(ctx context.Context, conn *grpc.ClientConn) {
-	if !m.isCheckDue() {
+	if m.hasResult.Load() && !m.isCheckDue() {
 		return
 	}
 	m.mu.Lock()
@@ -60,11 +63,12 @@ func (m *ReachabilityMonitor) CheckIfDue(ctx context.Context, conn *grpc.ClientC
 		return // keep the previous result until the next check
 	}
 	m.recordResult(node, resp.GetUnreached(), isBehindNAT(ctx, node, m.Port.Addr().Port))
+	m.hasResult.Store(true)
 }
 
 func (m *ReachabilityMonitor) isCheckDue() bool {
 	wait := reachableRecheckInterval
-	if m.Node.Current().GetUnreached() != "" {
+	if m.Node.Current().GetUnreached() != "" || !m.hasResult.Load() {
 		wait = unreachableRecheckInterval
 	}
 	m.mu.Lock()
@@ -92,7 +96,8 @@ func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string, behindN
 		return
 	}
 	if reason != "" {
-		m.Log.Warn("servers cannot connect to this agent, so the node runs no multi-node jobs; allow inbound TCP and UDP on the agent's port, or set a reachable address with --advertise",
+		m.Log.Warn("servers cannot connect to this agent, so the node is outbound only; "+
+			"for direct connections, allow inbound TCP and UDP on the agent's port, or set a reachable address with --advertise",
 			"addr", node.GetAddr(), "why", reason)
 	} else if node.GetUnreached() != "" {
 		m.Log.Info("servers can connect to this agent again", "addr", node.GetAddr())

@@ -24,6 +24,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/netgroup"
 	"llmos/server/replication"
 	"llmos/server/scheduler"
 	"llmos/server/scheduler/predict"
@@ -146,6 +147,7 @@ type Controller struct {
 
 	draining          drainTracker // replica tasks finishing their requests before a stop
 	transfers         transferState
+	networks          *netgroup.Tracker
 	hookExclusions    hookExclusions
 	nodeLists         nodeListCache
 	gangs             gangCache
@@ -168,6 +170,7 @@ func New(cfg Config, st *state.State, now time.Duration) *Controller {
 		view: newSchedulerView(), sessions: map[string]*session{}, nodesWithOrphans: map[string]bool{}, gangsToCheck: map[string]bool{}, history: &predict.RuntimeHistory{}}
 	c.prover = replication.NewProver(cfg.ProofKey)
 	c.planner = replication.NewPlanner(st, now)
+	c.networks = netgroup.NewTracker(c.newNetworkGroupID)
 	c.loadRuntimeHistory(st)
 	c.initLoops()
 	return c
@@ -214,6 +217,9 @@ func (c *Controller) Step(ev Event, now time.Duration) {
 	case GangListRequested:
 		c.recordHeartbeat(ev.NodeID, 0)
 		c.sendGangList(ev)
+	case NetworkProbeDone:
+		c.recordHeartbeat(ev.NodeID, 0)
+		c.handleNetworkProbeResult(ev)
 	case ProposalDone:
 		c.handleProposalDone(ev)
 	}
@@ -281,6 +287,7 @@ func (c *Controller) applyStateChanges(found stateChanges) {
 		}
 		c.liveness.scanAt = c.now
 		c.logHandover.noteNode(c.st.Node(id))
+		c.syncNetworkGroup(id)
 	}
 	for _, a := range found.newJobs {
 		if !state.IsParentJob(a.job) { // count child jobs, not their parents

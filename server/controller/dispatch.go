@@ -26,6 +26,7 @@ type session struct {
 	node          string
 	id            uint64
 	hello         *pb.Hello
+	sourceHost    string   // see SessionOpened.SourceHost
 	inventory     *pb.Node // the agent's latest description of its node
 	agentProtocol uint32   // protocol version of the agent
 	phase         sessionPhase
@@ -92,6 +93,7 @@ func (c *Controller) openSession(ev SessionOpened) {
 		c.dropSession(old)
 	}
 	s := &session{node: ev.NodeID, id: ev.Session, hello: ev.Hello, inventory: ev.Hello.GetNode(), agentProtocol: ev.Hello.GetProtocol(), tasks: map[string]*agentTask{}}
+	s.sourceHost = ev.SourceHost
 	c.sessions[ev.NodeID] = s
 	c.openingSessions = append(c.openingSessions, ev.NodeID)
 	c.liveness.SetConnected(ev.NodeID, true, c.now)
@@ -120,6 +122,7 @@ func (c *Controller) dropSession(s *session) {
 	c.liveness.disconnectCheckAt = c.now
 	c.planner.SetConnected(s.node, false, c.now)
 	c.dropNodeTransfers(s.node)
+	c.networks.Remove(s.node)
 	c.view.setNodeConnected(s.node, false)
 	c.openingSessions = slices.DeleteFunc(c.openingSessions, func(id string) bool { return id == s.node })
 }

@@ -21,6 +21,8 @@ type SessionOpened struct {
 	NodeID  string
 	Session uint64 // unique within this leader's term
 	Hello   *pb.Hello
+	// SourceHost is the IP address from which the session arrived, such as that of a NAT router. It may be empty.
+	SourceHost string
 }
 
 // SessionClosed reports that the agent or the server closed a session.

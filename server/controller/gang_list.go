@@ -140,7 +140,7 @@ func (s *session) needsGangList(t *pb.Task) bool {
 }
 
 // gangListRefs arranges the nodes that need the list in a tree. The root has no entry. An outbound-only
-// node is always a leaf, because a server would have to relay its data.
+// node without a network group is always a leaf, because a server would have to relay its data.
 func (c *Controller) gangListRefs(gang *gangInfo) map[string]*pb.GangListRef {
 	if gang.refs != nil {
 		return gang.refs
@@ -153,7 +153,7 @@ func (c *Controller) gangListRefs(gang *gangInfo) map[string]*pb.GangListRef {
 			continue
 		}
 		listed[n.Id] = true
-		if s != nil && n.Unreached == "" {
+		if s != nil && (n.Unreached == "" || n.NetworkGroup != "") {
 			senders = append(senders, n)
 		} else {
 			leaves = append(leaves, n)

@@ -37,6 +37,7 @@ func (c *Controller) initLoops() {
 	c.logHandover.isNeeded = true
 	c.loops = []loop{
 		dispatchLoop{},
+		networkGroupLoop{},
 		&c.replication,
 		&c.logs,
 		&c.logHandover,

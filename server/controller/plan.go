@@ -377,6 +377,7 @@ func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 	job.Avoid = avoidedNodeIDs(e.job, nowMS)
 	c.hookExclusions.constrain(c.st, e.job, &job, nowMS)
 	c.placeNearVolumes(e.job, &job)
+	c.placeSpareNearGang(e.job, &job)
 	job.WaitedMS = max(0, nowMS-max(e.job.SubmittedMs, e.job.ReadyMs))
 	c.setPredictedRuntime(e, &job)
 	return job

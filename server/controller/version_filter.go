@@ -48,6 +48,8 @@ func (c *Controller) reportInventory(s *session, n *pb.Node) {
 func (c *Controller) queueRegistration(s *session, kind reportKind, reports []*pb.TaskReport) {
 	s.unlistedOrphans = c.unlistedOrphans(s)
 	node := withOrphans(s.inventory, s.unlistedOrphans)
+	c.trackNetworkGroup(s)
+	node = withNetworkGroup(node, c.networks.Group(s.node))
 	node = c.filterNodeByVersion(s.agentProtocol, node)
 	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: kind, register: node, listedOrphans: s.inventory.GetStrays(), reports: reports})
 }

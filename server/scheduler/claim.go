@@ -265,7 +265,7 @@ func (sp *schedulingPass) placeOnClaim(requested *Job, c *activeClaim, more bool
 	capacity := sp.current.free
 	undoMark := len(capacity.undoLog)
 	slotOf, missing := c.assignSlotsToRanks(requested)
-	if missing > 0 && !more {
+	if missing > 0 && !more || requested.OneNetwork && c.spansNetworks(capacity, slotOf) {
 		return nil, false
 	}
 	if missing > 0 && requested.Spread != "" { // a spread depends on all ranks
@@ -377,7 +377,7 @@ func (fc *freeCapacity) allocateExact(k *nodeResources, ports int32) (entry int,
 }
 
 // placeUnclaimedRanks places the ranks that have no claimed slot. If the job must run within one
-// topology domain, the ranks go to the domain of the claimed slots.
+// topology domain or network, the ranks go to that of the claimed slots.
 func (sp *schedulingPass) placeUnclaimedRanks(job *Job, slotOf []int, entries []int) bool {
 	rest, ranks := sp.unclaimedSubJob(job, slotOf, func(rank int) *Node { return &sp.current.free.specs[sp.current.free.undoLog[entries[rank]].node] })
 	more, ok := sp.placeBesideClaimedRanks(&rest, slotOf, entries)
@@ -426,6 +426,9 @@ func (sp *schedulingPass) unclaimedSubJob(job *Job, slotOf []int, nodeOf func(ra
 			match.Values[0] = domain.ID
 		}
 		conditions = append(conditions, NodeExpr{Match: &match})
+	}
+	if job.OneNetwork && domain != nil {
+		conditions = append(conditions, InNetworkOf(domain.Labels))
 	}
 	if len(conditions) > 0 {
 		if job.Where != nil {

@@ -100,6 +100,7 @@ type constraintKey struct {
 	spread         string
 	skew           int32
 	onePerNode     bool
+	oneNetwork     bool
 }
 
 // evaluatedCondition holds the nodes that satisfy a NodeExpr. Jobs with equal expressions share one
@@ -126,10 +127,11 @@ type placementConstraints struct {
 // role, or nil for each role's Count. ok is false if no node satisfies the constraints.
 func (p *gangPlacer) resolveConstraints(job *Job, counts []int32) (d placementConstraints, ok bool) {
 	d.cacheable = len(job.Near)+len(job.Apart)+len(job.Avoid)+len(job.Inputs)+len(job.Checkpoint.Holders) == 0 && !job.AntiAffinity
-	if d.cacheable && p.limit == nil && job.Where == nil && job.Within == "" && job.Prefer == "" && job.Spread == "" && !job.OnePerNode {
+	if d.cacheable && p.limit == nil && job.Prefer == "" && job.hasNoConstraints() {
 		return placementConstraints{unconstrained: true, cacheable: true}, true
 	}
 	d.constraintKey = constraintKey{within: job.Within, prefer: job.Prefer, spread: job.Spread, onePerNode: job.OnePerNode}
+	d.oneNetwork = job.OneNetwork
 	if job.Spread != "" {
 		d.skew = max(1, job.Skew)
 	}

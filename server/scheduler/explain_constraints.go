@@ -71,6 +71,9 @@ func (fc *freeCapacity) findInfeasibility(job *Job) PendingReason {
 	if reason := fc.checkWithinFeasible(job); reason.Cause != CauseNone {
 		return reason
 	}
+	if reason := fc.explainNetworks(job, nil, CauseNeverFits); reason.Cause != CauseNone {
+		return reason
+	}
 	return fc.checkSpreadFeasible(job)
 }
 
@@ -314,6 +317,12 @@ func (fc *freeCapacity) enableNodes(closed []int32) {
 // required topology domains.
 func (p *Plan) explainTopology(job *Job) PendingReason {
 	r := p.capacityAfterPlan()
+	if job.OneNetwork {
+		d, _ := p.placerAfterPlan().resolveConstraints(job, nil)
+		if reason := r.explainNetworks(job, d.nodes, CauseConstraint); reason.Cause != CauseNone {
+			return reason
+		}
+	}
 	if job.Within != "" {
 		domains := r.labelDomains(job.Within)
 		for i, g := range r.taskGroupsWithCounts(job, minRoleCounts(job)) {

@@ -40,12 +40,12 @@ func (j *Job) hasConstraintsOf(other *Job) bool {
 	if other.hasNoConstraints() {
 		return true
 	}
-	return len(other.Near)+len(other.Apart) == 0 && other.Spread == "" &&
+	return len(other.Near)+len(other.Apart) == 0 && other.Spread == "" && j.OneNetwork == other.OneNetwork &&
 		j.Within == other.Within && j.OnePerNode == other.OnePerNode && reflect.DeepEqual(j.Where, other.Where)
 }
 
 func (j *Job) hasNoConstraints() bool {
-	return j.Where == nil && j.Within == "" && j.Spread == "" && !j.OnePerNode && len(j.Near) == 0 && len(j.Apart) == 0
+	return j.Where == nil && j.Within == "" && j.Spread == "" && !j.OnePerNode && !j.OneNetwork && len(j.Near) == 0 && len(j.Apart) == 0
 }
 
 // isPreemptionKnownToFail reports whether an earlier failed search implies that a search for job i

@@ -137,15 +137,15 @@ func (r *reclaimSearch) nodesByLoss() (nodes []int32) {
 
 // splitByDomain groups the nodes by the domain that must contain the whole gang, in their order.
 func (r *reclaimSearch) splitByDomain(nodes []int32) (domains [][]int32) {
-	if r.job.Within == "" {
+	if r.job.Within == "" && !r.job.OneNetwork {
 		return [][]int32{nodes}
 	}
 	index := map[string]int{}
 	for _, node := range nodes {
 		spec := &r.current.free.specs[node]
-		name := spec.Labels[r.job.Within]
-		if r.job.Within == "node" {
-			name = spec.ID
+		name, _ := spec.domainName(r.job.Within)
+		if r.job.OneNetwork {
+			name += "\x00" + spec.Labels[NetworkLabel]
 		}
 		if _, known := index[name]; !known {
 			index[name] = len(domains)

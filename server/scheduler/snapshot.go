@@ -143,6 +143,7 @@ type Job struct {
 	Prefer      string             // like Within but not required; by default, the smallest domain that fits
 	Spread      string             // label, or "node", over whose domains each role must be spread evenly
 	Skew        int32              // maximum difference in task count between two Spread domains; at least 1
+	OneNetwork  bool               // all tasks must be in one network; see NetworkLabel
 	OnePerNode  bool               // no two tasks may share a node
 	Near, Apart []string           // names of jobs with which the job must, or must not, share nodes
 	Avoid       []string           // IDs of nodes to use only if the job fits nowhere else

@@ -36,17 +36,24 @@ type topologyDomains struct {
 
 // labelDomains returns the domains of a label, sorted by name.
 func (fc *freeCapacity) labelDomains(label string) *topologyDomains {
+	return fc.domainsByValue(label, func(node int) (string, bool) { return fc.specs[node].domainName(label) })
+}
+
+// domainName returns the node's domain of a label, and reports whether the node is in such a domain.
+func (n *Node) domainName(label string) (string, bool) {
+	if label == nodeDomainLabel {
+		return n.ID, true
+	}
+	v, has := n.Labels[label]
+	return v, has
+}
+
+// domainsByValue groups the nodes by value, and caches the result under label.
+func (fc *freeCapacity) domainsByValue(label string, value func(node int) (string, bool)) *topologyDomains {
 	if d := fc.domainsByLabel[label]; d != nil {
 		return d
 	}
 	d := &topologyDomains{label: label, domainOfNode: make([]int32, len(fc.specs))}
-	value := func(node int) (string, bool) {
-		if label == nodeDomainLabel {
-			return fc.specs[node].ID, true
-		}
-		v, has := fc.specs[node].Labels[label]
-		return v, has
-	}
 	for node := range fc.specs {
 		if v, has := value(node); has {
 			d.names = append(d.names, v)
@@ -88,6 +95,14 @@ func (d *topologyDomains) nodesIn(r *freeCapacity, domain int) nodeSet {
 // place places the gang and reports whether all tasks fit. After a failure, the caller must roll
 // back the partial placement.
 func (g *gangPlacement) place() bool {
+	if g.constraints.oneNetwork {
+		return g.placeInOneNetwork()
+	}
+	return g.placeByConstraints()
+}
+
+// placeByConstraints is like place for nodes that all reach each other.
+func (g *gangPlacement) placeByConstraints() bool {
 	d := g.constraints
 	if d.spread != "" && d.within == "" {
 		return g.placeAllGroups(nil, d.nodes)
@@ -165,16 +180,26 @@ func (g *gangPlacement) placeAllGroups(levels []string, nodes nodeSet) bool {
 	return true
 }
 
-// maxDomainTries limits the domains that placeInOneDomain tries. A domain can fit each role
+// maxDomainTries limits the domains that tryDomains tries. A domain can fit each role
 // separately and still not fit the whole gang.
 const maxDomainTries = 8
 
 // placeInOneDomain places the whole gang on the given nodes in one domain of the label, or
-// allocates nothing. It prefers the domain with the least capacity left over, which preserves large
-// free domains. If inner is not empty, the gang must also be in one domain of that label.
+// allocates nothing. If inner is not empty, the gang must also be in one domain of that label.
 func (g *gangPlacement) placeInOneDomain(label, inner string, nodes nodeSet) bool {
+	below := g.free.topologyLevelsBelow(label)
+	return g.tryDomains(g.free.labelDomains(label), nodes, func(inside nodeSet) bool {
+		if inner != "" {
+			return g.placeInOneDomain(inner, "", inside)
+		}
+		return g.placeAllGroups(below, inside)
+	})
+}
+
+// tryDomains calls place with the given nodes of one domain after another, and rolls back each failure.
+// It prefers the domain with the least capacity left over, which preserves large free domains.
+func (g *gangPlacement) tryDomains(domains *topologyDomains, nodes nodeSet, place func(inside nodeSet) bool) bool {
 	r := g.free
-	domains := r.labelDomains(label)
 	spare := make([]int64, len(domains.names)) // device shares or tasks left over; -1 if the gang does not fit
 	for i := range g.groups {
 		group := &g.groups[i]
@@ -189,7 +214,6 @@ func (g *gangPlacement) placeInOneDomain(label, inner string, nodes nodeSet) boo
 			}
 		}
 	}
-	below := r.topologyLevelsBelow(label)
 	undoMark, used := len(r.undoLog), len(g.usedNodes)
 	for range maxDomainTries {
 		best := -1
@@ -201,8 +225,7 @@ func (g *gangPlacement) placeInOneDomain(label, inner string, nodes nodeSet) boo
 		if best < 0 {
 			return false
 		}
-		inside := intersectNodeSets(nodes, domains.nodesIn(r, best))
-		if inner == "" && g.placeAllGroups(below, inside) || inner != "" && g.placeInOneDomain(inner, "", inside) {
+		if place(intersectNodeSets(nodes, domains.nodesIn(r, best))) {
 			return true
 		}
 		r.rollback(undoMark)

@@ -102,9 +102,7 @@ func NodeLabels(n *pb.Node) map[string]string {
 	if hasOldAgent(n) {
 		labels[labelOldAgent] = ""
 	}
-	if n.GetUnreached() != "" {
-		labels[labelOutboundOnly] = ""
-	}
+	addReachabilityLabels(n, labels)
 	return labels
 }
 

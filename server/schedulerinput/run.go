@@ -16,6 +16,7 @@ import (
 // both apply to all tasks.
 func WithReplica(job, replica scheduler.Job) scheduler.Job {
 	job.Roles = slices.Clone(job.Roles)
+	job.OneNetwork = job.OneNetwork || spansNodes(&replica)
 	for i, role := range replica.Roles {
 		role.Name = replica.Group
 		if i == 0 && replica.Rendezvous { // the gang has a rendezvous port only for its own rank 0

@@ -68,6 +68,10 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse, isNamed bool) {
 	if summary := a.sandboxSummary(countSandboxProblems(nodes.Nodes), nodes.MultiUser); summary != "" {
 		a.printf("%s\n", summary)
 	}
+	var groups map[string][]string
+	if !isNamed {
+		groups = networkGroupMembers(nodes.Nodes)
+	}
 	for _, n := range nodes.Nodes {
 		if d := n.GetNode().GetDrain(); d != nil {
 			a.printf("%s\n", a.formatNodeDrain(n))
@@ -93,7 +97,8 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse, isNamed bool) {
 			a.printf("%s: the file system at %s does not respond, so tasks that use it wait; check its file server\n", n.Node.Name, sanitizeLine(path))
 		}
 		if why := n.GetNode().GetUnreached(); why != "" {
-			a.printf("%s: outbound only: the servers cannot connect to %s (%s), so the node runs no multi-node jobs. Allow inbound TCP and UDP on that port, or start the agent with --advertise ADDRESS\n", n.Node.Name, n.Node.Addr, sanitizeLine(why))
+			a.printf("%s: outbound only: the servers cannot connect to %s (%s). %s\n",
+				n.Node.Name, n.Node.Addr, sanitizeLine(why), describeNetworkGroup(n.Node, groups))
 		} else if n.GetNode().GetBehindNat() && len(nodes.Nodes) == 1 {
 			a.printf("%s: behind NAT: gateways reach the node's replicas through the agent. Multi-node jobs need the node's task ports to be forwarded\n", n.Node.Name)
 		}

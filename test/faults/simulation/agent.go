@@ -38,6 +38,11 @@ type Host interface {
 	SetHoldings(holdings *pb.Holdings, isFirst bool)
 }
 
+// A Prober is a Host that can be outbound only.
+type Prober interface {
+	Reaches(*pb.NetworkProbe) bool
+}
+
 // Agent is the session and the supervisor of one agent process, with the real outbox and reconciler.
 type Agent struct {
 	Outbox   *serverconn.Outbox
@@ -100,6 +105,10 @@ func (a *Agent) Receive(canConnect bool) {
 			a.handleDesired(s.joiner.Add(m.GetDesired()))
 		}
 		a.handleGangList(m.GetGangList())
+		if probe := m.GetNetworkProbe(); probe != nil {
+			result := &pb.NetworkProbeResult{Id: probe.Id, Reached: a.host.(Prober).Reaches(probe)}
+			s.toLeader = append(s.toLeader, controller.NetworkProbeDone{NodeID: a.nodeID, Session: s.id, Result: result})
+		}
 		a.LogHandover = cmp.Or(m.GetLogHandover(), a.LogHandover)
 		a.VolumeOrders = cmp.Or(m.GetVolumes(), a.VolumeOrders)
 	}
@@ -129,6 +138,7 @@ func (a *Agent) connect() {
 	} else {
 		hello.AcceptsPartialHoldings = true
 		hello.AcceptsPeerHosts = true
+		_, hello.AcceptsNetworkProbes = a.host.(Prober)
 	}
 	opened := controller.SessionOpened{NodeID: a.nodeID, Session: a.servers.lastSession, Hello: hello}
 	a.servers.sessions[a.nodeID] = &session{id: opened.Session, toLeader: []controller.Event{opened}}

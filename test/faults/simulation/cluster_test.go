@@ -43,7 +43,8 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 	}
 	kinds := []string{"restored", "continued", "resumed-run", "array-read", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
 		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
-		"stop-replica", "shell-restored", "volume-reused", "volume-fallback", "volume-confirmed", "volume-returned", "volume-full"}
+		"stop-replica", "shell-restored", "volume-reused", "volume-fallback", "volume-confirmed", "volume-returned", "volume-full",
+		"move-to-site"}
 	for _, fault := range faultKinds {
 		kinds = append(kinds, fault.name)
 	}
@@ -145,6 +146,9 @@ func runCluster(w *World, covered coverage) {
 		c.checkRejectedEvaluationKeepsCheckpoint()
 	}
 	c.checkVolumesStayOnTheirNodes()
+	if c.Seed%4 == 2 && !c.options.HasOldAgents {
+		c.checkGangsBehindNAT()
+	}
 }
 
 func (c *cluster) tick() {

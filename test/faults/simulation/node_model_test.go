@@ -18,6 +18,7 @@ type node struct {
 	c        *cluster
 	id       string
 	rack     string
+	site     int                       // identifies the node's NAT router; 0 if the node has none
 	poolHost string                    // empty for a permanent node
 	agent    *Agent                    // nil while the agent is down
 	tasks    []*task                   // sorted by ID
@@ -110,6 +111,7 @@ func (n *node) Inventory() *pb.Node {
 	inventory.HasTaskHooks = true
 	inventory.HookFailures = n.prolog.reports()
 	inventory.HookFailure = hooks.Summary(inventory.HookFailures)
+	n.addSiteAddress(inventory)
 	if n.hasBadGPU {
 		inventory.Devices[0].Health = pb.DeviceHealth_DEVICE_HEALTH_FAILED
 	}

@@ -74,6 +74,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 		if results[i].Fault.GetKind() == pb.ErrorKind_ERROR_KIND_INTERNAL {
 			c.Failf("the command %s failed: %s", name, results[i].Fault.Message)
 		}
+		c.checkGangsStayInOneSite(before, command.GetApplyPlan())
 		for _, eviction := range command.GetApplyPlan().GetEvictions() {
 			p.checkVictimIsPreemptible(before.Job(eviction.JobId), eviction.Kind)
 			p.checkOwnerIsNotPreempted(before.Job(eviction.JobId), eviction.Kind)

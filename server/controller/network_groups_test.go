@@ -1,0 +1,42 @@
+package controller_test
+
+import (
+	"testing"
+	"time"
+
+	"llmos/fsm"
+	"llmos/fsm/stateversion"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/controller"
+)
+
+// TestOnlyProbedNodesGetANetworkGroup checks which outbound-only nodes get a group, and that an agent
+// cannot choose its own.
+func TestOnlyProbedNodesGetANetworkGroup(t *testing.T) {
+	for _, c := range []struct {
+		name                        string
+		version                     uint32
+		isOldAgent, hasPortMapping  bool
+		isReachable, wantsSomeGroup bool
+	}{
+		{name: "outbound only", version: fsm.StateVersion, wantsSomeGroup: true},
+		{name: "reachable", version: fsm.StateVersion, isReachable: true},
+		{name: "old agent", version: fsm.StateVersion, isOldAgent: true},
+		{name: "port mapping", version: fsm.StateVersion, hasPortMapping: true},
+		{name: "old server", version: stateversion.NetworkGroups - 1},
+	} {
+		r := newControllerAtVersion(t, c.version)
+		node := makeNode("n-a", 4, 1)
+		node.NetworkGroup, node.BehindNat = "chosen", c.hasPortMapping
+		if !c.isReachable {
+			node.Unreached = "no route to host"
+		}
+		hello := &pb.Hello{Node: node, AcceptsNetworkProbes: !c.isOldAgent}
+		r.loop.Step(controller.SessionOpened{NodeID: node.Id, Session: 1, Hello: hello}, r.now)
+		r.runTicks(time.Second, node.Id)
+		stored := r.log.State().Node(node.Id)
+		if group := stored.GetNetworkGroup(); stored == nil || group == "chosen" || (group != "") != c.wantsSomeGroup {
+			t.Errorf("%s: the stored node is %v, want a group of the leader: %v", c.name, stored, c.wantsSomeGroup)
+		}
+	}
+}
