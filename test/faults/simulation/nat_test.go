@@ -65,7 +65,7 @@ func (c *cluster) checkGangsBehindNAT() {
 	}
 	var jobs []string
 	for range 4 {
-		jobs = append(jobs, c.users.submit("ada", "gang", "retries: 20, count: 2, resources: {gpus: 2}"))
+		jobs = append(jobs, c.users.submit("ada", "gang", "count: 2, resources: {gpus: 2}"))
 		for range c.Rand.IntN(100) {
 			c.tick()
 		}
