@@ -62,6 +62,7 @@ var purePackages = []string{
 	"server/hang",
 	"server/jobspec",
 	"server/liveness",
+	"server/netgroup",
 	"server/replication",
 	"server/scheduler",
 	"server/scheduler/elastic",
