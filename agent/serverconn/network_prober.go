@@ -51,7 +51,8 @@ func (p *NetworkProber) Start(ctx context.Context, probe *pb.NetworkProbe) {
 func (p *NetworkProber) reaches(ctx context.Context, probe *pb.NetworkProbe) bool {
 	ctx, cancel := context.WithTimeout(ctx, networkProbeTimeout)
 	defer cancel()
-	conn, err := transport.DialMemberDirect(ctx, probe.GetAddr(), transport.ProtoGRPC, p.creds, pb.MemberRole_MEMBER_ROLE_AGENT, probe.GetNodeId())
+	const role = pb.MemberRole_MEMBER_ROLE_AGENT
+	conn, err := transport.DialMemberDirect(ctx, probe.GetAddr(), transport.ProtoGRPC, p.creds, role, probe.GetNodeId())
 	if err != nil {
 		p.log.Debug("cannot connect to another outbound-only node", "node", probe.GetNodeId(), "error", err)
 		return false

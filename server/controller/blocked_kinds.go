@@ -45,8 +45,8 @@ func simpleJobKind(j *scheduler.Job) (k jobKind, simple bool) {
 	return jobKind{queue: j.Queue, user: j.User, group: j.Group, partOf: j.PartOf, priority: j.Priority, groupMax: j.GroupMax, limitMS: j.LimitMS, q50: j.Q50, q90: j.Q90,
 		deadlineMS: j.DeadlineMS, noPreempt: j.NoPreempt, antiAffinity: j.AntiAffinity, rendezvous: j.Rendezvous, within: j.Within, prefer: j.Prefer,
 		spread: j.Spread, skew: j.Skew, count: j.Roles[0].Count, cpu: r.CPU, memory: r.Memory, disk: r.Disk, gpuMemory: r.GPUMemory,
-		image: r.Image, numa: r.NUMA, gpus: r.GPUs, share: r.Share, ports: r.Ports, model: r.Model, exactModel: r.ExactModel, profile: r.Profile,
-		oneNetwork: j.OneNetwork}, true
+		image: r.Image, numa: r.NUMA, gpus: r.GPUs, share: r.Share, ports: r.Ports, model: r.Model,
+		exactModel: r.ExactModel, profile: r.Profile, oneNetwork: j.OneNetwork}, true
 }
 
 // blockedKindsAfterPass returns the kinds of the jobs that a pass left pending. The result is empty

@@ -143,7 +143,8 @@ func TestProbesGrowLinearly(t *testing.T) {
 			w.run((rounds - 1) * CheckInterval)
 			t.Logf("%d later rounds sent %d probes", rounds, w.probes)
 			if w.probes > rounds*nodes*maxPerRound/2 || w.moves > 0 {
-				t.Errorf("a new leader sent %d probes and moved %d nodes, want at most %d and 0", w.probes, w.moves, rounds*nodes*maxPerRound/2)
+				t.Errorf("a new leader sent %d probes and moved %d nodes, want at most %d and 0",
+					w.probes, w.moves, rounds*nodes*maxPerRound/2)
 			}
 		})
 	}

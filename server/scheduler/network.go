@@ -18,6 +18,8 @@ var (
 	inMainNetwork      = &NodeExpr{Not: outsideMainNetwork}
 )
 
+const networksRemedy = "to see which nodes reach each other, run: llmos nodes"
+
 // maxNodesShown limits the node names that a reason lists.
 const maxNodesShown = 3
 
@@ -112,10 +114,11 @@ func (fc *freeCapacity) explainNetworks(job *Job, nodes nodeSet, cause PendingCa
 		}
 		if cause == CauseNeverFits {
 			return neverFitsReason(fmt.Sprintf("%s, but the largest such group (%s) fits only %d", request, largest, most),
-				"request fewer or smaller tasks, or allow connections between the nodes; to see which nodes reach each other, run: llmos nodes")
+				"request fewer or smaller tasks, or allow connections between the nodes; "+networksRemedy)
 		}
-		return PendingReason{Cause: cause, Text: fmt.Sprintf("%s, but the best such group (%s) has free capacity for %d", request, largest, most),
-			Remedy: "wait for more capacity to become free in one group; to see which nodes reach each other, run: llmos nodes"}
+		return PendingReason{Cause: cause,
+			Text:   fmt.Sprintf("%s, but the best such group (%s) has free capacity for %d", request, largest, most),
+			Remedy: "wait for more capacity to become free in one group; " + networksRemedy}
 	}
 	return PendingReason{}
 }

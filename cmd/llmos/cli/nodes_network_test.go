@@ -15,7 +15,8 @@ func TestDescribeNetworkGroup(t *testing.T) {
 		{&pb.Node{Name: "a2", NetworkGroup: "a"}, "Multi-node jobs can run within its network group: a1, a2"},
 		{&pb.Node{Name: "a1", NetworkGroup: "a"}, "Multi-node jobs can run within its network group: a1, a2"},
 		{&pb.Node{Name: "b1", NetworkGroup: "b"}, "The node reaches no other outbound-only node, so it runs no multi-node jobs." + remedy},
-		{&pb.Node{Name: "mapped", BehindNat: true}, "The node runs no multi-node jobs, because that address is not the agent's own." + remedy},
+		{&pb.Node{Name: "mapped", BehindNat: true},
+			"The node runs no multi-node jobs, because that address is not the agent's own." + remedy},
 		{&pb.Node{Name: "old"}, "The node runs no multi-node jobs until its agent has probed the other nodes, " +
 			"which needs a current release on the agent and on all servers." + remedy},
 	}

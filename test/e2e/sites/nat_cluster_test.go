@@ -15,9 +15,10 @@ import (
 	"llmos/test/harness/rig/wires"
 )
 
-// The servers and the agent without GPUs are at 10.77.0.1. Site N has the router rN, and the hosts sN1 and
+// The servers and the reachable agent use the addresses of br0. Site N has the router rN, and the hosts sN1 and
 // sN2. Both sites use the same private subnet. The hosts f1 and f2 have slow links without a router.
-const networkScript = `ip link add br0 type bridge; ip addr add 10.77.0.1/24 dev br0; ip link set br0 address 02:00:00:00:00:01 up
+const networkScript = `ip link add br0 type bridge; ip link set br0 address 02:00:00:00:00:01 up
+for i in 1 2 3 4; do ip addr add 10.77.0.$i/24 dev br0; done
 slow='root tbf rate 20mbit burst 32k latency 200ms'
 attach() {
 	ip netns add $1; ip link add v$1 type veth peer name eth0 netns $1; ip link set v$1 master br0 up
@@ -67,7 +68,10 @@ func startNATCluster(t *testing.T) natCluster {
 	python := requireNetwork(t)
 	cfg := rig.Config{Servers: 3, Agents: 5}
 	cfg.Host = func(kind string, i int) ([]string, string) {
-		if kind == "server" || i == 4 {
+		if kind == "server" {
+			return nil, fmt.Sprint("10.77.0.", i+2)
+		}
+		if i == 4 {
 			return nil, "10.77.0.1"
 		}
 		return wires.CommandPrefix(fmt.Sprintf("s%d%d", i/2, i%2+1)), fmt.Sprint("192.168.1.1", i%2+1)

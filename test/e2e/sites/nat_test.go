@@ -5,12 +5,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/rounds"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
 )
 
@@ -173,7 +175,7 @@ func TestKillsLoseNoClosedRound(t *testing.T) {
 	for _, agent := range hosts {
 		agent.KillHost()
 	}
-	c.signalSite(siteJob(array, 0), "CONT")
+	c.signalSite(siteJob(array, 0), syscall.SIGCONT)
 	c.awaitRound(array, announced+3)
 	for _, agent := range hosts {
 		c.Must(agent.Start())
@@ -198,11 +200,16 @@ func TestKillsLoseNoClosedRound(t *testing.T) {
 	}
 }
 
-func (c natCluster) signalSite(job, signal string) { c.MustRun("signal", job, signal) }
+func (c natCluster) signalSite(job string, signal syscall.Signal) {
+	for _, task := range c.WaitForJob(job, "tasks", func(v *pb.JobView) bool { return len(v.Tasks) > 0 }).Tasks {
+		at := slices.IndexFunc(c.Agents, func(agent *rig.Process) bool { return agent.HasTask(task.Id) })
+		c.Must(c.Agents[at].SignalTask(task.Id, signal))
+	}
+}
 
 // pauseAndAwaitAnnouncement pauses site 0, and waits until site 1 has announced a round that site 0 has not.
 func (c natCluster) pauseAndAwaitAnnouncement(array string) (round uint64) {
-	c.signalSite(siteJob(array, 0), "STOP")
+	c.signalSite(siteJob(array, 0), syscall.SIGSTOP)
 	hub := c.Agents[len(c.Agents)-1]
 	c.awaitRun(array, "the announcement of site 1", func(run *pb.SiteRun) bool {
 		own := rounds.FindSite(run, 1).GetContribution()
