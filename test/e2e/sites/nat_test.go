@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -14,6 +15,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
+	"llmos/test/manual"
 )
 
 // largeModel has 4 million parameters.
@@ -270,4 +272,25 @@ func TestStoredBytesAndStateStayBounded(t *testing.T) {
 		}
 		return nil
 	}))
+}
+
+func TestManualExampleTrainsInBothSites(t *testing.T) {
+	c := startNATCluster(t)
+	page, err := manual.Read("docs/jobs/sites.md")
+	c.Must(err)
+	project := t.TempDir()
+	for _, b := range page.Blocks {
+		if name := b.Attributes["file"]; name != "" {
+			text := strings.NewReplacer("[python,", "["+c.python+",", "{gpus: 1}", "{memory: 2Gi}").Replace(b.Text)
+			c.Must(os.WriteFile(filepath.Join(project, name), []byte(text), 0o644))
+		}
+	}
+	run := c.Command(c.Ctx, "run", "--follow", "sites.yaml")
+	run.Dir = project
+	out, err := run.CombinedOutput()
+	for site := range 2 {
+		if want := fmt.Sprintf("site %d finished round 10 with the loss 0.00", site); err != nil || !strings.Contains(string(out), want) {
+			t.Fatalf("the example returned %v, and its output lacks %q:\n%s", err, want, out)
+		}
+	}
 }

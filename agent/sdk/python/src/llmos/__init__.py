@@ -106,7 +106,7 @@ _NAMES_BY_MODULE = {
     "_waiting": ("as_completed", "wait_any"),
 }
 _MODULE_BY_NAME = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names}
-_PUBLIC_SUBMODULES = ("collective", "jax", "lightning", "tensorflow", "torch")
+_PUBLIC_SUBMODULES = ("collective", "jax", "lightning", "tensorflow", "torch", "transformers")
 
 
 def __getattr__(name: str) -> Any:

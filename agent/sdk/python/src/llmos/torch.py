@@ -17,9 +17,11 @@ import torch.distributed
 
 from ._arrays import is_dtensor
 from ._checkpoint import resume_path, saving, should_save
-from ._sites import Sites as Sites
+from ._sites import Sites
 from ._task import init as _init
 from ._task import should_stop
+
+__all__ = ["Sites", "any_should_save", "any_should_stop", "ddp_hook", "init", "load", "save"]
 
 
 def init(backend: Optional[str] = None) -> Any:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import importlib
 import sys
+import zlib
 from typing import Any, Dict, Optional
 
 from ._sites import Sites
 
 __all__ = ["sites_callback"]
-
-_SEED_DISTANCE = 1 << 32  # between the data seeds of two sites; the sampler adds the epoch to its seed
 
 
 def sites_callback(every: int = 30, *, outer_rate: float = 1.0, outer_momentum: float = 0.0, grace: Optional[float] = None) -> Any:
@@ -38,7 +37,7 @@ class _SitesCallback:
         sampler = _find_seeded_sampler(objects["train_dataloader"])
         if sampler is not None:
             # With the step, a restarted site does not repeat its first batches.
-            sampler.initial_seed = (sampler.initial_seed + self._sites.index * _SEED_DISTANCE + (self._sites.step << 40)) % (1 << 63)
+            sampler.initial_seed = zlib.crc32(f"{sampler.initial_seed} {self._sites.index} {self._sites.step}".encode())
         elif self._sites.index > 0 and state.is_world_process_zero:
             print("llmos: warning: the data has no seeded sampler; select each site's data by $LLMOS_ARRAY_INDEX", file=sys.stderr)
 
