@@ -68,6 +68,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	if req.GetLogs() {
 		s.explainFailures(ctx, st, job, x)
 	}
+	jobreport.ExplainRounds(s.b.LocalState(), job, s.nowMS(st), x)
 	explainHookHold(job, x)
 	explainMissingBestRun(job, x)
 	if job.SlurmStepError != "" {

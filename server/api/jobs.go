@@ -217,7 +217,7 @@ func (s *clusterService) buildJobView(st *state.State, job *pb.Job) *pb.JobView 
 	}
 	v.ServiceIds = jobreport.OwnedServiceIDs(s.b.Archive(), s.b.LocalState(), job)
 	v.LogsExpireMs = jobreport.LogsExpireMS(s.b.LocalState(), job)
-	v.SiteRun = s.b.LocalState().SiteRunOf(job)
+	v.SiteRun = jobreport.FindSiteRun(s.b.LocalState(), job)
 	return v
 }
 

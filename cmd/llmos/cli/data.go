@@ -199,7 +199,10 @@ func (a *app) dataUsageCommand() *cobra.Command {
 see volumes, also show their usage by queue.
 
 Identical files are stored and counted once. Files that belong to a single artifact count as that
-artifact's own usage. Files that several artifacts contain count as shared usage.`,
+artifact's own usage. Files that several artifacts contain count as shared usage.
+
+Checkpoints and the rounds of jobs that train across sites belong to their jobs, and are not counted.
+To see the size of a job's rounds, run llmos why JOB.`,
 		Example: "  llmos data du",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -12,11 +12,13 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
+	"llmos/server/jobreport"
 )
 
 const (
 	maxWhyEvents    = 20 // most recent events shown by `why -v`
 	maxWhyIndexText = 60 // bytes of a list of array indices
+	maxWhySites     = 8  // sites shown without -v
 )
 
 func (a *app) whyCommand() *cobra.Command {
@@ -30,7 +32,8 @@ func (a *app) whyCommand() *cobra.Command {
 For a pending job, the command shows the main reason, the expected start time, and the changes that
 would let the job start sooner. For a failed job, the command shows the last lines of the log of the
 rank that failed. For a job array, the command groups the failed indices by their error. For a
-running job, the command reports a loss that is not finite and ranks that make no progress.
+running job, the command reports a loss that is not finite and ranks that make no progress. For a
+job that trains across sites, the command shows the last round and the status of each site.
 
 Use -v to show all reasons and the job's recent events.`,
 		Example: "  llmos why train-1\n  llmos why -v train-1",
@@ -75,6 +78,7 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 		a.printf("%s\n", sanitizeLine(refused.Message))
 	}
 	a.showCheckpointProtection(e.CheckpointProtection)
+	a.showRounds(e, verbose)
 	for _, network := range e.Network {
 		a.printf("network %s\n", sanitizeLine(network))
 	}
@@ -95,6 +99,26 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 	for _, ev := range e.Events[max(len(e.Events)-maxWhyEvents, 0):] {
 		at := time.UnixMilli(ev.TimeMs).In(a.location).Format(time.TimeOnly)
 		a.printf("  %s  %s\n", t.colorize(styleFaint, at), sanitizeLine(cmp.Or(ev.Message, ev.Kind)))
+	}
+}
+
+// showRounds prints the rounds of a job that trains across sites. The server lists the sites with a
+// problem first.
+func (a *app) showRounds(e *pb.Explanation, verbose bool) {
+	var sites []string
+	for _, detail := range e.Details {
+		switch {
+		case jobreport.IsSiteDetail(detail):
+			sites = append(sites, detail)
+		case jobreport.IsRoundsDetail(detail):
+			a.printf("%s\n", sanitizeLine(detail))
+		}
+	}
+	if omitted := len(sites) - maxWhySites; omitted > 0 && !verbose {
+		sites = append(sites[:maxWhySites], "and "+humanize.Plural(omitted, "more site"))
+	}
+	for _, site := range sites {
+		a.printf("%s\n", sanitizeLine(site))
 	}
 }
 
@@ -171,6 +195,8 @@ func (a *app) showStartEstimate(e *pb.Explanation) {
 
 func (a *app) showExplanationDetails(e *pb.Explanation) {
 	for _, d := range e.GetDetails() {
-		a.printf("  - %s\n", sanitizeLine(d))
+		if !jobreport.IsRoundsDetail(d) { // see showRounds
+			a.printf("  - %s\n", sanitizeLine(d))
+		}
 	}
 }
