@@ -147,6 +147,10 @@ func TestWebConsoleListsDownloadsAndDeletesVolumes(t *testing.T) {
 	runScriptOnDevCluster(t, "volumes")
 }
 
+func TestWebConsoleShowsRoundsOfSites(t *testing.T) {
+	runScriptOnDevCluster(t, "rounds")
+}
+
 // runScriptOnDevCluster runs a browser script against a new development cluster with 8 GPUs.
 func runScriptOnDevCluster(t *testing.T, script string) {
 	f := findBrowserTools(t)
@@ -154,7 +158,8 @@ func runScriptOnDevCluster(t *testing.T, script string) {
 	clientDir := t.TempDir()
 	link := startAndReadLink(t, exec.Command(filepath.Join(f.bin, "llmos"), "dev", "--data-dir", t.TempDir(), "--client-dir", clientDir, "--devices", "8xH100-80GB",
 		"--listen", fixture.FreeAddr(t), "--agent-listen", fixture.FreeAddr(t), "--gateway", fixture.FreeAddr(t), "--console", fixture.FreeAddr(t)))
-	f.runBrowserScript(t, script, link, "PROJECT_DIR="+t.TempDir(), "LLMOS_CLIENT_DIR="+clientDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
+	searchPath := f.bin + string(os.PathListSeparator) + os.Getenv("PATH")
+	f.runBrowserScript(t, script, link, "SOURCE_DIR="+f.root, "PROJECT_DIR="+t.TempDir(), "LLMOS_CLIENT_DIR="+clientDir, "PATH="+searchPath)
 }
 
 func TestWebConsoleWorksInBrowserOnThreeServers(t *testing.T) {

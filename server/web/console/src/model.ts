@@ -45,6 +45,8 @@ export function tone(state: string): string {
     case 'failed': case 'stalled': case 'diverged': case 'lost': case 'broken': case 'gone': return 'bad';
     case 'pending': case 'stopping': case 'unreachable': case 'assigned': case 'ending': case 'draining': case 'unhealthy': case 'blocked': case 'stale': return 'warn';
     case 'in use': return 'good';
+    case 'training': case 'announced': case 'copying its contribution': case 'applying the last round': return 'good';
+    case 'catching up': case 'starting': return 'warn';
     case 'full': case 'unstored': return 'bad';
     case 'storing': case 'unconfirmed': return 'warn';
     case 'succeeded': case 'scheduled': return 'done';

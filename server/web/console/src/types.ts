@@ -73,8 +73,12 @@ export interface JobView {
   job: Job; attempt: Attempt | null; tasks: Task[]; allocations: Allocation[]; progress: Progress[]; events: Event[]; index: string;
   waiting_reason: string; expected_start_ms: string; expected_end_ms: string; service: ServiceView | null; replicas: ReplicaView[];
   stalls: Stall[]; copies_running: number; env_hidden?: boolean; problem?: Problem | null; metrics?: MetricSummary | null; children_gpu_milli?: string;
-  service_ids?: string[]; logs_expire_ms?: string;
+  service_ids?: string[]; logs_expire_ms?: string; site_run?: SiteRun | null;
 }
+
+export interface Site { index: number; job_id: string; member_round: string; waited_ms: string; sent_bytes: string }
+
+export interface SiteRun { job_id: string; sites: Site[] }
 
 export interface Jobs { jobs: JobView[]; more: boolean }
 
