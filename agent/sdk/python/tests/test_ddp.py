@@ -127,6 +127,14 @@ check_error(mismatch, gradient, wrap(linear(), None, group))
 other = wrap(linear())
 check_error("the gradients can belong to several models with different process groups" + hint, gradient, wrap(other.module, group))
 
+reused = llmos.torch.ddp_hook()
+first = torch.nn.parallel.DistributedDataParallel(linear())
+first.register_comm_hook(None, reused)
+assert abs(gradient(first) - 37) < 1e-4
+second = torch.nn.parallel.DistributedDataParallel(first.module, process_group=group)
+second.register_comm_hook(None, reused)
+check_error("the gradients can belong to several models with different process groups", gradient, second)
+
 # The default group of a script that starts its own workers differs from the ranks of the job.
 os.environ.update(RANK="0", WORLD_SIZE="1")
 llmos._task.clear_cached_task()

@@ -54,10 +54,22 @@ class GroupFinder:
         gc.collect()
         # Maps a parameter's ID to weak references to the models that can own the parameter.
         self._owners: Dict[int, List[Callable[[], Any]]] = {}
+        self._first_bucket: Optional[Tuple[int, int]] = None  # index and address of the first dense bucket
+
+    def _forget_owners_of_other_model(self, bucket: Any) -> None:
+        """Search again if the first bucket has moved, because the hook can be registered on a new model too."""
+        gradients = bucket.buffer()
+        if gradients.is_sparse or (self._first_bucket is not None and bucket.index() > self._first_bucket[0]):
+            return
+        identity = (bucket.index(), gradients.data_ptr())
+        if identity != self._first_bucket:
+            self._first_bucket = identity
+            self._owners.clear()
 
     def find(self, state: Any, bucket: Any) -> Any:
         """Return the process group of the bucket's model. Raise `ValueError` if the group is uncertain."""
         stated = state if isinstance(state, dist.ProcessGroup) else None
+        self._forget_owners_of_other_model(bucket)
         key = id(bucket.parameters()[0])
         groups = [model.process_group for model in self._find_models(key)]
         if stated is not None:
