@@ -20,6 +20,7 @@ _FIRST_RETRY_DELAY_S = 0.1
 _MAX_RETRY_DELAY_S = 2.0
 _PART_PATIENCE_S = 30.0  # after this time, the site checks whether a newer snapshot has replaced a missing part
 _NOTICE_INTERVAL_S = 60.0
+_MAX_INTERNAL_ERRORS = 10
 _RETRIED_STATUSES = (500, 503, 504)
 _CODE_BY_STATUS = {400: 2, 404: 3, 403: 4, 409: 6, 422: 7}
 
@@ -129,6 +130,10 @@ class _Retry(Exception):
     """The agent or the servers cannot answer a request now."""
 
 
+class _InternalError(_Retry):
+    """The agent or a server has failed, for example to write a file. Waiting rarely helps."""
+
+
 class RoundsClient:
     """A client of the task's API socket.
 
@@ -207,10 +212,14 @@ class RoundsClient:
     ) -> _T:
         deadline = time.monotonic() + patience
         delay = _FIRST_RETRY_DELAY_S
+        internal_errors = 0
         while True:
             try:
                 return self._call_once(method, path, body, read)
             except (_Retry, OSError, http.client.HTTPException) as error:  # the socket is closed while the agent restarts
+                internal_errors += isinstance(error, _InternalError)
+                if internal_errors > _MAX_INTERNAL_ERRORS:
+                    raise LlmosError(f"cannot exchange a round: {error}", 1) from None
                 if time.monotonic() > deadline:
                     raise _Retry(str(error)) from None
                 self.continue_wait(f"this site is waiting for the cluster: {error}")
@@ -236,7 +245,7 @@ def _to_exception(response: http.client.HTTPResponse) -> Exception:
     error = json.loads(response.read())["error"]
     message = error["message"] + (f"; {error['hint']}" if error.get("hint") else "")
     if response.status in _RETRIED_STATUSES:
-        return _Retry(error["message"])
+        return (_InternalError if response.status == 500 else _Retry)(error["message"])
     if error["kind"] == "ERROR_KIND_OUTDATED":
         return PartUnavailable(error["message"])
     if error["kind"] == "ERROR_KIND_CONFLICT":

@@ -13,7 +13,10 @@ import torch
 from ._arrays import is_dtensor
 from ._site_ranks import Ranks
 
-CHUNK_VALUES = 1 << 17  # limits the temporary tensors
+# A part is processed in about 64 chunks, so that the temporary tensors stay small beside it.
+_CHUNKS_PER_PART = 64
+_MIN_CHUNK_VALUES = 1 << 14
+_MAX_CHUNK_VALUES = 1 << 22
 _SAMPLE_VALUES = 256
 _DTYPES = (torch.float32, torch.bfloat16, torch.float16)
 _WRAPPER_NAMES = re.compile(r"^module\.|_orig_mod\.|_checkpoint_wrapped_module\.")
@@ -69,11 +72,11 @@ class _Range:
     stop: int
 
 
-def _chunks(ranges: List[_Range], offset: int = 0) -> Iterator[Tuple[torch.Tensor, slice]]:
+def _chunks(ranges: List[_Range], step: int, offset: int = 0) -> Iterator[Tuple[torch.Tensor, slice]]:
     for r in ranges:
         values = _flat_view(r.parameter)
-        for start in range(r.start, r.stop, CHUNK_VALUES):
-            chunk = values[start : min(start + CHUNK_VALUES, r.stop)]
+        for start in range(r.start, r.stop, step):
+            chunk = values[start : min(start + step, r.stop)]
             yield chunk, slice(offset, offset + len(chunk))
             offset += len(chunk)
 
@@ -99,6 +102,8 @@ class Layout:
         self._bounds = [self._replicated_size * rank // ranks.count for rank in range(ranks.count + 1)]
         self.size = self.slice_size(ranks.rank) + sum(shard.stop for shard in self._shards)
         """The number of values in this rank's part."""
+        self.chunk_values = min(max(self.size // _CHUNKS_PER_PART, _MIN_CHUNK_VALUES), _MAX_CHUNK_VALUES)
+        """The number of values to process at a time."""
 
         self.description = [_describe(name, parameter) for name, parameter in named]
         """One line for each parameter. The lines are equal on all ranks, and must be equal in all sites."""
@@ -140,11 +145,11 @@ class Layout:
             if start < stop:
                 ranges.append(_Range(parameter, start, stop))
             first += parameter.numel()
-        return _chunks(ranges)
+        return _chunks(ranges, self.chunk_values)
 
     def shard_chunks(self) -> Iterator[Tuple[torch.Tensor, slice]]:
         """Yield views of this rank's shards, each with its position in the rank's part."""
-        return _chunks(self._shards, self.slice_size(self._rank))
+        return _chunks(self._shards, self.chunk_values, self.slice_size(self._rank))
 
     def own_chunks(self) -> Iterator[Tuple[torch.Tensor, slice]]:
         """Yield views of all values in this rank's part, each with its position."""

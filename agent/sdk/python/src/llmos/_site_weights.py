@@ -11,7 +11,7 @@ from typing import Callable, Iterator, List, Tuple
 
 import torch
 
-from ._site_layout import CHUNK_VALUES, Layout
+from ._site_layout import Layout
 from ._site_ranks import Ranks
 
 # A contribution has the format of the int8 codec in transport/codec/gradient: one float32 scale for each block of
@@ -32,7 +32,7 @@ def _new_buffer(count: int, dtype: torch.dtype) -> Tuple[torch.Tensor, memoryvie
     return torch.frombuffer(data, dtype=dtype)[:count], memoryview(data)[: count * item_bytes]
 
 
-def _chunk_slices(count: int, step: int = CHUNK_VALUES) -> Iterator[slice]:
+def _chunk_slices(count: int, step: int) -> Iterator[slice]:
     return (slice(start, start + step) for start in range(0, count, step))
 
 
@@ -71,7 +71,7 @@ class SharedWeights:
         return self._ranks.combine_digests(hash_buffers(self.snapshot))
 
     def _block_slices(self) -> Iterator[slice]:
-        return _chunk_slices(len(self._scales), CHUNK_VALUES // _BLOCK_VALUES)
+        return _chunk_slices(len(self._scales), self._layout.chunk_values // _BLOCK_VALUES)
 
     def _compute_change(self) -> None:
         self._work[self._size :].zero_()
@@ -83,7 +83,7 @@ class SharedWeights:
     def is_model_replaced(self) -> bool:
         """Return whether most of the model's values in this part differ from the shared weights."""
         self._compute_change()
-        changed = sum(int(self._work[at].count_nonzero()) for at in _chunk_slices(self._size))
+        changed = sum(int(self._work[at].count_nonzero()) for at in _chunk_slices(self._size, self._layout.chunk_values))
         return changed > self._size // 2
 
     def encode_change(self) -> bool:
@@ -115,7 +115,7 @@ class SharedWeights:
     def apply_mean(self, count: int) -> None:
         """Apply the mean of `count` contributions, with Nesterov momentum as in DiLoCo."""
         total = self._work[: self._size]
-        for at in _chunk_slices(self._size if count else 0):
+        for at in _chunk_slices(self._size if count else 0, self._layout.chunk_values):
             change = total[at].mul_(1 / count)
             if self._outer_momentum:
                 momentum = self._momentum[at].mul_(self._outer_momentum).add_(change)
