@@ -2,7 +2,6 @@ package jobreport
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -15,31 +14,13 @@ import (
 	"llmos/proto/util/humanize"
 )
 
-// This file explains the rounds of a job that trains across sites. The text is part of an explanation's
-// details. Clients find it by the start of each line:
-//
-//	stored rounds: TEXT
-//	round N: TEXT
-//	site N: STATUS; TOTALS[; NOTICE]
-//
-// The web console splits the line of a site at its semicolons. It also recognizes the reasons of
-// explainMissingWeights by their first words.
+// This file explains the rounds of a job that trains across sites.
 
 const (
 	// leftOutNoticeRounds is the number of rounds after which a member's earlier absence is no longer shown.
 	leftOutNoticeRounds = 10
 	maxSiteRangesShown  = 8
 )
-
-var roundsDetailPattern = regexp.MustCompile(`^(round \d+|stored rounds|site \d+): `)
-
-// IsRoundsDetail reports whether a detail of an explanation comes from ExplainRounds.
-func IsRoundsDetail(detail string) bool { return roundsDetailPattern.MatchString(detail) }
-
-// IsSiteDetail reports whether a detail of an explanation describes one site.
-func IsSiteDetail(detail string) bool {
-	return IsRoundsDetail(detail) && strings.HasPrefix(detail, "site ")
-}
 
 // siteStatus is what a site does in the open round.
 type siteStatus string
@@ -84,7 +65,7 @@ func FindSiteRun(st *state.State, job *pb.Job) *pb.SiteRun {
 	return run
 }
 
-// ExplainRounds adds the rounds and the sites of a job's run to the details of x. If the run cannot get its
+// ExplainRounds adds the rounds and the sites of a job's run to x. If the run cannot get its
 // shared weights, ExplainRounds also changes the reason and the remedy. st must be the live state.
 func ExplainRounds(st *state.State, job *pb.Job, nowMS int64, x *pb.Explanation) {
 	run := FindSiteRun(st, job)
@@ -93,13 +74,21 @@ func ExplainRounds(st *state.State, job *pb.Job, nowMS int64, x *pb.Explanation)
 	}
 	r := &runReport{st: st, run: run}
 	r.collectSites()
-	x.Details = append(x.Details, r.describeStorage())
-	x.Details = append(x.Details, r.describeClosedRound(nowMS)...)
+	summary := append([]string{r.describeStorage()}, r.describeClosedRound(nowMS)...)
 	if !state.IsJobFinished(st.Job(run.JobId).GetState()) {
-		x.Details = append(x.Details, r.describeOpenRound())
+		summary = append(summary, r.describeOpenRound())
 	}
+	x.Rounds = &pb.RoundsReport{Summary: summary}
 	for _, s := range r.sitesByImportance(job.Id) {
-		x.Details = append(x.Details, s.describe())
+		x.Rounds.Sites = append(x.Rounds.Sites, &pb.SiteReport{
+			Index:       s.Index,
+			JobId:       s.JobId,
+			Status:      string(s.status),
+			Notice:      s.notice,
+			MemberRound: s.MemberRound,
+			WaitedMs:    s.WaitedMs,
+			SentBytes:   s.SentBytes,
+		})
 	}
 	if job.State != pb.JobState_JOB_STATE_SUCCEEDED {
 		r.explainMissingWeights(job, x)
@@ -277,11 +266,12 @@ func (r *runReport) sitesByImportance(jobID string) []siteReport {
 	return slices.SortedStableFunc(slices.Values(r.sites), func(a, b siteReport) int { return rank(a) - rank(b) })
 }
 
-func (s siteReport) describe() string {
+// DescribeSite returns one line about a site.
+func DescribeSite(s *pb.SiteReport) string {
 	totals := fmt.Sprintf("waited %s and sent %s in total", formatRoundTime(s.WaitedMs), humanize.CompactBytes(s.SentBytes))
-	text := fmt.Sprintf("site %d: %s; %s", s.Index, s.status, totals)
-	if s.notice != "" {
-		text += "; " + s.notice
+	text := fmt.Sprintf("site %d: %s; %s", s.Index, s.Status, totals)
+	if s.Notice != "" {
+		text += "; " + s.Notice
 	}
 	return text
 }
@@ -309,6 +299,7 @@ func (r *runReport) explainMissingWeights(job *pb.Job, x *pb.Explanation) {
 		x.Remedy = "restart or reconnect those nodes, and the run continues; if the nodes are gone for good, " +
 			"submit a new job that loads the weights from a checkpoint"
 	}
+	x.Rounds.Problem = problem
 	x.Reason = strings.TrimSuffix(problem+"; "+x.Reason, "; ")
 }
 

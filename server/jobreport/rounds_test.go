@@ -127,14 +127,13 @@ func TestRoundsAreExplained(t *testing.T) {
 		c.change(f)
 		x := &pb.Explanation{}
 		ExplainRounds(f.build(t), f.array, 1000, x)
-		text := strings.Join(append([]string{x.Reason, x.Remedy}, x.Details...), "\n")
+		lines := append([]string{x.Reason, x.Remedy}, x.Rounds.Summary...)
+		for _, site := range x.Rounds.Sites {
+			lines = append(lines, DescribeSite(site))
+		}
+		text := strings.Join(lines, "\n")
 		if !strings.Contains(text, c.want) || strings.Contains(text, c.unwanted) {
 			t.Errorf("%s: the explanation is:\n%s\nwant %q and not %q", c.name, text, c.want, c.unwanted)
-		}
-		for _, detail := range x.Details {
-			if !IsRoundsDetail(detail) {
-				t.Errorf("%s: clients do not recognize the detail %q", c.name, detail)
-			}
 		}
 	}
 }

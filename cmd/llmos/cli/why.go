@@ -105,14 +105,12 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 // showRounds prints the rounds of a job that trains across sites. The server lists the sites with a
 // problem first.
 func (a *app) showRounds(e *pb.Explanation, verbose bool) {
+	for _, line := range e.Rounds.GetSummary() {
+		a.printf("%s\n", sanitizeLine(line))
+	}
 	var sites []string
-	for _, detail := range e.Details {
-		switch {
-		case jobreport.IsSiteDetail(detail):
-			sites = append(sites, detail)
-		case jobreport.IsRoundsDetail(detail):
-			a.printf("%s\n", sanitizeLine(detail))
-		}
+	for _, site := range e.Rounds.GetSites() {
+		sites = append(sites, jobreport.DescribeSite(site))
 	}
 	if omitted := len(sites) - maxWhySites; omitted > 0 && !verbose {
 		sites = append(sites[:maxWhySites], "and "+humanize.Plural(omitted, "more site"))
@@ -195,8 +193,6 @@ func (a *app) showStartEstimate(e *pb.Explanation) {
 
 func (a *app) showExplanationDetails(e *pb.Explanation) {
 	for _, d := range e.GetDetails() {
-		if !jobreport.IsRoundsDetail(d) { // see showRounds
-			a.printf("  - %s\n", sanitizeLine(d))
-		}
+		a.printf("  - %s\n", sanitizeLine(d))
 	}
 }

@@ -1945,7 +1945,8 @@ type Explanation struct {
 	// Why the job's traffic between nodes may be slow or may hang, one sentence each.
 	NetworkWarnings []string `protobuf:"bytes,2801,rep,name=network_warnings,json=networkWarnings,proto3" json:"network_warnings,omitempty"`
 	// Other potential problems with the job, one sentence each.
-	Warnings      []string `protobuf:"bytes,3050,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings      []string      `protobuf:"bytes,3050,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Rounds        *RoundsReport `protobuf:"bytes,3550,opt,name=rounds,proto3" json:"rounds,omitempty"` // Set if the job trains across sites.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2102,6 +2103,13 @@ func (x *Explanation) GetNetworkWarnings() []string {
 func (x *Explanation) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *Explanation) GetRounds() *RoundsReport {
+	if x != nil {
+		return x.Rounds
 	}
 	return nil
 }
@@ -7703,7 +7711,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04jobs\x18\x01 \x03(\v2\x15.llmos.v1.JobDeletionR\x04jobs\"F\n" +
 	"\x11ExplainJobRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x13\n" +
-	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xd6\x05\n" +
+	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\x87\x06\n" +
 	"\vExplanation\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -7723,7 +7731,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bservices\x18\xa4\r \x03(\v2\x15.llmos.v1.ExplanationR\bservices\x12\x19\n" +
 	"\anetwork\x18\xf0\x15 \x03(\tR\anetwork\x12*\n" +
 	"\x10network_warnings\x18\xf1\x15 \x03(\tR\x0fnetworkWarnings\x12\x1b\n" +
-	"\bwarnings\x18\xea\x17 \x03(\tR\bwarnings\"\xb2\x01\n" +
+	"\bwarnings\x18\xea\x17 \x03(\tR\bwarnings\x12/\n" +
+	"\x06rounds\x18\xde\x1b \x01(\v2\x16.llmos.v1.RoundsReportR\x06rounds\"\xb2\x01\n" +
 	"\fFailureGroup\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x18\n" +
@@ -8413,94 +8422,95 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(JobState)(0),                      // 108: llmos.v1.JobState
 	(*ReplicaStatus)(nil),              // 109: llmos.v1.ReplicaStatus
 	(*JobDeletion)(nil),                // 110: llmos.v1.JobDeletion
-	(*Queue)(nil),                      // 111: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 112: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 113: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 114: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 115: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 116: llmos.v1.SchedulerConfig
-	(*ContentSummary)(nil),             // 117: llmos.v1.ContentSummary
-	(*HookFailure)(nil),                // 118: llmos.v1.HookFailure
-	(*RemovalLoss)(nil),                // 119: llmos.v1.RemovalLoss
-	(*JobStoreStatus)(nil),             // 120: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 121: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 122: llmos.v1.JobChange
-	(MetricGoal)(0),                    // 123: llmos.v1.MetricGoal
-	(*Node)(nil),                       // 124: llmos.v1.Node
-	(*NodeAccount)(nil),                // 125: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 126: llmos.v1.NodeSample
-	(*PoolView)(nil),                   // 127: llmos.v1.PoolView
-	(*HookStatus)(nil),                 // 128: llmos.v1.HookStatus
-	(MemberRole)(0),                    // 129: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 130: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 131: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 132: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 133: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 134: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 135: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),             // 136: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),          // 137: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),           // 138: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),       // 139: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 140: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 141: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 142: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 143: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 144: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 145: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 146: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 147: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 148: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 149: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 150: llmos.v1.RemoveArtifactRequest
-	(*CreateVolumeRequest)(nil),        // 151: llmos.v1.CreateVolumeRequest
-	(*ListVolumesRequest)(nil),         // 152: llmos.v1.ListVolumesRequest
-	(*ResizeVolumeRequest)(nil),        // 153: llmos.v1.ResizeVolumeRequest
-	(*RecoverVolumeRequest)(nil),       // 154: llmos.v1.RecoverVolumeRequest
-	(*RemoveVolumeRequest)(nil),        // 155: llmos.v1.RemoveVolumeRequest
-	(*DivideGPURequest)(nil),           // 156: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 157: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 158: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 159: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 160: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 161: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 162: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 163: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 164: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 165: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 166: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 167: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 168: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 169: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 170: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 171: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 172: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 173: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 174: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 175: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 176: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 177: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 178: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 179: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 180: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 181: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 182: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 183: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 184: llmos.v1.RemoveArtifactResponse
-	(*VolumeView)(nil),                 // 185: llmos.v1.VolumeView
-	(*ListVolumesResponse)(nil),        // 186: llmos.v1.ListVolumesResponse
-	(*RecoverVolumeResponse)(nil),      // 187: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeResponse)(nil),       // 188: llmos.v1.RemoveVolumeResponse
-	(*DivideGPUResponse)(nil),          // 189: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 190: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 191: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 192: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 193: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 194: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 195: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 196: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 197: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 198: llmos.v1.ReportTrafficResponse
+	(*RoundsReport)(nil),               // 111: llmos.v1.RoundsReport
+	(*Queue)(nil),                      // 112: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 113: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 114: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 115: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 116: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 117: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),             // 118: llmos.v1.ContentSummary
+	(*HookFailure)(nil),                // 119: llmos.v1.HookFailure
+	(*RemovalLoss)(nil),                // 120: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),             // 121: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 122: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 123: llmos.v1.JobChange
+	(MetricGoal)(0),                    // 124: llmos.v1.MetricGoal
+	(*Node)(nil),                       // 125: llmos.v1.Node
+	(*NodeAccount)(nil),                // 126: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 127: llmos.v1.NodeSample
+	(*PoolView)(nil),                   // 128: llmos.v1.PoolView
+	(*HookStatus)(nil),                 // 129: llmos.v1.HookStatus
+	(MemberRole)(0),                    // 130: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 131: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 132: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 133: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 134: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 135: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 136: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),             // 137: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),          // 138: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),           // 139: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),       // 140: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 141: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 142: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 143: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 144: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 145: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 146: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 147: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 148: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 149: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 150: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 151: llmos.v1.RemoveArtifactRequest
+	(*CreateVolumeRequest)(nil),        // 152: llmos.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),         // 153: llmos.v1.ListVolumesRequest
+	(*ResizeVolumeRequest)(nil),        // 154: llmos.v1.ResizeVolumeRequest
+	(*RecoverVolumeRequest)(nil),       // 155: llmos.v1.RecoverVolumeRequest
+	(*RemoveVolumeRequest)(nil),        // 156: llmos.v1.RemoveVolumeRequest
+	(*DivideGPURequest)(nil),           // 157: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 158: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 159: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 160: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 161: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 162: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 163: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 164: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 165: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 166: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 167: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 168: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 169: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 170: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 171: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 172: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 173: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 174: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 175: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 176: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 177: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 178: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 179: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 180: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 181: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 182: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 183: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 184: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 185: llmos.v1.RemoveArtifactResponse
+	(*VolumeView)(nil),                 // 186: llmos.v1.VolumeView
+	(*ListVolumesResponse)(nil),        // 187: llmos.v1.ListVolumesResponse
+	(*RecoverVolumeResponse)(nil),      // 188: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeResponse)(nil),       // 189: llmos.v1.RemoveVolumeResponse
+	(*DivideGPUResponse)(nil),          // 190: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 191: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 192: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 193: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 194: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 195: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 196: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 197: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 198: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 199: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
 	97,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
@@ -8534,222 +8544,223 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	11,  // 28: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
 	25,  // 29: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
 	24,  // 30: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	97,  // 31: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	28,  // 32: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	24,  // 33: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	24,  // 34: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	31,  // 35: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	111, // 36: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	112, // 37: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	44,  // 38: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	111, // 39: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	113, // 40: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	114, // 41: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	114, // 42: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	114, // 43: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	115, // 44: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	48,  // 45: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	1,   // 46: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	116, // 47: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	117, // 48: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	118, // 49: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	119, // 50: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	58,  // 51: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	104, // 52: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	120, // 53: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	56,  // 54: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	57,  // 55: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	57,  // 56: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	2,   // 57: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	121, // 58: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	61,  // 59: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	62,  // 60: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	62,  // 61: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	122, // 62: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	10,  // 63: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	69,  // 64: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	123, // 65: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	72,  // 66: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	123, // 67: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	108, // 68: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	95,  // 69: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	106, // 70: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	11,  // 71: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	75,  // 72: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	76,  // 73: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	75,  // 74: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	79,  // 75: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
-	124, // 76: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	125, // 77: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	126, // 78: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	102, // 79: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	104, // 80: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	117, // 81: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	119, // 82: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
-	80,  // 83: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	117, // 84: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	119, // 85: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	117, // 86: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	117, // 87: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	117, // 88: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	45,  // 89: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	86,  // 90: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	88,  // 91: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	104, // 92: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	84,  // 93: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	96,  // 94: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	127, // 95: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	128, // 96: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	129, // 97: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	130, // 98: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	131, // 99: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 100: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	6,   // 101: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	9,   // 102: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	14,  // 103: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	17,  // 104: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	19,  // 105: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	21,  // 106: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
-	132, // 107: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	65,  // 108: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	23,  // 109: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	77,  // 110: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	63,  // 111: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	133, // 112: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	67,  // 113: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	70,  // 114: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	73,  // 115: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	134, // 116: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	135, // 117: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	78,  // 118: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	82,  // 119: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	85,  // 120: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	93,  // 121: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	26,  // 122: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	29,  // 123: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	32,  // 124: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	34,  // 125: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	38,  // 126: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	36,  // 127: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
-	40,  // 128: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	42,  // 129: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	136, // 130: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	137, // 131: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	138, // 132: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	49,  // 133: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	50,  // 134: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	46,  // 135: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	52,  // 136: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	139, // 137: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	54,  // 138: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	140, // 139: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	141, // 140: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	142, // 141: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	143, // 142: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	144, // 143: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	145, // 144: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	146, // 145: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	147, // 146: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	148, // 147: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	149, // 148: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	150, // 149: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	151, // 150: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
-	152, // 151: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
-	153, // 152: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
-	154, // 153: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
-	155, // 154: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
-	59,  // 155: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	156, // 156: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	157, // 157: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	158, // 158: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	159, // 159: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	160, // 160: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	4,   // 161: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	161, // 162: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	162, // 163: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	163, // 164: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	89,  // 165: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	92,  // 166: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	90,  // 167: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	164, // 168: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	135, // 169: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	165, // 170: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	5,   // 171: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	7,   // 172: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	10,  // 173: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	16,  // 174: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	18,  // 175: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	20,  // 176: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	22,  // 177: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
-	166, // 178: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	66,  // 179: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	24,  // 180: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	10,  // 181: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	64,  // 182: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	167, // 183: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	68,  // 184: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	71,  // 185: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	74,  // 186: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	168, // 187: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	169, // 188: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	81,  // 189: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	83,  // 190: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	87,  // 191: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	94,  // 192: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	27,  // 193: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	30,  // 194: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	33,  // 195: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	35,  // 196: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	39,  // 197: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	37,  // 198: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	41,  // 199: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	43,  // 200: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	170, // 201: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	171, // 202: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	172, // 203: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	116, // 204: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	51,  // 205: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	47,  // 206: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	53,  // 207: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	173, // 208: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	55,  // 209: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	174, // 210: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	175, // 211: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	176, // 212: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	177, // 213: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	178, // 214: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	179, // 215: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	180, // 216: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	181, // 217: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	182, // 218: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	183, // 219: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	184, // 220: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	185, // 221: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
-	186, // 222: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
-	185, // 223: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
-	187, // 224: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
-	188, // 225: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
-	60,  // 226: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	189, // 227: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	190, // 228: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	191, // 229: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	192, // 230: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	193, // 231: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	5,   // 232: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	194, // 233: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	195, // 234: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	196, // 235: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	88,  // 236: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	88,  // 237: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	91,  // 238: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	197, // 239: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	169, // 240: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	198, // 241: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	171, // [171:242] is the sub-list for method output_type
-	100, // [100:171] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	111, // 31: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
+	97,  // 32: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	28,  // 33: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	24,  // 34: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	24,  // 35: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	31,  // 36: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	112, // 37: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	113, // 38: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	44,  // 39: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	112, // 40: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	114, // 41: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	115, // 42: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	115, // 43: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	115, // 44: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	116, // 45: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	48,  // 46: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	1,   // 47: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	117, // 48: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	118, // 49: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	119, // 50: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	120, // 51: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	58,  // 52: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	104, // 53: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	121, // 54: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	56,  // 55: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	57,  // 56: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	57,  // 57: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	2,   // 58: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	122, // 59: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	61,  // 60: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	62,  // 61: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	62,  // 62: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	123, // 63: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	10,  // 64: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	69,  // 65: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	124, // 66: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	72,  // 67: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	124, // 68: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	108, // 69: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	95,  // 70: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	106, // 71: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	11,  // 72: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	75,  // 73: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	76,  // 74: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	75,  // 75: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	79,  // 76: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
+	125, // 77: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	126, // 78: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	127, // 79: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	102, // 80: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	104, // 81: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	118, // 82: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	120, // 83: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	80,  // 84: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	118, // 85: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	120, // 86: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	118, // 87: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	118, // 88: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	118, // 89: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	45,  // 90: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	86,  // 91: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	88,  // 92: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	104, // 93: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	84,  // 94: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	96,  // 95: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	128, // 96: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	129, // 97: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	130, // 98: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	131, // 99: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	132, // 100: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 101: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	6,   // 102: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	9,   // 103: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	14,  // 104: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	17,  // 105: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	19,  // 106: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	21,  // 107: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
+	133, // 108: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	65,  // 109: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	23,  // 110: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	77,  // 111: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	63,  // 112: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	134, // 113: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	67,  // 114: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	70,  // 115: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	73,  // 116: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	135, // 117: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	136, // 118: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	78,  // 119: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	82,  // 120: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	85,  // 121: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	93,  // 122: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	26,  // 123: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	29,  // 124: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	32,  // 125: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	34,  // 126: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	38,  // 127: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	36,  // 128: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
+	40,  // 129: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	42,  // 130: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	137, // 131: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	138, // 132: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	139, // 133: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	49,  // 134: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	50,  // 135: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	46,  // 136: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	52,  // 137: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	140, // 138: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	54,  // 139: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	141, // 140: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	142, // 141: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	143, // 142: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	144, // 143: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	145, // 144: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	146, // 145: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	147, // 146: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	148, // 147: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	149, // 148: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	150, // 149: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	151, // 150: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	152, // 151: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
+	153, // 152: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
+	154, // 153: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
+	155, // 154: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
+	156, // 155: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
+	59,  // 156: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	157, // 157: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	158, // 158: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	159, // 159: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	160, // 160: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	161, // 161: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	4,   // 162: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	162, // 163: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	163, // 164: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	164, // 165: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	89,  // 166: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	92,  // 167: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	90,  // 168: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	165, // 169: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	136, // 170: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	166, // 171: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	5,   // 172: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	7,   // 173: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	10,  // 174: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	16,  // 175: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	18,  // 176: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	20,  // 177: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	22,  // 178: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
+	167, // 179: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	66,  // 180: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	24,  // 181: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	10,  // 182: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	64,  // 183: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	168, // 184: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	68,  // 185: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	71,  // 186: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	74,  // 187: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	169, // 188: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	170, // 189: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	81,  // 190: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	83,  // 191: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	87,  // 192: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	94,  // 193: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	27,  // 194: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	30,  // 195: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	33,  // 196: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	35,  // 197: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	39,  // 198: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	37,  // 199: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	41,  // 200: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	43,  // 201: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	171, // 202: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	172, // 203: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	173, // 204: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	117, // 205: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	51,  // 206: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	47,  // 207: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	53,  // 208: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	174, // 209: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	55,  // 210: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	175, // 211: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	176, // 212: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	177, // 213: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	178, // 214: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	179, // 215: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	180, // 216: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	181, // 217: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	182, // 218: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	183, // 219: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	184, // 220: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	185, // 221: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	186, // 222: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
+	187, // 223: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
+	186, // 224: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
+	188, // 225: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
+	189, // 226: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
+	60,  // 227: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	190, // 228: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	191, // 229: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	192, // 230: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	193, // 231: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	194, // 232: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	5,   // 233: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	195, // 234: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	196, // 235: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	197, // 236: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	88,  // 237: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	88,  // 238: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	91,  // 239: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	198, // 240: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	170, // 241: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	199, // 242: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	172, // [172:243] is the sub-list for method output_type
+	101, // [101:172] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }

@@ -1044,6 +1044,162 @@ func (x *SitePart) GetReaderNodeId() string {
 	return ""
 }
 
+// RoundsReport describes a run for users.
+type RoundsReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The stored size, the last closed round and the open round, one line each.
+	Summary []string `protobuf:"bytes,1,rep,name=summary,proto3" json:"summary,omitempty"`
+	// The explained job's own site, then the sites with a problem, and then the others.
+	Sites         []*SiteReport `protobuf:"bytes,2,rep,name=sites,proto3" json:"sites,omitempty"`
+	Problem       string        `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"` // Why no site can get the shared weights. The explanation's reason includes this text.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RoundsReport) Reset() {
+	*x = RoundsReport{}
+	mi := &file_llmos_v1_sites_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RoundsReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RoundsReport) ProtoMessage() {}
+
+func (x *RoundsReport) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_sites_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RoundsReport.ProtoReflect.Descriptor instead.
+func (*RoundsReport) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_sites_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *RoundsReport) GetSummary() []string {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
+func (x *RoundsReport) GetSites() []*SiteReport {
+	if x != nil {
+		return x.Sites
+	}
+	return nil
+}
+
+func (x *RoundsReport) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+// SiteReport describes one site for users.
+type SiteReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Index         int32                  `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	JobId         string                 `protobuf:"bytes,2,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Status        string                 `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`                               // What the site is doing, such as "training".
+	Notice        string                 `protobuf:"bytes,4,opt,name=notice,proto3" json:"notice,omitempty"`                               // Why a recent round has left the site out. Can be empty.
+	MemberRound   uint64                 `protobuf:"varint,5,opt,name=member_round,json=memberRound,proto3" json:"member_round,omitempty"` // See Site for this field and the next ones.
+	WaitedMs      int64                  `protobuf:"varint,6,opt,name=waited_ms,json=waitedMs,proto3" json:"waited_ms,omitempty"`
+	SentBytes     int64                  `protobuf:"varint,7,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SiteReport) Reset() {
+	*x = SiteReport{}
+	mi := &file_llmos_v1_sites_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SiteReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SiteReport) ProtoMessage() {}
+
+func (x *SiteReport) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_sites_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SiteReport.ProtoReflect.Descriptor instead.
+func (*SiteReport) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_sites_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *SiteReport) GetIndex() int32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *SiteReport) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *SiteReport) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
+func (x *SiteReport) GetNotice() string {
+	if x != nil {
+		return x.Notice
+	}
+	return ""
+}
+
+func (x *SiteReport) GetMemberRound() uint64 {
+	if x != nil {
+		return x.MemberRound
+	}
+	return 0
+}
+
+func (x *SiteReport) GetWaitedMs() int64 {
+	if x != nil {
+		return x.WaitedMs
+	}
+	return 0
+}
+
+func (x *SiteReport) GetSentBytes() int64 {
+	if x != nil {
+		return x.SentBytes
+	}
+	return 0
+}
+
 var File_llmos_v1_sites_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_sites_proto_rawDesc = "" +
@@ -1139,7 +1295,21 @@ const file_llmos_v1_sites_proto_rawDesc = "" +
 	"\x05label\x18\x03 \x01(\tR\x05label\x12\x1f\n" +
 	"\vlabel_value\x18\x04 \x01(\tR\n" +
 	"labelValue\x12$\n" +
-	"\x0ereader_node_id\x18\x05 \x01(\tR\freaderNodeId*\x8d\x01\n" +
+	"\x0ereader_node_id\x18\x05 \x01(\tR\freaderNodeId\"n\n" +
+	"\fRoundsReport\x12\x18\n" +
+	"\asummary\x18\x01 \x03(\tR\asummary\x12*\n" +
+	"\x05sites\x18\x02 \x03(\v2\x14.llmos.v1.SiteReportR\x05sites\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xc8\x01\n" +
+	"\n" +
+	"SiteReport\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\x05R\x05index\x12\x15\n" +
+	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x16\n" +
+	"\x06status\x18\x03 \x01(\tR\x06status\x12\x16\n" +
+	"\x06notice\x18\x04 \x01(\tR\x06notice\x12!\n" +
+	"\fmember_round\x18\x05 \x01(\x04R\vmemberRound\x12\x1b\n" +
+	"\twaited_ms\x18\x06 \x01(\x03R\bwaitedMs\x12\x1d\n" +
+	"\n" +
+	"sent_bytes\x18\a \x01(\x03R\tsentBytes*\x8d\x01\n" +
 	"\rLeftOutReason\x12\x1f\n" +
 	"\x1bLEFT_OUT_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14LEFT_OUT_REASON_LATE\x10\x01\x12\x1e\n" +
@@ -1159,7 +1329,7 @@ func file_llmos_v1_sites_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_sites_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_sites_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_llmos_v1_sites_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_llmos_v1_sites_proto_goTypes = []any{
 	(LeftOutReason)(0),   // 0: llmos.v1.LeftOutReason
 	(*SiteRun)(nil),      // 1: llmos.v1.SiteRun
@@ -1173,6 +1343,8 @@ var file_llmos_v1_sites_proto_goTypes = []any{
 	(*ChangeSite)(nil),   // 9: llmos.v1.ChangeSite
 	(*AdvanceRun)(nil),   // 10: llmos.v1.AdvanceRun
 	(*SitePart)(nil),     // 11: llmos.v1.SitePart
+	(*RoundsReport)(nil), // 12: llmos.v1.RoundsReport
+	(*SiteReport)(nil),   // 13: llmos.v1.SiteReport
 }
 var file_llmos_v1_sites_proto_depIdxs = []int32{
 	2,  // 0: llmos.v1.SiteRun.settings:type_name -> llmos.v1.SiteSettings
@@ -1187,11 +1359,12 @@ var file_llmos_v1_sites_proto_depIdxs = []int32{
 	6,  // 9: llmos.v1.SiteChange.join:type_name -> llmos.v1.JoinRound
 	7,  // 10: llmos.v1.SiteChange.add_part:type_name -> llmos.v1.AddRoundPart
 	8,  // 11: llmos.v1.ChangeSite.change:type_name -> llmos.v1.SiteChange
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	13, // 12: llmos.v1.RoundsReport.sites:type_name -> llmos.v1.SiteReport
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_sites_proto_init() }
@@ -1210,7 +1383,7 @@ func file_llmos_v1_sites_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_sites_proto_rawDesc), len(file_llmos_v1_sites_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   11,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -18,7 +18,7 @@ import { arrayText, attemptsOf, ended, front, gpusOf, isParent, isReplica, isSer
 import { OwnedServices } from './owned_services';
 import { Ago, Bar, Command, Missing, Moment, State, Text, mayChange, propose, quoted } from './parts';
 import { Ranks } from './ranks';
-import { Rounds, isRoundsDetail } from './rounds';
+import { Rounds } from './rounds';
 import { go } from './route';
 import { RollbackButton } from './service_details';
 import { Scale, ServicePanel, standing } from './services';
@@ -48,15 +48,13 @@ function Why({ view }: { view: JobView }): JSX.Element {
   const { data, error } = useLive<Explanation>(`/jobs/${path(view.job.id)}:explain`, anything);
   if (!data) return <Missing error={error} what="the pending reason" />;
   const start = Number(data.expected_start_ms);
-  const details = data.details.filter((line) => !isRoundsDetail(line));
   return <div class="note warn">
     <p class="lead"><Message of={data.reason} /></p>
     {data.remedy && <p><Message of={data.remedy} /></p>}
     {data.would_start.length > 0 && <p>The job could start now {data.would_start.map((w, i) => <>{i > 0 && (i === data.would_start.length - 1 ? ' or ' : ', ')}<b><Text of={w} /></b></>)}.</p>}
     {(start > 0 || !!data.position) && <p>
       {!!data.position && <>Position in the queue: <b>{data.position}</b>. </>}{start > 0 && <>Expected start: <b><Moment ms={start} /></b>.</>}</p>}
-    {details.length > 3 ? <details><summary>{count(details.length, 'detail')}</summary><Details list={details} /></details>
-      : <Details list={details} />}
+    {data.details.length > 3 ? <details><summary>{count(data.details.length, 'detail')}</summary><Details list={data.details} /></details> : <Details list={data.details} />}
   </div>;
 }
 
@@ -163,7 +161,7 @@ export function JobPage({ id }: { id: string }): JSX.Element {
     <Standing view={view} />
     {failures && <Failures view={view} />}
     <TrackerLinks view={view} />
-    {view.site_run && <Rounds view={view} run={view.site_run} />}
+    {view.site_run && <Rounds view={view} />}
     {view.job.spec.array && <ArrayRuns array={view.job} />}
     {service && <ServicePanel view={view} names={names} />}
     <OwnedServices ids={view.service_ids ?? []} />

@@ -76,14 +76,19 @@ export interface JobView {
   service_ids?: string[]; logs_expire_ms?: string; site_run?: SiteRun | null;
 }
 
-export interface Site { index: number; job_id: string; member_round: string; waited_ms: string; sent_bytes: string }
+export interface SiteReport {
+  index: number; job_id: string; status: string; notice: string; member_round: string; waited_ms: string; sent_bytes: string;
+}
 
-export interface SiteRun { job_id: string; sites: Site[] }
+export interface RoundsReport { summary: string[]; sites: SiteReport[]; problem: string }
+
+export interface SiteRun { job_id: string }
 
 export interface Jobs { jobs: JobView[]; more: boolean }
 
 export interface Explanation {
   state: string; reason: string; remedy: string; details: string[]; expected_start_ms: string; would_start: string[]; position?: number; failures?: FailureGroup[];
+  rounds?: RoundsReport | null;
 }
 
 export interface Checkpoint { epoch: string; step: string; state: string; saved_ms: string; size_bytes: string; reason: string }
