@@ -21,7 +21,7 @@ import (
 	"llmos/test/harness/rig"
 )
 
-// testCluster is a cluster whose tasks can read the SDK and the scripts in dir.
+// testCluster is a cluster whose tasks can read the scripts in dir.
 type testCluster struct {
 	*fixture.Cluster
 	dir    string
@@ -38,7 +38,7 @@ func runScript(t testing.TB, script string) {
 
 func startCluster(t *testing.T, python string, cfg rig.Config, timeout time.Duration) *testCluster {
 	dir := t.TempDir()
-	runScript(t, fmt.Sprintf("cp -r testdata/*.py ../../../agent/sdk/python/src/llmos %[1]s; chmod -R a+rX %[1]s; chmod a+x %[1]s/..", dir))
+	runScript(t, fmt.Sprintf("cp testdata/*.py %[1]s; chmod -R a+rX %[1]s; chmod a+x %[1]s/..", dir))
 	cfg.NoSharedDir = true
 	return &testCluster{Cluster: fixture.StartWithTimeout(t, cfg, timeout), dir: dir, python: python}
 }

@@ -66,11 +66,6 @@ def batch(site, step):
     return torch.cat([sample(training, args.batch, seed) for seed in seeds])
 
 
-def memory(field):
-    with open("/proc/self/status") as status:
-        return next(int(line.split()[1]) * 1024 for line in status if line.startswith(field))
-
-
 def record(step, **fields):
     if step == args.steps or (args.evaluate and step % args.evaluate == 0):
         with torch.no_grad():
