@@ -7,6 +7,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/rankaddr"
 	"llmos/server/netgroup"
 	"llmos/server/scheduler"
 	"llmos/server/schedulerinput"
@@ -60,7 +61,7 @@ func (c *Controller) handleNetworkProbeResult(ev NetworkProbeDone) {
 // group unless it has rebooted or has another address, because it may then be on another network.
 func (c *Controller) trackNetworkGroup(s *session) {
 	n := s.inventory
-	if !s.hello.GetAcceptsNetworkProbes() || !state.CanJoinNetworkGroup(n) || !c.st.Supports(stateversion.NetworkGroups) {
+	if !s.hello.GetAcceptsNetworkProbes() || !rankaddr.CanJoinNetworkGroup(n) || !c.st.Supports(stateversion.NetworkGroups) {
 		c.networks.Remove(s.node)
 		return
 	}

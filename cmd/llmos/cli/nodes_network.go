@@ -3,8 +3,8 @@ package cli
 import (
 	"slices"
 
-	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/rankaddr"
 	"llmos/proto/util/humanize"
 )
 
@@ -31,7 +31,7 @@ func describeNetworkGroup(n *pb.Node, groups map[string][]string) string {
 	const remedy = "Allow inbound TCP and UDP on that port, or start the agent with --advertise ADDRESS"
 	members := groups[n.NetworkGroup]
 	switch {
-	case !state.CanJoinNetworkGroup(n):
+	case !rankaddr.CanJoinNetworkGroup(n):
 		return "The node runs no multi-node jobs, because that address is not the agent's own. " + remedy
 	case n.NetworkGroup == "":
 		return "The node runs no multi-node jobs until its agent has probed the other nodes, " +

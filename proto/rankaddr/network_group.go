@@ -1,4 +1,4 @@
-package state
+package rankaddr
 
 import pb "llmos/proto/llmos/v1"
 
