@@ -104,12 +104,14 @@ func (a *applier) findReaderNode(run *pb.SiteRun, ownSite, rank int32) string {
 // putRoundPart records a new version in the artifact of a run.
 func (a *applier) putRoundPart(run *pb.SiteRun, v *pb.ArtifactVersion) *pb.Fault {
 	owner := a.txn.Job(run.JobId)
-	artifact := &pb.Artifact{Name: run.Artifact, Owner: owner.User, Queue: state.JobQueue(owner.Spec), CreatedMs: a.txn.TimeMS()}
+	artifact := &pb.Artifact{Name: run.Artifact, CreatedMs: a.txn.TimeMS()}
 	if existing := a.txn.Artifact(run.Artifact); existing != nil {
 		artifact = state.CopyArtifact(existing)
 	} else if a.txn.ArtifactCount() >= maxArtifacts {
 		return conflictError("remove unused data with llmos data rm", "the cluster has reached the limit of %d artifacts", maxArtifacts)
 	}
+	artifact.Owner = owner.User // the job can move to another user or queue
+	artifact.Queue = state.JobQueue(owner.Spec)
 	artifact.Made = max(artifact.Made, v.Version)
 	artifact.Newest = max(artifact.Newest, v.Version)
 	v.Source = "the rounds of " + run.JobId

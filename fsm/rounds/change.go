@@ -82,8 +82,12 @@ func Join(run *pb.SiteRun, by Caller, req *pb.JoinRound, nowMS int64) *pb.Fault 
 	}
 	s := run.Sites[at]
 	isSameSession := s.Session == req.Session && s.Epoch == by.Epoch
-	if !isSameSession && run.NextSnapshot.GetSite() == s.Index && !IsComplete(run.NextSnapshot) {
-		run.NextSnapshot = nil
+	if next := run.NextSnapshot; next != nil && next.Site == s.Index && !IsComplete(next) {
+		hasOtherWeights := next.Round == run.ClosedRound && !bytes.Equal(next.WeightsSha256, req.WeightsSha256)
+		if !isSameSession || hasOtherWeights { // the site will not finish that snapshot
+			run.NextSnapshot = nil
+			run.NeedsSnapshot = true
+		}
 	}
 	if !isSameSession || !bytes.Equal(s.Contribution.GetWeightsSha256(), req.WeightsSha256) {
 		s.Contribution = reserve(run, s.Index, req.Round, run.Settings.Parts, req.WeightsSha256)

@@ -37,6 +37,7 @@ func TestJoinReservesUploads(t *testing.T) {
 			r.join(0, withWeights('x'))
 			r.join(0)
 		}, "0@8 1@1 snapshot:1@3"},
+		{"other weights during a snapshot", func(r *testRun) { r.join(1, withWeights('x')) }, "1@6 snapshot:1@8"},
 		{"other settings without weights", func(r *testRun) {
 			r.dropSnapshot()
 			r.join(0, func(req *pb.JoinRound) { req.Settings.Parts = 4 })
@@ -167,6 +168,18 @@ func TestSnapshotIsStoredByAMemberWhenDue(t *testing.T) {
 		if next := r.NextSnapshot; (next != nil) != test.want || next != nil && (next.Round != test.closedRound || r.NeedsSnapshot) {
 			t.Errorf("%s: the next snapshot is %v (needed: %t), want one: %t", test.name, next, r.NeedsSnapshot, test.want)
 		}
+	}
+}
+
+func TestRestartedSiteStoresTheNeededSnapshot(t *testing.T) {
+	r := newStartedRun(t, 2)
+	r.trainUntil(1)
+	r.NeedsSnapshot = true
+	r.join(0)
+	abandoned := r.NextSnapshot.FirstVersion
+	r.join(0, withNewSession)
+	if next := r.NextSnapshot; next == nil || next.FirstVersion == abandoned {
+		t.Errorf("the next snapshot is %v, want a new one", next)
 	}
 }
 
