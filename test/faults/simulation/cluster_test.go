@@ -44,7 +44,8 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 	kinds := []string{"restored", "continued", "resumed-run", "array-read", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
 		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
 		"stop-replica", "shell-restored", "volume-reused", "volume-fallback", "volume-confirmed", "volume-returned", "volume-full",
-		"move-to-site"}
+		"move-to-site", "round-closed", "rounds-dropped", "rounds-continued", "rounds-deleted", "site-read-snapshot",
+		"LEFT_OUT_REASON_LATE", "LEFT_OUT_REASON_NOT_FINITE", "LEFT_OUT_REASON_OTHER_WEIGHTS"}
 	for _, fault := range faultKinds {
 		kinds = append(kinds, fault.name)
 	}
@@ -80,6 +81,7 @@ type cluster struct {
 	users    *users
 	promises *promises
 	volumes  *volumePromises
+	sites    *sitePromises
 	faults   faultState
 	cloud    *cloud
 	operator operator
@@ -100,6 +102,7 @@ func runCluster(w *World, covered coverage) {
 	c.bill = newBill()
 	c.promises = newPromises(c)
 	c.volumes = newVolumePromises(c)
+	c.sites = newSitePromises(c)
 	attemptKey := func(job string, _ uint64) []byte { return slices.Repeat(content{producer: job}.digest(), 2) }
 	config := controller.Config{LeaderID: "s-1", JobRetention: Pick(w, 30*time.Second, time.Hour), AttemptKey: attemptKey, ProofKey: []byte("key")}
 	config.AwaitsPoolHosts = func(jobID string) bool { return c.loops != nil && c.loops.pools.AwaitsHosts(jobID) }
@@ -137,6 +140,7 @@ func runCluster(w *World, covered coverage) {
 	c.runUntilRest()
 	c.promises.checkRest()
 	c.volumes.checkRest()
+	c.sites.checkRest()
 	c.cloud.checkRest()
 	c.checkNewLeaderHasNothingToDo()
 	if c.Seed%8 == 1 {
@@ -163,6 +167,7 @@ func (c *cluster) tick() {
 	if c.Now()%time.Second == 0 {
 		c.administer()
 		c.operate()
+		c.sites.recordNodes()
 	}
 	if c.Now()%(10*time.Second) == 0 {
 		c.promises.checkPeriodically()

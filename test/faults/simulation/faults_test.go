@@ -133,6 +133,7 @@ func restoreBackup(c *cluster, _ *node) func() {
 	}
 	c.promises.recordRestore()
 	c.volumes.recordRestore(backup.State)
+	c.sites.mayDiverge = true
 	return nil
 }
 

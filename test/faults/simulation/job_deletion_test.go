@@ -8,13 +8,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// deleteJob deletes one of the jobs that submitRankedJob submits, and checks that only a finished job
-// is deleted.
+// deleteJob deletes one of the jobs that submitRankedJob or submitSites submits, and checks that only a
+// finished job is deleted.
 func (u *users) deleteJob() {
 	c := u.c
 	var jobs []*pb.Job
 	for job := range c.State().JobsFrom(nil, false) {
-		if isRankedJob(job) {
+		if isRankedJob(job) || isSiteArray(job) {
 			jobs = append(jobs, job)
 		}
 	}

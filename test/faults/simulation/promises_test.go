@@ -88,6 +88,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 		p.checkJobChange(change.Old, c.State().Job(cmp.Or(change.Old, change.New).Id))
 	}
 	c.volumes.checkEntry(commands, results)
+	c.sites.checkEntry(before)
 	c.checkBill(before)
 	c.checkPersonalKeys()
 	p.moves.checkEntry(before, commands)

@@ -76,6 +76,7 @@ func (s Suite) runRange(t *testing.T, first int64, totals map[string]int, contin
 	}
 	var simulated time.Duration
 	commands := 0
+	closedRounds := 0
 	cpuAtStart := cpuTime(t)
 	maxShrinkRuns := *shrinkRuns
 	seed := first
@@ -85,6 +86,7 @@ func (s Suite) runRange(t *testing.T, first int64, totals map[string]int, contin
 			w := s.run(t, &World{Seed: seed, isTraced: repeats || totals != nil})
 			simulated += w.duration
 			commands += w.commands
+			closedRounds += w.closedRounds
 			if w.violation != nil {
 				s.reportFailure(t, w, maxShrinkRuns, linesInFailure)
 				maxShrinkRuns = 0
@@ -101,6 +103,9 @@ func (s Suite) runRange(t *testing.T, first int64, totals map[string]int, contin
 	rate := float64(commands) / (cpuTime(t) - cpuAtStart).Seconds()
 	t.Logf("%d seeds from %d simulated %.1f cluster-days and %d Raft commands, %.0f for each CPU second",
 		seed-first, first, simulated.Hours()/24, commands, rate)
+	if closedRounds > 0 {
+		t.Logf("jobs that train across sites closed %d rounds", closedRounds)
+	}
 }
 
 func countKinds(totals map[string]int, trace []string) {

@@ -24,7 +24,7 @@ const (
 )
 
 // task models a process. A task with a service is an engine, and a task with checkpoints is a trainer.
-// Any other task exits after a moment.
+// A task of an array that trains across sites is part of a site. Any other task exits after a moment.
 type task struct {
 	reconcile.ObservedTask
 	n      *node
@@ -40,6 +40,9 @@ type task struct {
 	model        content // what a trainer has loaded or saved last, or what an engine serves
 	saves        uint32
 	hasPublished bool
+
+	isInSite bool
+	site     *site // nil unless the task has rank 0 in a site
 
 	answersAt time.Duration
 	answers   bool
@@ -122,6 +125,10 @@ func (t *task) tick() {
 	case t.Phase == reconcile.Stopping:
 		t.continueStop()
 	case t.Phase != reconcile.Running || a.JobName == shellJob:
+	case t.site != nil:
+		t.site.tick()
+	case t.isInSite:
+		t.followFirstRank()
 	case a.Service != nil:
 		t.serve()
 	case !c.HappensAboutEvery(5*time.Second) || keepsRunning(t.job()):
@@ -168,6 +175,10 @@ func (t *task) startProgram() {
 		t.weights.FinishLoad(target.Version)
 	}
 	t.answersAt = c.Now() + Pick(c.World, 0, 2*time.Second, 5*time.Second, 25*time.Second)
+	t.isInSite = isSiteJob(t.job())
+	if t.isInSite && t.Assignment.Task.Rank == 0 {
+		t.site = newSite(t)
+	}
 	c.promises.checkStart(t)
 	c.volumes.checkStart(t)
 	t.writeVolumes()

@@ -96,6 +96,7 @@ var userActions = []struct {
 }{
 	{"train", 50 * time.Second, (*users).submitRun},
 	{"post-train", 50 * time.Second, (*users).submitRunWithServices},
+	{"train-sites", 3 * time.Minute, (*users).submitSites},
 	{"submit-other", 30 * time.Second, (*users).submitOtherJob},
 	{"submit-mixed", 15 * time.Second, (*users).submitMixedJob},
 	{"submit-ranked", 40 * time.Second, (*users).submitRankedJob},
@@ -284,8 +285,11 @@ func (u *users) pushModel() {
 	u.c.Commit(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: n.id, User: "ada", Queue: "team", AsQueue: "team", Version: version}}})
 }
 
-// hasSaved reports whether j is a trainer or a sweep with a checkpoint from which it can continue.
+// hasSaved reports whether j has a checkpoint or a closed round from which it can continue.
 func (u *users) hasSaved(j *pb.Job) bool {
+	if isSiteArray(j) {
+		return u.c.canContinueRounds(j)
+	}
 	if j.Spec.Array != nil {
 		first := u.c.State().Job(state.ChildJobID(j.Id, 0))
 		return first.GetSavedMs() > 0 && first.State != pb.JobState_JOB_STATE_SUCCEEDED

@@ -47,6 +47,8 @@ type World struct {
 	violation *violation
 	duration  time.Duration
 	commands  int // number of applied Raft commands
+
+	closedRounds int // of all jobs that train across sites
 }
 
 // violation is a failed check.
