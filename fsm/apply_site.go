@@ -41,7 +41,7 @@ func (a *applier) changeSite(c *pb.ChangeSite) *pb.Fault {
 	var f *pb.Fault
 	switch change := c.GetChange().GetChange().(type) {
 	case *pb.SiteChange_Join:
-		run.NextVersion = compat.ClusterGeneration(a.txn.Cluster()).NextNumberAfter(run.NextVersion - 1)
+		rounds.EnterGeneration(run, compat.ClusterGeneration(a.txn.Cluster()))
 		f = rounds.Join(run, by, change.Join, a.txn.TimeMS())
 	case *pb.SiteChange_AddPart:
 		f = a.addRoundPart(run, by, task, change.AddPart)
@@ -125,6 +125,8 @@ func (a *applier) advanceRun(c *pb.AdvanceRun) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "", "job %q has no rounds", truncateText(c.JobId))
 	}
 	run := rounds.Edit(old)
+	rounds.EnterGeneration(run, compat.ClusterGeneration(a.txn.Cluster()))
+	rounds.DiscardLostContributions(run, a.txn)
 	if f := rounds.Advance(run, c, a.txn.TimeMS()); f != nil {
 		return f
 	}

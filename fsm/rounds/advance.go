@@ -22,8 +22,7 @@ func Advance(run *pb.SiteRun, c *pb.AdvanceRun, nowMS int64) *pb.Fault {
 	case c.KeepSnapshot == next.GetFirstVersion() && IsComplete(next):
 		keepNextSnapshot(run)
 	case c.DropSnapshot == next.GetFirstVersion() && next != nil:
-		run.NextSnapshot = nil
-		run.NeedsSnapshot = true
+		dropNextSnapshot(run)
 	default:
 		return outdated
 	}
@@ -42,6 +41,11 @@ func Advance(run *pb.SiteRun, c *pb.AdvanceRun, nowMS int64) *pb.Fault {
 	closeRound(run, announced, nowMS)
 	run.NeedsSnapshot = run.NeedsSnapshot || c.NeedsSnapshot
 	return nil
+}
+
+func dropNextSnapshot(run *pb.SiteRun) {
+	run.NextSnapshot = nil
+	run.NeedsSnapshot = true
 }
 
 func keepNextSnapshot(run *pb.SiteRun) {

@@ -17,6 +17,9 @@
 //     on reachable nodes. The close leaves out invalid contributions.
 //  5. Each process fetches its part of every contribution, and applies the mean.
 //
+// An AdvanceRun command first discards the open uploads that predate a restore, and the contributions that have
+// lost a part. Their sites then join the round again.
+//
 // A site that has missed rounds applies them in order, after a snapshot if that is necessary or cheaper.
 // A run keeps two snapshots and the rounds after the older one, so a site can finish the download of a
 // snapshot while the next one arrives.

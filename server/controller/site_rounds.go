@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/rounds"
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -66,6 +67,11 @@ func (l *siteRoundLoop) run(c *Controller) {
 	var commands []*pb.Command
 	for _, id := range slices.Sorted(maps.Keys(l.waiting)) {
 		run := c.st.SiteRun(id)
+		if rounds.HasUnusableUploads(run, compat.ClusterGeneration(c.st.Cluster()), c.st) {
+			discard := &pb.AdvanceRun{JobId: id}
+			commands = append(commands, &pb.Command{Op: &pb.Command_AdvanceRun{AdvanceRun: discard}})
+			continue
+		}
 		if !needsLeader(run) {
 			delete(l.waiting, id)
 			continue
