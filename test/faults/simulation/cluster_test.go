@@ -44,7 +44,7 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 	kinds := []string{"restored", "continued", "resumed-run", "array-read", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
 		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
 		"stop-replica", "shell-restored", "volume-reused", "volume-fallback", "volume-confirmed", "volume-returned", "volume-full",
-		"move-to-site", "round-closed", "rounds-dropped", "rounds-continued", "rounds-deleted", "site-read-snapshot",
+		"move-to-site", "round-closed", "rounds-dropped", "rounds-continued", "rounds-deleted", "site-read-snapshot", "damage-part",
 		"LEFT_OUT_REASON_LATE", "LEFT_OUT_REASON_NOT_FINITE", "LEFT_OUT_REASON_OTHER_WEIGHTS"}
 	for _, fault := range faultKinds {
 		kinds = append(kinds, fault.name)
@@ -122,7 +122,7 @@ func runCluster(w *World, covered coverage) {
 	c.users = newUsers(c)
 	c.cloud.start()
 	c.schedule = NewSchedule(w, slices.Concat(c.users.eventKinds(), c.users.volumeEventKinds(), c.operatorEventKinds(),
-		c.faultEventKinds()))
+		c.faultEventKinds(), c.siteEventKinds()))
 	for c.Now() < faultsUntil {
 		c.users.work()
 		c.faults.active.HealDue(w)
@@ -152,6 +152,9 @@ func runCluster(w *World, covered coverage) {
 	c.checkVolumesStayOnTheirNodes()
 	if c.Seed%4 == 2 && !c.options.HasOldAgents {
 		c.checkGangsBehindNAT()
+	}
+	if c.Seed%8 == 3 {
+		c.checkLoneSiteRepeatsLostRounds()
 	}
 }
 

@@ -19,8 +19,8 @@ import (
 // This file checks the rounds of the arrays that train across sites.
 
 const (
-	// maxRoundTime limits a round after the faults. It allows for a slow site and for stalled copies.
-	maxRoundTime = 5 * time.Minute
+	// maxRoundTime limits a round while all nodes are connected. It allows for a slow site and a stalled copy.
+	maxRoundTime = 2 * time.Minute
 	// settledNodeTime is the time after which the leader must use a node that has entered service.
 	settledNodeTime = 20 * time.Second
 )
@@ -31,6 +31,7 @@ type sitePromises struct {
 	// mayDiverge is set once damaged memory or a restore can have given a site other weights.
 	mayDiverge     bool
 	outOfServiceAt map[string]time.Duration // by node ID
+	disconnectedAt time.Duration            // the last time at which a known node had no session
 }
 
 func newSitePromises(c *cluster) *sitePromises {
@@ -52,6 +53,9 @@ func (p *sitePromises) recordNodes() {
 		record := p.c.State().Node(n.id)
 		if record.GetState() != pb.NodeState_NODE_STATE_READY || record.Drain != nil || !p.c.IsConnected(n.id) {
 			p.outOfServiceAt[n.id] = p.c.Now()
+		}
+		if record != nil && !p.c.IsConnected(n.id) {
+			p.disconnectedAt = p.c.Now()
 		}
 	}
 }
@@ -217,10 +221,7 @@ func (p *sitePromises) checkCopyOutsideSite(run *pb.SiteRun, v *pb.ArtifactVersi
 // checkProgress is called in each tick in which a site can work.
 func (p *sitePromises) checkProgress(s *site) {
 	c := p.c
-	if c.State().Cluster().Paused {
-		s.progressedAt = c.Now()
-	}
-	if c.Now() > max(s.progressedAt, faultsUntil)+maxRoundTime {
+	if c.Now() > max(s.progressedAt, min(p.disconnectedAt, usersUntil))+maxRoundTime {
 		c.Failf("%s makes no progress while it is %s: %v", s.session(), s.phase, c.State().SiteRun(s.ownerID))
 	}
 }
