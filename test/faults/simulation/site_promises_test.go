@@ -47,7 +47,7 @@ func (p *sitePromises) partOf(run *pb.SiteRun, number uint64) roundPart {
 	return p.parts[string(v.ManifestSha256)]
 }
 
-// recordNodes runs once per second.
+// recordNodes notes the nodes that are unavailable now. It runs at least once per second.
 func (p *sitePromises) recordNodes() {
 	for _, n := range p.c.nodes {
 		record := p.c.State().Node(n.id)
@@ -206,6 +206,7 @@ func (p *sitePromises) checkClose(before *state.State, old, run *pb.SiteRun) {
 // checkCopyOutsideSite fails if only the site stores a member's part, although another node could store it.
 func (p *sitePromises) checkCopyOutsideSite(run *pb.SiteRun, v *pb.ArtifactVersion) {
 	c := p.c
+	p.recordNodes()
 	origin := c.nodeByID(v.SitePart.NodeId)
 	usesRacks := c.State().Job(run.JobId).Spec.Placement.GetWithin() == rackLabel
 	isOutside := func(n *node) bool { return n != origin && (!usesRacks || n.rack != origin.rack) }
