@@ -75,6 +75,10 @@ func Join(run *pb.SiteRun, by Caller, req *pb.JoinRound, nowMS int64) *pb.Fault 
 		return newFault(pb.ErrorKind_ERROR_KIND_LIMIT, "use an array with fewer indices", "a run can have at most %d sites", MaxSites)
 	}
 	if req.Round != run.ClosedRound+1 {
+		if isKnown && run.Sites[at].Session != req.Session { // the site's processes have restarted and lost their weights
+			run.Sites[at].Session = ""
+			run.Sites[at].Awaited = false
+		}
 		return nil
 	}
 	if !isKnown {

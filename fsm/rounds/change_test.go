@@ -183,6 +183,20 @@ func TestRestartedSiteStoresTheNeededSnapshot(t *testing.T) {
 	}
 }
 
+func TestRoundStopsWaitingForEarlierSession(t *testing.T) {
+	r := newStartedRun(t, 2)
+	r.join(0)
+	forNoRound := func(req *pb.JoinRound) { req.Round = 0 }
+	r.join(0, forNoRound)
+	if !FindSite(r.SiteRun, 0).Awaited {
+		t.Error("a late request of the same session has ended the wait for the site")
+	}
+	r.join(0, forNoRound, withNewSession)
+	if s := FindSite(r.SiteRun, 0); s.Awaited || s.Session != "" {
+		t.Errorf("the site is %v after a restart, want no session and no wait", s)
+	}
+}
+
 func TestAnySiteStoresSnapshotAfterEmptyRound(t *testing.T) {
 	r := newStartedRun(t, 1)
 	r.join(0, withWeights('x'))

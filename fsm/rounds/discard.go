@@ -22,7 +22,7 @@ func HasUnusableUploads(run *pb.SiteRun, g compat.Generation, parts PartFinder) 
 	if run != nil && isRestored(run, g) {
 		return run.NextSnapshot != nil || slices.ContainsFunc(run.Sites, hasJoined)
 	}
-	return slices.ContainsFunc(run.GetSites(), func(s *pb.Site) bool { return isLost(run, s.Contribution, parts) })
+	return slices.ContainsFunc(run.GetSites(), func(s *pb.Site) bool { return IsLost(run, s.Contribution, parts) })
 }
 
 // isRestored reports whether a run has not reserved versions in generation g yet.
@@ -48,13 +48,14 @@ func EnterGeneration(run *pb.SiteRun, g compat.Generation) {
 // DiscardLostContributions discards each complete contribution with a part that no node stores.
 func DiscardLostContributions(run *pb.SiteRun, parts PartFinder) {
 	for _, s := range run.Sites {
-		if isLost(run, s.Contribution, parts) {
+		if IsLost(run, s.Contribution, parts) {
 			s.Contribution = nil
 		}
 	}
 }
 
-func isLost(run *pb.SiteRun, u *pb.SiteUpload, parts PartFinder) bool {
+// IsLost reports whether a complete contribution has a part that no node stores. u may be nil.
+func IsLost(run *pb.SiteRun, u *pb.SiteUpload, parts PartFinder) bool {
 	if !IsComplete(u) {
 		return false
 	}

@@ -43,6 +43,25 @@ func (s *State) SiteRunOf(j *pb.Job) *pb.SiteRun {
 	return s.SiteRun(owner.GetId())
 }
 
+// CanReplaceLostPart reports whether a site that cannot read a part should wait for a snapshot. That is the
+// case if a snapshot exists or is under way, or if another site has the shared weights or can compute them.
+func (s *State) CanReplaceLostPart(run *pb.SiteRun, reader int32, lost uint64) bool {
+	isNeeded := slices.ContainsFunc(rounds.HistorySpans(run), func(span rounds.Span) bool { return span.Contains(lost) })
+	if !isNeeded || run.NextSnapshot != nil {
+		return true
+	}
+	last := rounds.LastClosed(run)
+	isLastRoundLost := slices.ContainsFunc(last.GetContributions(), func(u *pb.SiteUpload) bool { return rounds.IsLost(run, u, s) })
+	return slices.ContainsFunc(run.Sites, func(site *pb.Site) bool {
+		isLive := s.Attempt(site.JobId, site.Epoch).GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE
+		if site.Index == reader || !isLive || !site.Awaited || site.Session == "" {
+			return false
+		}
+		hasJoined := site.Contribution != nil || site.JoinedMs > last.GetClosedMs()
+		return hasJoined || site.MemberRound == run.ClosedRound && !isLastRoundLost
+	})
+}
+
 // PutSiteRun creates or updates a run, and deletes the parts to which the run no longer refers.
 func (t *Txn) PutSiteRun(run *pb.SiteRun) {
 	old := t.SiteRun(run.JobId)

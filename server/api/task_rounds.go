@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"llmos/fsm/rounds"
@@ -105,12 +104,7 @@ func describeRoundPart(caller callingTask, number uint64) (*pb.RoundsResponse, e
 	if len(part.NodeIds) > 0 {
 		return &pb.RoundsResponse{Site: resp.Site, Part: part}, nil
 	}
-	hasWeights := func(s *pb.Site) bool {
-		isLive := caller.st.Attempt(s.JobId, s.Epoch).GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE
-		return s.Index != resp.Site && isLive && s.Contribution != nil
-	}
-	isNeeded := slices.ContainsFunc(rounds.HistorySpans(run), func(s rounds.Span) bool { return s.Contains(number) })
-	if !isNeeded || run.NextSnapshot != nil || slices.ContainsFunc(run.Sites, hasWeights) {
+	if caller.st.CanReplaceLostPart(run, resp.Site, number) {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "a part of the rounds is lost, so the site waits for the next snapshot")
 	}
 	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the shared weights of %s are lost: no node has part %d of its rounds",

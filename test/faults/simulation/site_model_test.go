@@ -229,7 +229,7 @@ func (s *site) read(run *pb.SiteRun, u *pb.SiteUpload) bool {
 	c := s.c
 	for rank, t := range s.ranks {
 		v := c.State().ArtifactVersion(run.Artifact, u.FirstVersion+uint64(rank))
-		if len(v.NodeIds) == 0 && !s.expectsSnapshot(run, v.Version) {
+		if len(v.NodeIds) == 0 && !c.State().CanReplaceLostPart(run, s.index, v.Version) {
 			c.sites.giveUp(run, v)
 			return false
 		}
@@ -241,16 +241,6 @@ func (s *site) read(run *pb.SiteRun, u *pb.SiteUpload) bool {
 		}
 	}
 	return true
-}
-
-// expectsSnapshot reports whether GetRounds tells the site to wait after the loss of a part.
-func (s *site) expectsSnapshot(run *pb.SiteRun, lost uint64) bool {
-	hasWeights := func(other *pb.Site) bool {
-		isLive := s.c.State().Attempt(other.JobId, other.Epoch).GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE
-		return other.Index != s.index && isLive && other.Contribution != nil
-	}
-	isNeeded := slices.ContainsFunc(rounds.HistorySpans(run), func(span rounds.Span) bool { return span.Contains(lost) })
-	return !isNeeded || run.NextSnapshot != nil || slices.ContainsFunc(run.Sites, hasWeights)
 }
 
 // join joins the round that seen shows as open, and starts to store a snapshot if the site must do so. It

@@ -61,7 +61,11 @@ class Exchange:
         self.members: List[int] = []
         """The sites whose contributions the last closed round includes."""
         self._client.begin_wait()
-        self.contribution = self._join_open_round(self._get_run(0))
+        run = self._get_run(0)
+        if run.session and run.settings == self._settings:  # nobody must wait for the site's earlier processes
+            digest = self.weights.digest()
+            run = ranks.from_first(lambda: self._client.join(self._session, 0, self._settings, digest, grace))
+        self.contribution = self._join_open_round(run)
         """The site's contribution to the round for which it trains."""
 
     def finish_round(self) -> Optional[str]:
