@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -129,8 +128,8 @@ func (c natCluster) linkBytes(router int) int64 {
 // storedBytes returns the size of the content on all agents.
 func (c natCluster) storedBytes() (total int64) {
 	for _, agent := range c.Agents {
-		_ = filepath.WalkDir(filepath.Join(agent.DataDir, "checkpoints"), func(path string, e fs.DirEntry, err error) error {
-			if err != nil || !strings.HasSuffix(path, "/part") {
+		_ = filepath.WalkDir(filepath.Join(agent.DataDir, "checkpoints/objects"), func(path string, e fs.DirEntry, err error) error {
+			if err != nil || !e.Type().IsRegular() || e.Name() == "manifest" {
 				return nil // the agent deletes files during the walk
 			}
 			if info, err := e.Info(); err == nil {

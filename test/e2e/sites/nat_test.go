@@ -24,7 +24,7 @@ var largeModel = []string{"--width=256", "--layers=5", "--rate=1e-3", "--batch=2
 // trainAlone runs the training script in one process, which takes the batches of the given number of ranks.
 func (c natCluster) trainAlone(ranks int, args ...string) []record {
 	c.T.Helper()
-	job := c.submit("where: 'zone == hub'", "train.py", append([]string{"--synchronous", fmt.Sprint("--streams=", ranks)}, args...)...)
+	job := c.submit("where: 'zone = hub'", "train.py", append([]string{"--synchronous", fmt.Sprint("--streams=", ranks)}, args...)...)
 	c.awaitSuccess(job)
 	return c.records(job)
 }
@@ -244,7 +244,7 @@ func TestStoredBytesAndStateStayBounded(t *testing.T) {
 			}
 		}
 		c.Must(wait.Poll(c.Ctx, func() error {
-			if stored = c.storedBytes(); stored > 2*needed {
+			if stored = c.storedBytes(); stored < needed || stored > 2*needed {
 				return fmt.Errorf("the nodes store %d bytes, but two copies of the rounds have %d", stored, 2*needed)
 			}
 			return nil
@@ -279,10 +279,10 @@ func TestManualExampleTrainsInBothSites(t *testing.T) {
 	page, err := manual.Read("docs/jobs/sites.md")
 	c.Must(err)
 	project := t.TempDir()
+	withoutGPUs := strings.NewReplacer("[python,", "["+c.python+",", "{gpus: 1}", "{memory: 2Gi}\nwhere: zone != hub")
 	for _, b := range page.Blocks {
 		if name := b.Attributes["file"]; name != "" {
-			text := strings.NewReplacer("[python,", "["+c.python+",", "{gpus: 1}", "{memory: 2Gi}").Replace(b.Text)
-			c.Must(os.WriteFile(filepath.Join(project, name), []byte(text), 0o644))
+			c.Must(os.WriteFile(filepath.Join(project, name), []byte(withoutGPUs.Replace(b.Text)), 0o644))
 		}
 	}
 	run := c.Command(c.Ctx, "run", "--follow", "sites.yaml")

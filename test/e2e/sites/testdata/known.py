@@ -59,6 +59,8 @@ while sites.step < rounds * EVERY:
     is_faulty = site == 1 and sites.round == 1
     for parameter in model:
         on_host(parameter).add_(torch.nan if is_faulty and fault == "nan" else site + 1)
+        if fault == "pause":  # the nodes would store equal contributions only once
+            on_host(parameter).add_(torch.randn(parameter.shape))
     if is_faulty and fault == "weights" and sites.step % EVERY == 0:
         exchange = sites._exchange
         exchange.weights._values[0] += 1  # as after a memory error
