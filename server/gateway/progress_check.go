@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"strconv"
 	"time"
@@ -16,7 +17,8 @@ import (
 
 // A non-streamed answer arrives only when it is complete, so a long answer looks like a stalled
 // replica. If the gateway hedged such requests, the quicker of two samples would win, and clients would
-// get too few long answers. The gateway therefore asks the engine before it hedges.
+// get too few long answers. A stream behind a long prefill also looks stalled, and a second copy would add
+// load to a busy service. The gateway therefore asks the engine before it hedges.
 
 const (
 	// engineProgressTimeout exceeds the 20 s after which vLLM and SGLang report a failure themselves.
@@ -43,7 +45,7 @@ func (ex *exchange) isReplicaStalled(r *replica, pickReq balance.Request, now ti
 	if !s.balancer.IsRequestStalled(r.id, pickReq, now) {
 		return false
 	}
-	if ex.modelReq.Stream || !openai.IsGeneration(ex.endpoint) { // the wait does not depend on the answer
+	if !openai.IsGeneration(ex.endpoint) { // the result does not depend on the replica
 		return true
 	}
 	c := &r.progress
@@ -105,5 +107,6 @@ func (g *Gateway) askEngine(r *replica, method, path string, body []byte, timeou
 		return 0, err
 	}
 	defer resp.Body.Close()
-	return resp.StatusCode, nil
+	_, err = io.Copy(io.Discard, io.LimitReader(resp.Body, maxEngineResponseBytes)) // a stuck engine can still send a head
+	return resp.StatusCode, err
 }

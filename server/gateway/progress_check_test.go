@@ -33,6 +33,9 @@ func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
 		want                       string
 	}{
 		{"vLLM works", "vllm", "/health_generate", 200, true, "first sample"},
+		{"stream: vLLM works", "vllm", "/health_generate", 200, true, "first sample"},
+		{"stream: other server generates a token", "", "", 0, false, "first sample"},
+		{"stream: vLLM sleeps", "vllm", "/health_generate", 503, false, "second sample"},
 		{"llama.cpp works", "llama.cpp", "/slots", 200, true, "first sample"},
 		{"engine behind a script works", "", "/health_generate", 200, true, "first sample"},
 		{"other server generates a token", "", "", 0, false, "first sample"},
@@ -69,7 +72,8 @@ func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
 			}
 			r.addService("m", &pb.ServiceSpec{Engine: c.engine}, startHTTPEngine(t, engine), startHTTPEngine(t, engine))
 			answer := make(chan string, 1)
-			go func() { _, body := r.postChatCompletion("m", `,"user":"long"`); answer <- body }()
+			long := fmt.Sprintf(`,"user":"long","stream":%t`, strings.HasPrefix(c.name, "stream"))
+			go func() { _, body := r.postChatCompletion("m", long); answer <- body }()
 			<-held
 			r.postChatCompletion("m", `,"user":"short"`)
 			// A second check shows that the gateway has used the result of the first check.

@@ -74,7 +74,7 @@ type replica struct {
 	endpoint     atomic.Pointer[pb.Endpoint] // from the most recent route that had the replica
 	models       replicaModels
 	progress     progressCheck
-	lastAnswerAt time.Time // when the replica last completed a request
+	lastAnswerAt time.Time // when the replica last started a stream or completed a request
 	pausedUntil  time.Time // end of the time in which this gateway avoids the replica after pausing it
 
 	metricsAddr string
@@ -445,7 +445,8 @@ func (s *service) releaseReplicaLocked(r *replica, pickReq balance.Request, o ba
 func (s *service) recordFirstToken(r *replica, pickReq balance.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.balancer.RecordFirstToken(r.id, pickReq, time.Now())
+	r.lastAnswerAt = time.Now()
+	s.balancer.RecordFirstToken(r.id, pickReq, r.lastAnswerAt)
 }
 
 // countUntriedReplicas returns the number of ready, non-retiring replicas that are not in tried.
