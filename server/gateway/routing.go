@@ -145,6 +145,8 @@ func (ex *exchange) forwardModelRequest() error {
 	}
 	if usesPrefixAffinity(ex.route.Service) {
 		ex.pickReq.Blocks = balance.HashPromptBlocks(ex.modelReq.Prompt)
+		ex.pickReq.Conversation = balance.HashConversation(ex.modelReq.Opening())
+		ex.pickReq.HistoryTokens = ex.modelReq.EstimateHistoryTokens()
 	}
 	err := ex.forwardWithRetries()
 	if err != nil && ex.replica == nil { // no engine has seen the prompt

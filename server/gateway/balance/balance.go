@@ -28,6 +28,8 @@ type Request struct {
 	Now              time.Time // start time of the attempt; also identifies the attempt
 	Blocks           []uint64  // from HashPromptBlocks; if empty, cached prefixes are ignored
 	Tokens           int       // estimated prompt tokens; 0 if unknown
+	Conversation     uint64    // from HashConversation; 0 if the prompt has no messages
+	HistoryTokens    int       // estimated leading tokens that earlier turns of the conversation have sent
 	AvoidOpenCircuit bool      // wait instead of using a replica whose circuit is open
 	IsRetry          bool      // another replica had the request; do not use it as a circuit breaker trial
 	Stalled          bool      // the first replica stalled; may exceed the concurrency of a working replica
@@ -74,10 +76,8 @@ type Balancer struct {
 	prefixes                           prefixIndex
 	rotation                           uint64          // starting offset of the search, so that ties are broken round-robin
 	searchID                           uint64          // incremented for each Pick
-	avgPrefillTokens                   float64         // moving average of uncached tokens per prompt
-	avgQueuedTokens                    float64         // moving average of a replica's prefill backlog, in tokens
 	prefillRate                        prefillRate     // across all replicas
-	holderScratch                      []*replicaState // reused as pickState.holders
+	holderScratch                      []*replicaState // reused as prefixMatch.holders
 	avgLocalRequests, avgTotalRequests float64         // per replica: from this gateway and from all gateways
 	slowestFirstToken                  time.Duration   // decaying maximum of recent times to first token
 }
@@ -123,8 +123,8 @@ func (bl *Balancer) SetReplicas(replicas []Replica) {
 // assignSlot assigns m a slot number for the prefix index. Slots are assigned round-robin, so that
 // index entries of a slot's previous owner have time to expire.
 func (bl *Balancer) assignSlot(m *replicaState) {
-	for range heldByAll {
-		if bl.nextSlot == heldByAll {
+	for range commonBlock {
+		if bl.nextSlot == commonBlock {
 			bl.nextSlot = 1
 		}
 		if bl.nextSlot == len(bl.slots) {
@@ -154,11 +154,8 @@ func (bl *Balancer) removeIfUnused(m *replicaState) {
 // open circuit is skipped unless all circuits are open, because an attempt is better than a
 // rejection.
 func (bl *Balancer) Pick(r Request, tried ...string) (Replica, bool) {
-	c := bl.matchPrefixes(r)
-	c.isRetry, c.stalled = r.IsRetry, r.Stalled
-	if r.IsSticky() {
-		c.sticky = bl.stickyReplica(r, tried)
-	}
+	var c pickState
+	bl.startPick(&c, r, tried)
 	bl.findCheapest(&c, tried, false)
 	if c.best == nil && !r.AvoidOpenCircuit {
 		c.waitForHealthy = slices.ContainsFunc(bl.members, func(m *replicaState) bool {
@@ -170,12 +167,12 @@ func (bl *Balancer) Pick(r Request, tried ...string) (Replica, bool) {
 		return Replica{}, false
 	}
 	m := c.best
+	bl.decayRegret()
 	m.addRequest(&c)
 	m.circuit.recordStart()
 	if bl.policy.PrefixAffinity {
 		bl.prefixes.add(r.Blocks, m.slot)
 	}
-	bl.avgPrefillTokens += (c.uncachedTokens - bl.avgPrefillTokens) / promptSizeWindow
 	bl.rotation++
 	return m.Replica, true
 }

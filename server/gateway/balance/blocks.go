@@ -61,3 +61,16 @@ func mix64(z uint64) uint64 {
 	z = (z ^ z>>27) * 0x94d049bb133111eb
 	return z ^ z>>31
 }
+
+// maxOpeningBytes limits how much of a conversation's opening HashConversation reads.
+const maxOpeningBytes = 4096
+
+// HashConversation returns a value that is equal for all turns of a conversation. opening is the text
+// of the messages before the first answer. The result is 0 if opening is empty.
+func HashConversation(opening []byte) uint64 {
+	if len(opening) == 0 {
+		return 0
+	}
+	end := opening[max(len(opening)-maxOpeningBytes, 0):] // the start is often a shared system prompt
+	return mix64(xxh3.Hash(end) + uint64(len(opening)))
+}

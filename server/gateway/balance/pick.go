@@ -6,9 +6,14 @@ const (
 	// decodeCostTokens is the cost of each request in flight, whose decoding takes a part of every
 	// engine step.
 	decodeCostTokens = 100
-	// rendezvousCacheFraction is the fraction of a prompt that the conversation's home replica is
-	// assumed to have cached, if earlier turns went through other gateways.
-	rendezvousCacheFraction = 0.5
+	// missPrice is the cost to later requests of each uncached token.
+	missPrice = 0.5
+	// regretWeight is the part of a replica's regret that offsets the advantage of its cache.
+	regretWeight = 0.1
+	// regretWindow is the number of picks for each replica after which regret has decayed to 1/e.
+	regretWindow = 20
+	// homeBonusTokens makes all gateways start a conversation on its home replica, unless that replica is busier.
+	homeBonusTokens = 1000
 	// prefillGraceFactor scales the expected prefill time. Without a first token as confirmation, a
 	// prompt stays in the backlog for this multiple of the expected time.
 	prefillGraceFactor = 4
@@ -16,85 +21,91 @@ const (
 	// cached part of the prompt.
 	maxCandidates = 64
 
-	promptSizeWindow   = 100 // picks in the moving average avgPrefillTokens
-	queueLengthWindow  = 20  // searches in the moving average avgQueuedTokens
 	engineLoadWindow   = 100 // scrapes in the moving averages of engine load
 	maxGatewayEstimate = 64
+	// minGatewayEstimate is the estimate above which the balancer assumes that other gateways are active.
+	minGatewayEstimate = 1.2
 )
 
 // pickState holds the state of the replica search for one request.
 type pickState struct {
-	now             int64   // Unix nanoseconds
-	tokens          float64 // prompt tokens
-	blocks          int     // prompt blocks
-	sharedBlocks    int     // leading blocks that all replicas have cached
-	conversationKey uint64  // hash of the first block that is not cached everywhere; 0 if none
-	holders         []*replicaState
-	price           float64 // cost to later requests of each uncached token; see congestionPrice
-	tokensPerNano   float64 // assumed prefill rate of a replica
+	prefixMatch
+	now           int64   // Unix nanoseconds
+	tokens        float64 // prompt tokens
+	tokensPerNano float64 // assumed prefill rate of a replica
+
+	home          *replicaState // where other gateways send the conversation; nil if there are none
+	historyTokens float64       // leading tokens that earlier turns have sent
+	foreignShare  float64       // fraction of the requests that pass other gateways
 
 	isRetry        bool          // do not use the request as a circuit breaker trial
 	stalled        bool          // see Request.Stalled
 	waitForHealthy bool          // a replica with a closed circuit is merely full, so wait for it
 	sticky         *replicaState // the only eligible replica; nil if any replica is eligible
+
 	best           *replicaState
 	cost           float64
 	uncachedTokens float64 // tokens that best would have to prefill
+	load           float64 // load of best
+	leastLoad      float64 // among the eligible replicas
 }
 
-// congestionPrice returns the cost to later requests of prefilling one token, given the average
-// number of prompts waiting per replica. The price is near zero on idle replicas, and grows by
-// about one per waiting prompt under load.
-func congestionPrice(waiting float64) float64 { return waiting * waiting / (1 + waiting) }
-
-// matchPrefixes starts a search for r and determines how many leading blocks of the prompt each
-// replica has cached.
-func (bl *Balancer) matchPrefixes(r Request) pickState {
-	c := pickState{now: r.Now.UnixNano(), tokens: float64(max(r.Tokens, 1)), blocks: len(r.Blocks), holders: bl.holderScratch[:0]}
-	c.price = congestionPrice(bl.estimateGatewayCount() * bl.avgQueuedTokens / max(bl.avgPrefillTokens, 1))
+// startPick starts a search for r.
+func (bl *Balancer) startPick(c *pickState, r Request, tried []string) {
+	c.now = r.Now.UnixNano()
+	c.tokens = float64(max(r.Tokens, 1))
 	c.tokensPerNano = bl.prefillRate.tokens / bl.prefillRate.seconds / 1e9 / prefillGraceFactor
+	c.isRetry = r.IsRetry
+	c.stalled = r.Stalled
+	if r.IsSticky() {
+		c.sticky = bl.stickyReplica(r, tried)
+	}
 	bl.searchID++
 	if !bl.policy.PrefixAffinity {
-		return c
+		return
 	}
-	for k, b := range r.Blocks {
-		h, ok := bl.prefixes.lookup(b)
-		if !ok {
-			break
-		}
-		if h[0] == heldByAll {
-			if c.sharedBlocks == k {
-				c.sharedBlocks++
+	bl.matchPrefixes(&c.prefixMatch, r.Blocks)
+	if gateways := bl.estimateGatewayCount(); gateways > minGatewayEstimate {
+		bl.findHome(c, r, gateways)
+	}
+}
+
+// decayRegret lowers the regret of the rotating candidates. Each replica takes its turn in a large fleet.
+func (bl *Balancer) decayRegret() {
+	factor := 1 - 1/float64(regretWindow*min(len(bl.members), maxCandidates))
+	for _, part := range bl.rotatingCandidates() {
+		for _, m := range part {
+			m.regret *= factor
+			if m.regret < 1 { // avoids subnormal numbers, which are slow
+				m.regret = 0
 			}
-			continue
-		}
-		held := 0
-		for _, slot := range h {
-			m := bl.slots[slot]
-			if m == nil || !m.present {
-				continue
-			}
-			if m.searchID != bl.searchID {
-				m.searchID, m.matchedBlocks = bl.searchID, c.sharedBlocks
-				c.holders = append(c.holders, m)
-			}
-			if m.matchedBlocks == k || c.sharedBlocks == k {
-				m.matchedBlocks = k + 1
-				held++
-			}
-		}
-		if held == 0 {
-			break
-		}
-		if held == len(bl.members) && c.sharedBlocks == k {
-			c.sharedBlocks++
 		}
 	}
-	if c.sharedBlocks < len(r.Blocks) {
-		c.conversationKey = r.Blocks[c.sharedBlocks]
+}
+
+// findHome determines the replica to which other gateways have probably sent the conversation's earlier turns.
+func (bl *Balancer) findHome(c *pickState, r Request, gateways float64) {
+	key := r.Conversation
+	c.historyTokens = float64(r.HistoryTokens)
+	if key == 0 && c.sharedBlocks < len(r.Blocks) { // a plain prompt has no turns, so assume that half of its own text is old
+		key = r.Blocks[c.sharedBlocks]
+		c.historyTokens = c.tokens * (1 + cachedFraction(c.sharedBlocks, c.blocks)) / 2
 	}
-	bl.holderScratch = c.holders
-	return c
+	if key != 0 {
+		c.home = bl.rendezvousReplica(key)
+		c.foreignShare = 1 - 1/gateways
+	}
+}
+
+// rotatingCandidates returns up to maxCandidates replicas, as two slices. Each pick starts at the next replica.
+func (bl *Balancer) rotatingCandidates() [2][]*replicaState {
+	n := len(bl.members)
+	if n == 0 {
+		return [2][]*replicaState{}
+	}
+	from := int(bl.rotation % uint64(n))
+	to := from + min(n, maxCandidates)
+	return [2][]*replicaState{bl.members[from:min(to, n)], bl.members[:max(to-n, 0)]}
 }
 
 // canUseReplica reports whether m has capacity and its circuit admits the request. includeOpen
@@ -110,65 +121,57 @@ func (s *pickState) canUseReplica(m *replicaState, includeOpen bool) bool {
 	return includeOpen && !m.Unhealthy || m.circuit.allowsRequest(s.now, m.outstanding)
 }
 
-// findCheapest stores the lowest-cost replica in c.best. The candidates are the replicas that have
-// cached part of the prompt, the conversation's home replica, and up to maxCandidates other
-// replicas. includeOpen allows replicas with an open circuit.
+// findCheapest stores the lowest-cost replica in c.best. The candidates are the conversation's home
+// replica, the replicas that have cached part of the prompt, and the rotating candidates. includeOpen
+// allows replicas with an open circuit.
 func (bl *Balancer) findCheapest(c *pickState, tried []string, includeOpen bool) {
-	n := len(bl.members)
-	if n == 0 {
-		return
-	}
-	try := func(m *replicaState, match float64) {
-		if c.sticky != nil && m != c.sticky || !c.canUseReplica(m, includeOpen) || containsID(tried, m.ID) {
-			return
-		}
-		if m.responsiveness.consecutiveUnanswered > 0 { // the replica may be stalled, so ignore its cache
-			match = float64(c.sharedBlocks)
-		}
-		uncached := c.tokens * (1 - cachedFraction(match, c.blocks))
-		cost := (m.remainingPrefillTokens(c)+uncached+decodeCostTokens*float64(m.outstanding))*m.prefillRate.slowdownRelativeTo(bl.prefillRate) + c.price*uncached + timeoutPenaltyTokens*float64(m.responsiveness.consecutiveUnanswered)
-		if c.best == nil || cost < c.cost {
-			c.best, c.cost, c.uncachedTokens = m, cost, uncached
+	consider := func(m *replicaState) {
+		if c.canUseReplica(m, includeOpen) && !containsID(tried, m.ID) {
+			bl.compareCost(c, m)
 		}
 	}
 	if c.sticky != nil {
-		match := c.sharedBlocks
-		if c.sticky.searchID == bl.searchID {
-			match = max(match, c.sticky.matchedBlocks)
-		}
-		try(c.sticky, float64(match))
+		consider(c.sticky)
 		return
 	}
-	others := bl.estimateGatewayCount()
-	if others > 1.2 && c.conversationKey != 0 {
-		m := bl.rendezvousReplica(c.conversationKey)
-		held := float64(c.sharedBlocks) + rendezvousCacheFraction*(1-1/others)*float64(c.blocks-c.sharedBlocks)
-		if m.searchID == bl.searchID {
-			held = max(held, float64(m.matchedBlocks))
-		}
-		try(m, held)
+	if c.home != nil {
+		consider(c.home)
 	}
-	if n > maxCandidates {
+	if len(bl.members) > maxCandidates {
 		for _, m := range c.holders {
-			try(m, float64(max(m.matchedBlocks, c.sharedBlocks)))
+			consider(m)
 		}
 	}
-	waiting := 0.0
-	scanned := min(n, maxCandidates)
-	at := int(bl.rotation % uint64(n))
-	for range scanned {
-		m := bl.members[at]
-		if at++; at == n {
-			at = 0
+	for _, part := range bl.rotatingCandidates() {
+		for _, m := range part {
+			consider(m)
 		}
-		waiting += m.remainingPrefillTokens(c)
-		match := c.sharedBlocks
-		if m.searchID == bl.searchID {
-			match = max(match, m.matchedBlocks)
-		}
-		try(m, float64(match))
 	}
-	bl.avgQueuedTokens += (waiting/float64(scanned) - bl.avgQueuedTokens) / queueLengthWindow
+}
+
+// compareCost makes m the best replica if it has the lowest cost so far.
+func (bl *Balancer) compareCost(c *pickState, m *replicaState) {
+	slowdown := m.prefillRate.slowdownRelativeTo(bl.prefillRate)
+	load := m.load(c, slowdown)
+	cached := c.tokens * cachedFraction(bl.matchedBlocks(&c.prefixMatch, m), c.blocks)
+	bonus := 0.0
+	if m == c.home && m.responsiveness.consecutiveUnanswered == 0 {
+		cached += c.foreignShare * max(min(c.historyTokens, c.tokens)-cached, 0)
+		bonus = homeBonusTokens
+	}
+	tokenCost := slowdown + missPrice
+	advantage := max(tokenCost*cached-regretWeight*m.regret, 0)
+	cost := load + tokenCost*c.tokens - advantage - bonus
+
+	if c.best == nil || load < c.leastLoad {
+		c.leastLoad = load
+	}
+	if c.best == nil || cost < c.cost {
+		c.best = m
+		c.cost = cost
+		c.load = load
+		c.uncachedTokens = c.tokens - cached
+	}
 }
 
 // rendezvousReplica returns the home replica for a conversation key. Rendezvous hashing gives every
@@ -182,14 +185,4 @@ func (bl *Balancer) rendezvousReplica(key uint64) *replicaState {
 		}
 	}
 	return best
-}
-
-// cachedFraction returns the fraction of a prompt's bytes that the first match blocks cover. blocks
-// is the number of complete blocks in the prompt.
-func cachedFraction(match float64, blocks int) float64 {
-	if match <= 0 {
-		return 0
-	}
-	totalBytes := float64(blockOffsets[min(blocks, len(blockOffsets)-2)]+blockOffsets[min(blocks+1, len(blockOffsets)-1)]) / 2
-	return float64(blockOffsets[min(int(match), len(blockOffsets)-1)]) / totalBytes
 }

@@ -17,6 +17,9 @@ type replicaState struct {
 	queuedAt       int64           // Unix nanoseconds
 	prompts        []pendingPrompt // prompts without a first token yet, in send order
 	prefillRate    prefillRate
+	// regret is a decaying sum over the replica's requests: the load that each request found here, minus
+	// the least load of any replica. It grows while the replica's cache attracts more than its share.
+	regret float64
 }
 
 // pendingPrompt is a prompt whose prefill is not known to have finished.
@@ -71,9 +74,16 @@ func (s *replicaState) remainingPrefillTokens(c *pickState) float64 {
 	return max(0, s.queuedTokens-float64(c.now-s.queuedAt)*c.tokensPerNano)
 }
 
+// load estimates how long a new prompt would wait on the replica, in tokens at the average speed.
+func (s *replicaState) load(c *pickState, slowdown float64) float64 {
+	work := s.remainingPrefillTokens(c) + decodeCostTokens*float64(s.outstanding)
+	return work*slowdown + timeoutPenaltyTokens*float64(s.responsiveness.consecutiveUnanswered)
+}
+
 // addRequest records that the request of c is being sent to the replica.
 func (s *replicaState) addRequest(c *pickState) {
 	s.outstanding++
+	s.regret += c.load - c.leastLoad
 	s.queuedTokens, s.queuedAt = s.remainingPrefillTokens(c)+c.uncachedTokens, c.now
 	s.prompts = append(s.prompts, pendingPrompt{sentAt: c.now, uncachedTokens: c.uncachedTokens, cumulativeTokens: s.queuedTokens})
 }

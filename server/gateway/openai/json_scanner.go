@@ -16,6 +16,7 @@ type jsonScanner struct {
 	depth int
 	// skipsStrings turns off the checks of the content of string values. The structure is still checked.
 	skipsStrings bool
+	turns        turnFinder // for the top-level member that was scanned last
 }
 
 // scanDocument checks that the input is exactly one JSON object, and calls member for each
@@ -108,8 +109,14 @@ func (s *jsonScanner) scanObject(member func(key, value []byte) error) error {
 		s.i++
 		s.skipWhitespace()
 		from = s.i
+		if s.depth == 1 {
+			s.turns = turnFinder{}
+		}
 		if err := s.scanValue(); err != nil {
 			return err
+		}
+		if s.depth == messageDepth {
+			s.turns.addMember(key, s.b[from:s.i])
 		}
 		if member != nil {
 			if err := member(unquote(key), s.b[from:s.i]); err != nil {
@@ -125,6 +132,9 @@ func (s *jsonScanner) scanObject(member func(key, value []byte) error) error {
 		s.i++
 	}
 	s.i++
+	if s.depth == messageDepth {
+		s.turns.endMessage(s.i)
+	}
 	s.depth--
 	return nil
 }

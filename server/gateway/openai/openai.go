@@ -28,6 +28,8 @@ type ModelRequest struct {
 	skippedStrings     bool // the content of the body's string values has not been checked
 	preambleBytes      int  // size of the system prompt and the tool definitions
 	modelFrom, modelTo int  // position of the model's JSON string in the body; 0 if there is none
+	openingBytes       int  // see Opening
+	historyBytes       int  // size of the part of Prompt that ends with the last answer
 }
 
 // bytesPerToken is the average size of a token in English text.
@@ -125,6 +127,9 @@ func parseJSONRequest(body []byte, skipStrings bool) (ModelRequest, error) {
 			a.preambleBytes += len(value)
 		case a.Prompt == nil && value[0] != 'n' && promptKeys[string(key)]: // clients send unused members as null
 			a.Prompt = value
+			from := s.i - len(value)
+			a.openingBytes = max(s.turns.openingEnd-from, 0)
+			a.historyBytes = max(s.turns.historyEnd-from, 0)
 		}
 		return nil
 	})

@@ -36,7 +36,7 @@ func balancerRequest(r *request) balance.Request {
 		}
 		blocks = append(blocks, mix(text, uint64(k)))
 	}
-	return balance.Request{Now: wallTime(r.at), Blocks: blocks, Tokens: r.prompt}
+	return balance.Request{Now: wallTime(r.at), Blocks: blocks, Tokens: r.prompt, HistoryTokens: r.history, Conversation: r.text}
 }
 
 func (l *llmosRouter) setReplicas(_ float64, ready []*engine) {
@@ -49,7 +49,6 @@ func (l *llmosRouter) setReplicas(_ float64, ready []*engine) {
 }
 
 func (l *llmosRouter) pick(now float64, r *request) *engine {
-
 	chosen, ok := l.balancer.Pick(balancerRequest(r))
 	if !ok {
 		panic("nobody has room, although there is no bound")

@@ -20,7 +20,7 @@ import (
 
 func main() {
 	file := flag.String("trace", "traces/azure-llm/AzureLLMInferenceTrace_conv.csv", "the trace: TIMESTAMP, ContextTokens, GeneratedTokens")
-	parts := flag.String("parts", "rules,gateways,unequal,cost,day", "what to compare")
+	parts := flag.String("parts", "rules,gateways,unequal,cost,workloads,day", "what to compare")
 	out := flag.String("out", "", "folder for drawings; empty: none")
 	seed := flag.Uint64("seed", 1, "of conversations")
 	tune := flag.Bool("tune", false, "measure on the part of the trace that rules were tuned on")
@@ -38,6 +38,9 @@ var (
 	evaluationWindow = window{from: 1500, to: 3500}
 )
 
+// tuningSeedOffset separates the generated workloads for tuning from those for evaluation.
+const tuningSeedOffset = 1000
+
 // loadMultiple is the service's load as a multiple of the trace. The value suits a fleet of about
 // 12 replicas.
 const loadMultiple = 4
@@ -53,15 +56,19 @@ func run(file string, parts []string, out string, seed uint64, tune bool) error 
 	if err != nil {
 		return err
 	}
-	b := &bench{records: lines, out: out, seed: seed, window: evaluationWindow, replicas: 12, results: map[string]any{}}
+	b := &bench{records: lines, out: out, seed: seed, workloadSeed: seed, window: evaluationWindow, replicas: 12, results: map[string]any{}}
 	if tune {
 		b.window, b.replicas = tuningWindow, 8
+		b.workloadSeed += tuningSeedOffset
 	}
-	known := map[string]func() error{"rules": b.compareSharing, "gateways": b.compareGateways, "unequal": b.compareUnequalSpeeds, "cost": b.compareCost, "day": b.compareAutoscaling, "hindsight": b.hindsight}
+	known := map[string]func() error{
+		"rules": b.compareSharing, "gateways": b.compareGateways, "unequal": b.compareUnequalSpeeds, "cost": b.compareCost,
+		"workloads": b.compareWorkloads, "day": b.compareAutoscaling, "hindsight": b.hindsight,
+	}
 	for _, p := range parts {
 		part := known[p]
 		if part == nil {
-			return fmt.Errorf("there is no part %q; there are rules, gateways, unequal, cost, day and hindsight", p)
+			return fmt.Errorf("there is no part %q; there are rules, gateways, unequal, cost, workloads, day and hindsight", p)
 		}
 		if err := part(); err != nil {
 			return err
@@ -77,12 +84,13 @@ func run(file string, parts []string, out string, seed uint64, tune bool) error 
 
 // bench holds the inputs and results shared by all comparisons.
 type bench struct {
-	records  []traceRecord
-	out      string
-	seed     uint64
-	window   window
-	replicas int
-	results  map[string]any // keyed by benchmark part
+	records      []traceRecord
+	out          string
+	seed         uint64
+	workloadSeed uint64
+	window       window
+	replicas     int
+	results      map[string]any // keyed by benchmark part
 }
 
 func (b *bench) chartPath(name string) string { return filepath.Join(b.out, name) }
@@ -97,6 +105,7 @@ var policies = []routingPolicy{
 	{"round robin", func(g int) router { return &roundRobin{baseRouter: newBaseRouter(), turn: 7 * g} }},
 	{"least outstanding", func(g int) router { return &leastOutstanding{baseRouter: newBaseRouter(), turn: 7 * g} }},
 	{"SGLang's *", func(int) router { return &sglang{baseRouter: newBaseRouter(), sent: map[*engine]int{}} }},
+	{"smg's", newSMG},
 	{"Dynamo's *", func(int) router { return &dynamo{lmetric{baseRouter: newBaseRouter()}, map[*engine]int{}} }},
 	{"LMetric *", func(int) router { return &lmetric{baseRouter: newBaseRouter()} }},
 	{"llmos", func(g int) router { return newLlmosRouter(uint64(g + 1)) }},
@@ -109,6 +118,7 @@ type scenario struct {
 	replicas int
 	gateways int
 	slowdown float64 // step duration multiplier for every third replica; 0 means normal speed
+	resizes  bool    // see fleet.resize
 }
 
 func (s scenario) run() *fleet {
@@ -119,6 +129,9 @@ func (s scenario) run() *fleet {
 			slow = s.slowdown
 		}
 		f.addReplica(0, 0, slow)
+	}
+	if s.resizes {
+		f.tick = f.resize
 	}
 	f.run()
 	return f

@@ -5,6 +5,7 @@ import "llmos/test/bench/stats"
 // runResult holds the metrics of one run. Times are in seconds.
 type runResult struct {
 	Rule     string  `json:"rule"`
+	TTFTMean float64 `json:"ttft_mean_s"`
 	TTFTP50  float64 `json:"ttft_p50_s"`
 	TTFTP90  float64 `json:"ttft_p90_s"`
 	TTFTP99  float64 `json:"ttft_p99_s"`
@@ -34,16 +35,19 @@ func (w window) contains(at float64) bool { return w.from <= at && at < w.to }
 func measure(rule string, f *fleet, w window) runResult {
 	var first, token []float64
 	cached, prompts := 0, 0
+	waited := 0.0
 	for _, x := range f.routed {
 		if !w.contains(x.at) {
 			continue
 		}
 		first = append(first, x.firstTokenAt-x.at)
+		waited += x.firstTokenAt - x.at
 		if x.answer > 1 {
 			token = append(token, (x.lastTokenAt-x.firstTokenAt)/float64(x.answer-1))
 		}
 		cached, prompts = cached+x.cached, prompts+x.prompt
 	}
-	return runResult{Rule: rule, TTFTP50: stats.Median(first), TTFTP90: stats.Quantile(first, 0.9), TTFTP99: stats.Quantile(first, 0.99),
+	return runResult{Rule: rule, TTFTMean: waited / float64(max(len(first), 1)),
+		TTFTP50: stats.Median(first), TTFTP90: stats.Quantile(first, 0.9), TTFTP99: stats.Quantile(first, 0.99),
 		TokenP50: stats.Median(token), TokenP99: stats.Quantile(token, 0.99), Cached: float64(cached) / float64(max(prompts, 1))}
 }

@@ -21,6 +21,7 @@ type request struct {
 	templateBlocks int     // length of the template in blocks
 	text           uint64  // ID of the conversation, whose text follows the template
 	turn           int     // zero-based position in the conversation
+	history        int     // tokens of the previous turn's prompt and answer
 }
 
 // traceRecord is one row of the trace.
@@ -91,6 +92,7 @@ func buildConversations(lines []traceRecord, s prefixSharing, seed uint64) []req
 			taken[before] = true
 			b := &out[before]
 			r.text, r.template, r.templateBlocks, r.turn = b.text, b.template, b.templateBlocks, b.turn+1
+			r.history = b.prompt + b.answer
 		} else if rng.Float64() < s.templates {
 			length := l.prompt / 100
 			r.template, r.templateBlocks = uint64(length+1)<<1, int(templateShare*float64(length*100))/blockTokens
