@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
@@ -26,7 +27,7 @@ var shortPrompt = `[{"role":"user","content":"` + strings.Repeat("The gateway is
 func agentPrompt(size int) string {
 	prose := strings.Repeat(`The test fails because the parser drops the last field — I will read the file first.\n`, 8)
 	code := strings.Repeat(`def read_field(record, name):\n    if name not in record.fields:\n        raise KeyError(f\"no field {name}\")\n    return record.fields[name]\n\n`, 20)
-	turn := `{"role":"assistant","content":"` + prose + `"},{"role":"tool","content":"` + code + `"},`
+	turn := `{"role":"assistant","content":"` + prose + `"},{"role":"tool","tool_call_id":"1","content":"` + code + `"},`
 	return "[" + strings.Repeat(turn, (size+len(turn)/2)/len(turn)) + `{"role":"user","content":"Continue."}]`
 }
 
@@ -47,6 +48,7 @@ type clientConn struct {
 	request     []byte
 	responseLen int
 	buf         []byte
+	reader      *bufio.Reader // set for a proxy that rewrites responses
 }
 
 func dial(addr string, request []byte) (*clientConn, error) {
@@ -65,6 +67,9 @@ var errBadResponse = errors.New("the answer is not what the replica says")
 func (c *clientConn) call() error {
 	if _, err := c.Write(c.request); err != nil {
 		return err
+	}
+	if c.reader != nil {
+		return c.readAnyResponse()
 	}
 	got := 0
 	for got == 0 || c.responseLen == 0 || got < c.responseLen {
@@ -101,7 +106,7 @@ func responseLength(b []byte) int {
 func measureLatency(ways []*target, calls int) error {
 	lines, took := make([]*clientConn, len(ways)), make([][]time.Duration, len(ways))
 	for i, w := range ways {
-		l, err := dial(w.addr, buildRequest(shortPrompt, ""))
+		l, err := w.dial(buildRequest(shortPrompt, ""))
 		if err != nil {
 			return err
 		}
@@ -127,7 +132,7 @@ func measureLatency(ways []*target, calls int) error {
 // measureThroughput measures the request rate and the proxy's CPU time per request.
 func (t *target) measureThroughput(o options, request []byte) error {
 	before, began := cpuTime(t.pid), time.Now()
-	done, err := sendConcurrently(t.addr, o, request)
+	done, err := sendConcurrently(t, o, request)
 	if err != nil {
 		return err
 	}
@@ -137,13 +142,13 @@ func (t *target) measureThroughput(o options, request []byte) error {
 }
 
 // sendConcurrently sends requests over o.conns connections and returns the number of responses.
-func sendConcurrently(addr string, o options, request []byte) (int, error) {
+func sendConcurrently(t *target, o options, request []byte) (int, error) {
 	counts, errs := make([]int, o.conns), make([]error, o.conns)
 	var running sync.WaitGroup
 	until := time.Now().Add(o.duration)
 	for i := range o.conns {
 		running.Go(func() {
-			l, err := dial(addr, request)
+			l, err := t.dial(request)
 			if err != nil {
 				errs[i] = err
 				return

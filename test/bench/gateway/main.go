@@ -1,7 +1,8 @@
 // Command gateway measures the overhead of the gateway between a client and a replica that responds
-// immediately. It compares latency and throughput with direct calls, nginx and Go's
-// httputil.ReverseProxy. The targets alternate within one run on the local machine, and the results
-// are medians of several rounds.
+// immediately. It compares latency and throughput with direct calls, nginx, Go's
+// httputil.ReverseProxy, and the routers smg and vllm-router if they are installed. The routers are the
+// peers, and nginx is the floor for the cost. The targets alternate within one run on the local machine,
+// and the results are medians of several rounds.
 //
 // The command then measures the gateway's memory with many short streams and with many idle
 // streams, and the throughput with long prompts. It prints a table and a line of JSON, and fails if the gateway misses a performance
@@ -65,6 +66,8 @@ type target struct {
 	p50, p99   []time.Duration
 	rate       []float64 // requests per second
 	cpu        []float64 // proxy CPU time per request, in microseconds
+
+	rewritesResponses bool // the length of a response can vary
 }
 
 // results holds the measurements. The JSON names include the units.
@@ -154,7 +157,7 @@ func measureRound(targets []*target, round int, o options, messages string) erro
 func measureLongPrompt(targets []*target, kB int, o options) (longPromptResult, error) {
 	var proxies []*target
 	for _, w := range targets[1:] {
-		proxies = append(proxies, &target{name: w.name, addr: w.addr, pid: w.pid})
+		proxies = append(proxies, &target{name: w.name, addr: w.addr, pid: w.pid, rewritesResponses: w.rewritesResponses})
 	}
 	for round := range o.rounds {
 		if err := measureRound(proxies, round, o, agentPrompt(kB*1000)); err != nil {
@@ -162,7 +165,7 @@ func measureLongPrompt(targets []*target, kB int, o options) (longPromptResult, 
 		}
 	}
 	for _, w := range proxies {
-		fmt.Printf("%3d kB prompts: %-10s %6.0f requests/s %8.1fus of CPU per request\n", kB, w.name, stats.Median(w.rate), stats.Median(w.cpu))
+		fmt.Printf("%3d kB prompts: %-11s %6.0f requests/s %8.1fus of CPU per request\n", kB, w.name, stats.Median(w.rate), stats.Median(w.cpu))
 	}
 	ours, nginx := proxies[0], proxies[1]
 	return longPromptResult{

@@ -127,6 +127,12 @@ func serveConn(nc net.Conn) error {
 				}
 			}
 		}
+		if string(req.Target) != "/v1/chat/completions" {
+			if err := respondToPeer(nc, string(req.Target)); err != nil {
+				return err
+			}
+			continue
+		}
 		options := buf[max(end, n-64):n] // follow the prompt
 		if !bytes.Contains(options, []byte(`"stream":true`)) {
 			if _, err := nc.Write(full); err != nil {

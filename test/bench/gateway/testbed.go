@@ -20,7 +20,7 @@ import (
 const startTimeout = 20 * time.Second
 
 // testbed holds the running processes and the targets: the replica itself, the llmos gateway,
-// nginx, and Go's reverse proxy.
+// nginx, Go's reverse proxy, and the installed peers.
 type testbed struct {
 	dir     string
 	running []*exec.Cmd
@@ -52,7 +52,10 @@ func startTestbed() (*testbed, error) {
 		return c, err
 	}
 	_, err = c.startTarget("Go's proxy", func(listen string) *exec.Cmd { return exec.Command(self, "-role", "go", listen, replica.addr) })
-	return c, err
+	if err != nil {
+		return c, err
+	}
+	return c, c.startPeers(replica.addr)
 }
 
 // startTarget starts a process on a free port and waits until the process accepts connections.
