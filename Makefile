@@ -180,7 +180,7 @@ lint-go:
 
 # These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
 BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/faults/chaos %/test/e2e/tenants %/test/crossbuild %/test/gpu %/test/e2e/laptop %/test/e2e/sbatch %/test/e2e/pools %/test/e2e/checkpoints %/test/e2e/networks
-BLACK_BOX += %/test/faults/copies %/test/e2e/notify %/test/e2e/serve %/test/upgrade %/test/e2e/usage
+BLACK_BOX += %/test/faults/copies %/test/e2e/notify %/test/e2e/serve %/test/upgrade %/test/e2e/usage %/test/e2e/sites
 
 # A pure package starts no goroutines (test/purity_test.go). If its tests start none either, it cannot have a data race.
 PURE       = $(shell sed -n '/^var purePackages/,/^}/s/.*"\(.*\)",/\1/p' test/purity_test.go)

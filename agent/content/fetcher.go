@@ -246,7 +246,8 @@ func (ft *Fetcher) TransferReport() *pb.Transfers {
 		p := running[d]
 		out.Transfers = append(out.Transfers, &pb.Transfer{ContentSha256: d[:], Name: e.name, Selection: e.selection, SizeBytes: p.Size, DoneBytes: p.Done, MovedBytes: p.Moved,
 			WireBytes: p.Wire, Rate: int64(p.Rate), SourceIds: p.Sources, FailingIds: p.Failing, Background: !e.foreground, Reason: p.Reason,
-			RoundPart: e.roundPart, BeganMs: e.startedAt.UnixMilli(), TicketWanted: e.route == nil || time.Until(e.ticketExpiry) < ticketRenewalMargin})
+			RoundPart: e.roundPart, BeganMs: e.startedAt.UnixMilli(),
+			TicketWanted: e.route == nil || time.Until(e.ticketExpiry) < ticketRenewalMargin})
 	}
 	return out
 }

@@ -152,7 +152,8 @@ func (v Volume) measure() (left int64, failure string) {
 	case errors.Is(err, diskusage.ErrTooDeep):
 		failure = fmt.Sprintf("volume %s is nested more than %d levels deep, so its size cannot be measured", v.Name, diskusage.MaxDepth)
 	case used > v.LimitBytes:
-		failure = fmt.Sprintf("volume %s exceeded its size limit of %s; its files are kept; to raise the limit, run: llmos volume resize %[1]s SIZE",
+		failure = fmt.Sprintf("volume %s exceeded its size limit of %s; its files are kept; "+
+			"to raise the limit, run: llmos volume resize %[1]s SIZE",
 			v.Name, humanize.LimitBytes(v.LimitBytes))
 	}
 	return v.LimitBytes - used, failure

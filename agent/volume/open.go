@@ -118,7 +118,13 @@ func (m *Manager) createDirectory(ctx context.Context, a *pb.Assignment, v *pb.A
 		return err
 	}
 	// After a crash, the directory counts as the newest state of the volume.
-	if err := errors.Join(d.sync(), d.update(func(*Record) {}), ctx.Err()); err != nil {
+	if err := d.sync(); err != nil {
+		return err
+	}
+	if err := d.update(func(*Record) {}); err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
 		return err
 	}
 	if err := os.Rename(d.path, path); err != nil {

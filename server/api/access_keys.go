@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"slices"
@@ -30,7 +29,10 @@ const (
 // because the cluster stores just a hash of the secret.
 func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAccessKeyRequest) (*pb.CreateAccessKeyResponse, error) {
 	caller := auth.FromContext(ctx)
-	if err := cmp.Or(validateAccessKeyRequest(req), authorizeNewKey(caller, req)); err != nil {
+	if err := validateAccessKeyRequest(req); err != nil {
+		return nil, err
+	}
+	if err := authorizeNewKey(caller, req); err != nil {
 		return nil, err
 	}
 	st, err := s.b.ConsistentState(ctx)

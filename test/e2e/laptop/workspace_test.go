@@ -143,7 +143,8 @@ func TestWorkspaceKeepsItsSettingsAndItsName(t *testing.T) {
 	l := startLaptop(t, 1, "--devices", "2xH100-80GB")
 	const countGPUs = `echo "GPUs: $CUDA_VISIBLE_DEVICES."`
 	// The project is a linked work tree, whose .git is a file.
-	l.runProgram("", "sh", "-ec", "git init -q main; cd main; echo one >file; "+commitAll+"first; git worktree add -q -b topic ../linked").checkOutput(0)
+	script := "git init -q main; cd main; echo one >file; " + commitAll + "first; git worktree add -q -b topic ../linked"
+	l.runProgram("", "sh", "-ec", script).checkOutput(0)
 	l.dir = filepath.Join(l.dir, "linked")
 	l.runCLI("workspace", "dev", "--gpus", "2", "--", "sh", "-ec", "git status --short --branch; git log --format=%s; "+countGPUs).
 		checkOutput(0, "## topic\nfirst\nGPUs: 0,1.")

@@ -19,7 +19,7 @@ parser.add_argument("--dtype", default="float32")
 parser.add_argument("--width", type=int, default=64)
 parser.add_argument("--layers", type=int, default=2)
 parser.add_argument("--batch", type=int, default=4)
-parser.add_argument("--rate", type=float, default=1e-2, help="the default is the best of 0.003, 0.006, 0.01 and 0.02 for synchronous training")
+parser.add_argument("--rate", type=float, default=1e-2)  # the best of 0.003, 0.006, 0.01 and 0.02 for synchronous training
 parser.add_argument("--steps", type=int, default=1500)
 parser.add_argument("--every", type=int, default=30)
 parser.add_argument("--seed", type=int, default=0)
