@@ -75,11 +75,16 @@ def python_block(code: str) -> str:
     return f"```python\n{code.strip()}\n```"
 
 
+def is_local_assignment(node: ast.stmt) -> bool:
+    """Reports whether a statement of a method assigns a local variable."""
+    return isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name)
+
+
 def attributes(module: Module, body: list[ast.stmt]) -> Iterator[tuple[str, str, str | None]]:
     """Yields the name, type and docstring of each attribute that a class body or its __init__ assigns."""
     for node, following in zip(body, [*body[1:], None]):
         if isinstance(node, ast.FunctionDef) and node.name == "__init__":
-            yield from attributes(module, node.body)
+            yield from attributes(module, [n for n in node.body if not is_local_assignment(n)])
         elif isinstance(node, (ast.Assign, ast.AnnAssign)):
             target = node.target if isinstance(node, ast.AnnAssign) else node.targets[0]
             text = following.value.value if isinstance(following, ast.Expr) and isinstance(following.value, ast.Constant) else None
