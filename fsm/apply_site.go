@@ -33,6 +33,10 @@ func (a *applier) changeSite(c *pb.ChangeSite) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "", "task %q has ended", truncateText(c.TaskId))
 	}
 	owner, site := state.SiteOf(a.txn, job)
+	if len(owner.Spec.GetArray().GetParameters()) > 0 {
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "", "submit one array without parameters for each configuration",
+			"Sites would average the runs of the sweep %s into one model", owner.Id)
+	}
 	by := rounds.Caller{Site: site, JobID: job.Id, Epoch: job.Epoch}
 	run := &pb.SiteRun{JobId: owner.Id, Artifact: taskconventions.RoundsArtifact(owner.Id, owner.SubmitIndex), NextVersion: 1}
 	if stored := a.txn.SiteRun(owner.Id); stored != nil {

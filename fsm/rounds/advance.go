@@ -89,6 +89,7 @@ func closeRound(run *pb.SiteRun, announced []*pb.SiteUpload, nowMS int64) {
 		s.Contribution = nil
 	}
 	run.ClosedRound = closed.Number
+	run.Step += run.Settings.StepsPerRound
 	run.Rounds = append(run.Rounds, closed)
 }
 

@@ -17,6 +17,7 @@ const (
 	maxSessionBytes  = 64
 	maxGraceMS       = 7 * 24 * 3600 * 1000
 	maxStepsPerRound = 1 << 30
+	maxFirstStep     = 1 << 53
 	maxOuterRate     = 100
 )
 
@@ -29,6 +30,7 @@ func Edit(run *pb.SiteRun) *pb.SiteRun {
 		NextVersion:   run.NextVersion,
 		Settings:      run.Settings,
 		ClosedRound:   run.ClosedRound,
+		Step:          run.Step,
 		Snapshots:     slices.Clone(run.Snapshots),
 		NextSnapshot:  proto.CloneOf(run.NextSnapshot),
 		NeedsSnapshot: run.NeedsSnapshot,
@@ -43,7 +45,7 @@ func Edit(run *pb.SiteRun) *pb.SiteRun {
 // Continue returns a run without a job and without sites that starts from the last closed round of source.
 func Continue(source *pb.SiteRun) *pb.SiteRun {
 	snapshot := NewestSnapshot(source)
-	run := &pb.SiteRun{NextVersion: source.NextVersion, Settings: source.Settings, ClosedRound: source.ClosedRound}
+	run := &pb.SiteRun{NextVersion: source.NextVersion, Settings: source.Settings, ClosedRound: source.ClosedRound, Step: source.Step}
 	run.Snapshots = []*pb.SiteUpload{snapshot}
 	run.Rounds = slices.Clone(source.Rounds)
 	dropRoundsBeforeSnapshots(run)
@@ -105,6 +107,9 @@ func Join(run *pb.SiteRun, by Caller, req *pb.JoinRound, nowMS int64) *pb.Fault 
 	if storesSnapshot(run, s) {
 		run.NextSnapshot = reserve(run, s.Index, run.ClosedRound, run.Settings.Parts+1, req.WeightsSha256)
 		run.NeedsSnapshot = false
+		if len(run.Snapshots) == 0 {
+			run.Step = req.FirstStep
+		}
 	}
 	return nil
 }
@@ -127,18 +132,24 @@ func checkJoin(req *pb.JoinRound) *pb.Fault {
 		return invalid("the outer rate is %v, but must be above 0 and at most %d", s.OuterRate, maxOuterRate)
 	case !(s.OuterMomentum >= 0 && s.OuterMomentum < 1):
 		return invalid("the outer momentum is %v, but must be at least 0 and below 1", s.OuterMomentum)
+	case req.FirstStep < 0 || req.FirstStep > maxFirstStep:
+		return invalid("the first step is %d, but must be from 0 to %d", req.FirstStep, maxFirstStep)
 	case req.GraceMs < 0 || req.GraceMs > maxGraceMS:
 		return invalid("the grace period must be at most 7 days")
 	}
 	return nil
 }
 
-// adoptSettings lets a site choose the settings of a run that has no weights yet.
+// adoptSettings lets a site choose the settings of a run that has no weights yet. The first site of a
+// continued run can change the length of a round, on which the stored rounds do not depend.
 func adoptSettings(run *pb.SiteRun, settings *pb.SiteSettings) *pb.Fault {
 	if proto.Equal(run.Settings, settings) {
 		return nil
 	}
-	if len(run.Snapshots) > 0 || run.NextSnapshot != nil {
+	withOldLength := proto.CloneOf(settings)
+	withOldLength.StepsPerRound = run.Settings.GetStepsPerRound()
+	changesOnlyLength := len(run.Sites) == 0 && proto.Equal(run.Settings, withOldLength)
+	if (len(run.Snapshots) > 0 || run.NextSnapshot != nil) && !changesOnlyLength {
 		return newFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "use the same model, number of processes and settings in all sites",
 			"the site differs from the other sites of %s", run.JobId)
 	}

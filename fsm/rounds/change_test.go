@@ -197,6 +197,31 @@ func TestRoundStopsWaitingForEarlierSession(t *testing.T) {
 	}
 }
 
+func TestRunCountsStepsFromItsFirstSite(t *testing.T) {
+	r := newTestRun(t)
+	r.join(0, func(req *pb.JoinRound) { req.FirstStep = 1000 })
+	r.join(1)
+	if r.Step != 1000 {
+		t.Errorf("the run starts at step %d, want that of the site with the initial weights", r.Step)
+	}
+}
+
+func TestOnlyFirstSiteOfContinuedRunChangesLengthOfRound(t *testing.T) {
+	r := newStartedRun(t, 2)
+	r.trainUntil(2)
+	oldLength := r.Settings.StepsPerRound
+	r.SiteRun = Continue(r.SiteRun)
+	r.join(0, func(req *pb.JoinRound) { req.Settings.StepsPerRound = 7 })
+	if f := r.tryJoin(Caller{Site: 1, JobID: "train-2_1", Epoch: 1}); f.GetKind() != pb.ErrorKind_ERROR_KIND_CONFLICT {
+		t.Errorf("a site with the old length gets %v, want a conflict", f)
+	}
+	r.contribute(0)
+	r.close(0)
+	if want := 2*oldLength + 7; r.Step != want {
+		t.Errorf("the run is at step %d, want %d", r.Step, want)
+	}
+}
+
 func TestAnySiteStoresSnapshotAfterEmptyRound(t *testing.T) {
 	r := newStartedRun(t, 1)
 	r.join(0, withWeights('x'))

@@ -93,6 +93,7 @@ type SiteRun struct {
 	NeedsSnapshot bool           `protobuf:"varint,8,opt,name=needs_snapshot,json=needsSnapshot,proto3" json:"needs_snapshot,omitempty"` // A site must store a snapshot before it is due.
 	Rounds        []*ClosedRound `protobuf:"bytes,9,rep,name=rounds,proto3" json:"rounds,omitempty"`                                     // The rounds after the oldest snapshot, in order.
 	Sites         []*Site        `protobuf:"bytes,10,rep,name=sites,proto3" json:"sites,omitempty"`                                      // The sites that have ever joined, sorted by index.
+	Step          int64          `protobuf:"varint,11,opt,name=step,proto3" json:"step,omitempty"`                                       // The training steps up to the end of the last closed round.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -195,6 +196,13 @@ func (x *SiteRun) GetSites() []*Site {
 		return x.Sites
 	}
 	return nil
+}
+
+func (x *SiteRun) GetStep() int64 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
 }
 
 // SiteSettings holds what all sites of a run must agree on.
@@ -597,6 +605,7 @@ type JoinRound struct {
 	WeightsSha256 []byte        `protobuf:"bytes,4,opt,name=weights_sha256,json=weightsSha256,proto3" json:"weights_sha256,omitempty"`
 	// How long the others are awaited if this site is the first to announce its contribution. 0 selects the default.
 	GraceMs       int64 `protobuf:"varint,5,opt,name=grace_ms,json=graceMs,proto3" json:"grace_ms,omitempty"`
+	FirstStep     int64 `protobuf:"varint,6,opt,name=first_step,json=firstStep,proto3" json:"first_step,omitempty"` // The steps that the weights already have, if they become the initial weights.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -662,6 +671,13 @@ func (x *JoinRound) GetWeightsSha256() []byte {
 func (x *JoinRound) GetGraceMs() int64 {
 	if x != nil {
 		return x.GraceMs
+	}
+	return 0
+}
+
+func (x *JoinRound) GetFirstStep() int64 {
+	if x != nil {
+		return x.FirstStep
 	}
 	return 0
 }
@@ -1204,7 +1220,7 @@ var File_llmos_v1_sites_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_sites_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/sites.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\"\xa1\x03\n" +
+	"\x14llmos/v1/sites.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\"\xb5\x03\n" +
 	"\aSiteRun\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x12!\n" +
@@ -1216,7 +1232,8 @@ const file_llmos_v1_sites_proto_rawDesc = "" +
 	"\x0eneeds_snapshot\x18\b \x01(\bR\rneedsSnapshot\x12-\n" +
 	"\x06rounds\x18\t \x03(\v2\x15.llmos.v1.ClosedRoundR\x06rounds\x12$\n" +
 	"\x05sites\x18\n" +
-	" \x03(\v2\x0e.llmos.v1.SiteR\x05sites\"\xbe\x01\n" +
+	" \x03(\v2\x0e.llmos.v1.SiteR\x05sites\x12\x12\n" +
+	"\x04step\x18\v \x01(\x03R\x04step\"\xbe\x01\n" +
 	"\fSiteSettings\x12\x14\n" +
 	"\x05parts\x18\x01 \x01(\x05R\x05parts\x12&\n" +
 	"\x0fsteps_per_round\x18\x02 \x01(\x03R\rstepsPerRound\x12\x1d\n" +
@@ -1256,13 +1273,15 @@ const file_llmos_v1_sites_proto_rawDesc = "" +
 	"\x0fleft_out_reason\x18\v \x01(\x0e2\x17.llmos.v1.LeftOutReasonR\rleftOutReason\x12\x1b\n" +
 	"\twaited_ms\x18\f \x01(\x03R\bwaitedMs\x12\x1d\n" +
 	"\n" +
-	"sent_bytes\x18\r \x01(\x03R\tsentBytes\"\xbf\x01\n" +
+	"sent_bytes\x18\r \x01(\x03R\tsentBytes\"\xde\x01\n" +
 	"\tJoinRound\x12\x1f\n" +
 	"\asession\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\asession\x12\x14\n" +
 	"\x05round\x18\x02 \x01(\x04R\x05round\x122\n" +
 	"\bsettings\x18\x03 \x01(\v2\x16.llmos.v1.SiteSettingsR\bsettings\x12,\n" +
 	"\x0eweights_sha256\x18\x04 \x01(\fB\x05\x80\x99\x19\x80 R\rweightsSha256\x12\x19\n" +
-	"\bgrace_ms\x18\x05 \x01(\x03R\agraceMs\"\xb7\x01\n" +
+	"\bgrace_ms\x18\x05 \x01(\x03R\agraceMs\x12\x1d\n" +
+	"\n" +
+	"first_step\x18\x06 \x01(\x03R\tfirstStep\"\xb7\x01\n" +
 	"\fAddRoundPart\x12\x1f\n" +
 	"\asession\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\asession\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12.\n" +

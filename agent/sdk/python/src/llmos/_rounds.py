@@ -63,6 +63,8 @@ class Run:
     site: int
     settings: Optional[Settings]
     closed: int
+    step: int  # at the end of the last closed round
+    has_sites: bool
     snapshots: List[Upload]
     next_snapshot: Optional[Upload]
     rounds: Dict[int, List[Upload]]
@@ -106,6 +108,8 @@ def _parse_run(response: http.client.HTTPResponse) -> Run:
         site=body["site"],
         settings=_parse_settings(run["settings"]) if run.get("settings") else None,
         closed=int(run.get("closed_round", 0)),
+        step=int(run.get("step", 0)),
+        has_sites=bool(run.get("sites")),
         snapshots=[_parse_upload(fields) for fields in run.get("snapshots", [])],
         next_snapshot=_parse_upload(run["next_snapshot"]) if run.get("next_snapshot") else None,
         rounds={int(r["number"]): [_parse_upload(fields) for fields in r["contributions"]] for r in run.get("rounds", [])},
@@ -163,11 +167,12 @@ class RoundsClient:
         """Return the run. The call waits for a few seconds if the round `await_round` has not opened yet."""
         return self._call("GET", f"/v1/rounds?await={await_round}", [], _parse_run)
 
-    def join(self, session: str, number: int, settings: Settings, weights_digest: bytes, grace: Optional[float]) -> Run:
+    def join(self, session: str, number: int, settings: Settings, weights_digest: bytes, grace: Optional[float], first_step: int) -> Run:
         """Join a round. If the round is not the open one, the result has no contribution for this session."""
         request = {
             "session": session,
             "round": number,
+            "first_step": first_step,
             "weights_sha256": base64.b64encode(weights_digest).decode(),
             "grace_ms": 0 if grace is None else max(round(grace * 1000), 1),
             "settings": {

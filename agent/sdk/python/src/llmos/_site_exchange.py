@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import hashlib
 import secrets
@@ -45,6 +46,7 @@ class Exchange:
         outer_rate: float,
         outer_momentum: float,
         grace: Optional[float],
+        first_step: int,
     ) -> None:
         self._client = RoundsClient(socket_path, prints_notices=ranks.rank == 0)
         self._ranks = ranks
@@ -52,6 +54,7 @@ class Exchange:
         self._layout_text = "\n".join(layout.description).encode()
         self._settings = Settings(ranks.count, every, outer_rate, outer_momentum, hashlib.sha256(self._layout_text).digest())
         self._grace = grace
+        self._first_step = first_step
         self._session = ranks.from_first(lambda: secrets.token_hex(8))
         self._applied: Optional[int] = None  # the round whose result the shared weights are; None if unknown
         self._prefers_snapshot = False
@@ -60,11 +63,13 @@ class Exchange:
         self.weights = SharedWeights(layout, ranks, outer_rate, outer_momentum)
         self.members: List[int] = []
         """The sites whose contributions the last closed round includes."""
+        self.step = first_step
+        """The number of steps that the shared weights include."""
+        self.has_contributed = False
         self._client.begin_wait()
         run = self._get_run(0)
         if run.session and run.settings == self._settings:  # nobody must wait for the site's earlier processes
-            digest = self.weights.digest()
-            run = ranks.from_first(lambda: self._client.join(self._session, 0, self._settings, digest, grace))
+            run = self._request_join(0, self.weights.digest())
         self.contribution = self._join_open_round(run)
         """The site's contribution to the round for which it trains."""
 
@@ -81,18 +86,24 @@ class Exchange:
         reason = None
         if run.member_round == number:
             self._missed_rounds = 0
+            self.has_contributed = True
         else:
             reason = run.left_out_reason if run.left_out_round == number else _LATE
             self._handle_left_out(run, number, reason)
         self.contribution = self._join_open_round(run)
         return reason
 
-    def _say(self, text: str) -> None:
+    def say(self, text: str) -> None:
+        """Print a notice once for the whole site."""
         if self._ranks.rank == 0:
             print(f"llmos: {text}", file=sys.stderr, flush=True)
 
     def _get_run(self, await_round: int) -> Run:
         return self._ranks.from_first(lambda: self._client.get_run(await_round))
+
+    def _request_join(self, number: int, digest: bytes) -> Run:
+        arguments = (self._session, number, self._settings, digest, self._grace, self._first_step)
+        return self._ranks.from_first(lambda: self._client.join(*arguments))
 
     def _await_close(self, number: int) -> Run:
         while True:
@@ -113,7 +124,7 @@ class Exchange:
         self._missed_rounds += 1
         if self._missed_rounds >= _MAX_MISSED_ROUNDS:
             raise LlmosError(f"site {run.site} was left out of {self._missed_rounds} rounds in a row, because {cause}; {fix}", 1)
-        self._say(f"round {number} left out site {run.site}, because {cause}; the site continues from the shared weights")
+        self.say(f"round {number} left out site {run.site}, because {cause}; the site continues from the shared weights")
         if reason == _OTHER_WEIGHTS:
             self._applied = None
 
@@ -141,6 +152,7 @@ class Exchange:
                     break
                 run = joined
         assert joined.contribution is not None
+        self.step = joined.step
         self.weights.copy_to_model()
         return joined.contribution
 
@@ -161,7 +173,7 @@ class Exchange:
         """Join the round that `run` shows as open, and store a snapshot if the site must do so."""
         digest = self.weights.digest()
         try:
-            run = self._ranks.from_first(lambda: self._client.join(self._session, run.closed + 1, self._settings, digest, self._grace))
+            run = self._request_join(run.closed + 1, digest)
         except Conflict:  # a site with other settings has just started the run
             return self._get_run(1)
         snapshot = run.next_snapshot
@@ -174,6 +186,8 @@ class Exchange:
 
     def _check_settings(self, run: Run) -> None:
         own, other = self._settings, run.settings
+        if other is not None and not run.has_sites:  # the first site of a continued run chooses the length of a round
+            other = dataclasses.replace(other, every=own.every)
         if other is None or other == own or not run.snapshots:
             return
         names = {"parts": "the number of processes", "every": "every", "outer_rate": "outer_rate", "outer_momentum": "outer_momentum"}
@@ -214,7 +228,7 @@ class Exchange:
         self._prefers_snapshot = False
         self.members = [upload.site for upload in run.rounds.get(run.closed, [])]
         if run.closed > 0 and (start is None or start + 1 < run.closed):
-            self._say(f"site {run.site} has caught up with round {run.closed}")
+            self.say(f"site {run.site} has caught up with round {run.closed}")
         return True
 
     def _needs_snapshot(self, run: Run) -> bool:
@@ -256,4 +270,4 @@ class Exchange:
         if compares and any(self.weights.contribution[0]):  # with a learning rate of 0, equal changes mean nothing
             self._checks_for_equal_data = False
             if len(digests) < len(contributions):
-                self._say("warning: two sites have made identical changes, so they train on the same data; select it by sites.index")
+                self.say("warning: two sites have made identical changes, so they train on the same data; select it by sites.index")

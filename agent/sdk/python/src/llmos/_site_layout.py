@@ -18,6 +18,7 @@ _CHUNKS_PER_PART = 64
 _MIN_CHUNK_VALUES = 1 << 14
 _MAX_CHUNK_VALUES = 1 << 22
 _SAMPLE_VALUES = 256
+_DIGEST_CHUNK_BYTES = 1 << 20
 _DTYPES = (torch.float32, torch.bfloat16, torch.float16)
 _WRAPPER_NAMES = re.compile(r"^module\.|_orig_mod\.|_checkpoint_wrapped_module\.")
 
@@ -49,17 +50,20 @@ def _describe(name: str, parameter: Any) -> str:
     return text if local.is_contiguous() else text + f", with the memory order {_memory_order(local)}"
 
 
-def _sample_digest(parameters: List[Any]) -> bytes:
-    """Return a digest of the first local values of each parameter."""
+def _digest(parameters: List[Any], max_values: Optional[int] = None) -> bytes:
+    """Return a digest of the local values of each parameter, or of its first `max_values` values."""
     digest = hashlib.sha256()
+    data = bytearray(_DIGEST_CHUNK_BYTES)
     for parameter in parameters:
         try:
-            values = _flat_view(parameter)[:_SAMPLE_VALUES]
-            sample = torch.empty(len(values), dtype=values.dtype, device="cpu").copy_(values)
+            values = _flat_view(parameter)[:max_values]
+            staging = torch.frombuffer(data, dtype=values.dtype)
+            for start in range(0, len(values), len(staging)):
+                chunk = values[start : start + len(staging)]
+                staging[: len(chunk)].copy_(chunk)
+                digest.update(memoryview(data)[: len(chunk) * staging.element_size()])
         except (RuntimeError, NotImplementedError):  # some quantized tensors have no flat view
             continue
-        if len(sample) > 0:
-            digest.update(bytes(sample.view(torch.uint8).tolist()))
     return digest.digest()
 
 
@@ -109,12 +113,12 @@ class Layout:
         """One line for each parameter. The lines are equal on all ranks, and must be equal in all sites."""
         self._check_ranks_agree(ranks)
         if self._frozen:
-            sample = ranks.combine_digests(_sample_digest([parameter for _, parameter in self._frozen]))
-            self.description.append(f"values of the frozen parameters: checksum {sample.hex()[:16]}")
+            checksum = ranks.combine_digests(_digest([parameter for _, parameter in self._frozen]))
+            self.description.append(f"values of the frozen parameters: checksum {checksum.hex()[:16]}")
 
     def _check_ranks_agree(self, ranks: Ranks) -> None:
         text = "\n".join(self.description).encode()
-        if len(set(ranks.gather(hashlib.sha256(text).digest() + _sample_digest(self._replicated)))) > 1:
+        if len(set(ranks.gather(hashlib.sha256(text).digest() + _digest(self._replicated, _SAMPLE_VALUES)))) > 1:
             raise ValueError(
                 "the ranks of this site have different parameters, so Sites cannot divide the model among them; "
                 "wrap the model in DistributedDataParallel or shard it with fully_shard (FSDP2) before you create Sites"

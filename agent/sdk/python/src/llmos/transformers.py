@@ -31,7 +31,7 @@ class _SitesCallback:
     def on_train_begin(self, args: Any, state: Any, control: Any, **objects: Any) -> None:
         if args.deepspeed:
             raise ValueError("Sites does not support DeepSpeed, which keeps its own copy of the weights; use DDP or FSDP2")
-        self._sites = Sites(objects["model"], objects["optimizer"], hook=False, **self._settings)
+        self._sites = Sites(objects["model"], objects["optimizer"], first_step=state.global_step, hook=False, **self._settings)
         self._has_started_finished = self._sites.step >= state.max_steps
         self._follow_run(state, control, objects["lr_scheduler"])
         sampler = _find_seeded_sampler(objects["train_dataloader"])
