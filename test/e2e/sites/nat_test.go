@@ -110,6 +110,11 @@ func TestDeviceAndTrainerHaveEqualWeights(t *testing.T) {
 	if a.Step != 23 || a.Round != 5 || len(a.Members) != 2 || a.Batches == b.Batches {
 		t.Errorf("the Trainers have ended as %+v and %+v, want 23 steps in 5 rounds of two sites with different data", a, b)
 	}
+
+	resumed := last(c.finishSites(c.submit("array: 2, where: zone != hub", "trainer.py", "resume"))[0])
+	if resumed.Step != 23 || resumed.Round != 3 {
+		t.Errorf("after a checkpoint of step 12, the Trainer has ended as %+v, want step 23 after 3 rounds", resumed)
+	}
 }
 
 func hasMember(site int32, after uint64) func(*pb.SiteRun) bool {
@@ -289,7 +294,7 @@ func TestManualExampleTrainsInBothSites(t *testing.T) {
 	run.Dir = project
 	out, err := run.CombinedOutput()
 	for site := range 2 {
-		if want := fmt.Sprintf("site %d finished round 10 with the loss 0.00", site); err != nil || !strings.Contains(string(out), want) {
+		if want := fmt.Sprintf("site %d finished round 10 with the error 0.0", site); err != nil || !strings.Contains(string(out), want) {
 			t.Fatalf("the example returned %v, and its output lacks %q:\n%s", err, want, out)
 		}
 	}

@@ -3,6 +3,7 @@ package sites
 import (
 	"math"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -37,7 +38,8 @@ func checkChanges(t *testing.T, records []record, want ...float64) {
 
 func (c *testCluster) checkOutput(want string, args ...string) {
 	c.T.Helper()
-	if out := c.MustRun(args...); !strings.Contains(out, want) {
+	out, err := c.Command(c.Ctx, args...).CombinedOutput()
+	if err != nil || !strings.Contains(string(out), want) {
 		c.T.Errorf("the output of llmos %s lacks %q:\n%s", strings.Join(args, " "), want, out)
 	}
 }
@@ -78,7 +80,6 @@ func TestRunContinuesAfterAllSitesHaveFailed(t *testing.T) {
 	before := last(c.records(siteJob(first, 0)))
 
 	second := c.submit(twoSites+", resume: "+first, "known.py", "none", "14")
-	c.MustRun("rm", first)
 	c.awaitSuccess(second)
 	after := append(c.records(siteJob(second, 0)), c.records(siteJob(second, 1))...)
 	resumed := slices.MinFunc(after, func(a, b record) int { return a.Round - b.Round })
@@ -90,4 +91,17 @@ func TestRunContinuesAfterAllSitesHaveFailed(t *testing.T) {
 		t.Fatalf("the run has stopped after round %d and continued with round %d, want 12 and 13", before.Round, resumed.Round)
 	}
 	checkChanges(t, []record{before, resumed}, wantChange)
+}
+
+func TestMisuseHasNoSilentResult(t *testing.T) {
+	c := startFlatCluster(t)
+	single := c.submit("retries: 0", "misuse.py")
+	c.MustRun("run", "--name", "sweep", "--param", "rate=1,2", "--cpu", "0.1", "--", c.python, filepath.Join(c.dir, "known.py"), "none", "1")
+	c.awaitSuccess(single)
+	c.awaitEnd("sweep-1")
+	c.checkOutput("would average the runs of the sweep", "logs", "sweep-1")
+
+	late := c.submit("array: {count: 2, parallel: 1}", "known.py", "none", "1")
+	c.awaitSuccess(late)
+	c.checkOutput("has contributed to no round", "logs", siteJob(late, 1))
 }

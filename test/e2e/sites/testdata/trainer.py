@@ -1,7 +1,8 @@
-"""Trains a tiny GPT-2 with the Trainer. Rank 0 prints a record at the end."""
+"""Trains a tiny GPT-2 with the Trainer. Rank 0 prints a record at the end. With an argument, the run starts from step 12."""
 
 import hashlib
 import json
+import sys
 
 import llmos.transformers
 import torch
@@ -20,10 +21,14 @@ def collate(rows):
     return batch
 
 
+checkpoint = None
+if sys.argv[1:]:
+    transformers.Trainer(model, transformers.TrainingArguments("first", max_steps=12, use_cpu=True, report_to=[]), collate, data).train()
+    checkpoint = "first/checkpoint-12"
 arguments = transformers.TrainingArguments("out", max_steps=23, use_cpu=True, ddp_backend="gloo", save_strategy="no", report_to=[])
 callback = llmos.transformers.sites_callback(every=5)
 trainer = transformers.Trainer(model, arguments, collate, data, callbacks=[callback])
-trainer.train()
+trainer.train(resume_from_checkpoint=checkpoint)
 digest = hashlib.sha256(b"".join(parameter.detach().numpy().tobytes() for parameter in model.parameters())).hexdigest()
 if llmos.rank() == 0:
     sites = callback._sites
