@@ -15,8 +15,8 @@ import (
 // This file serves the rounds of a job that trains across sites. A request names no run and no site. The
 // calling task determines both.
 
-// maxRoundWait limits one wait of GetRounds. It is below the agent's timeout for a request.
-const maxRoundWait = 10 * time.Second
+// maxRoundWait limits one wait of GetRounds. It is below the time that a client allows for one attempt.
+const maxRoundWait = 4 * time.Second
 
 // ChangeRounds applies the request of the calling task's site.
 func (s *taskService) ChangeRounds(ctx context.Context, req *pb.ChangeRoundsRequest) (*pb.RoundsResponse, error) {
@@ -49,7 +49,7 @@ func (s *taskService) GetRounds(ctx context.Context, req *pb.GetRoundsRequest) (
 	if req.Part != 0 {
 		return describeRoundPart(caller, req.Part)
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxRoundWait)
+	ctx, cancel := context.WithTimeout(ctx, roundWaitLimit(ctx, time.Now()))
 	defer cancel()
 	for {
 		changed := s.b.StateChanged()
@@ -65,6 +65,17 @@ func (s *taskService) GetRounds(ctx context.Context, req *pb.GetRoundsRequest) (
 			return resp, nil
 		}
 	}
+}
+
+// roundWaitLimit returns how long a request may wait for a round. A third of the request's remaining time is left
+// for the response, because a client treats a missed deadline as a failure of the server.
+func roundWaitLimit(ctx context.Context, now time.Time) time.Duration {
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		return maxRoundWait
+	}
+	remaining := deadline.Sub(now)
+	return min(remaining-remaining/3, maxRoundWait)
 }
 
 func (s *taskService) findSiteTask(ctx context.Context, of *pb.Attempted) (callingTask, error) {
