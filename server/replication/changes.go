@@ -44,6 +44,7 @@ func (p *Planner) SetState(st *state.State) {
 	for _, c := range changes.Versions {
 		key := stored.VersionKey(cmp.Or(c.New, c.Old))
 		p.staleVersions.push(key)
+		p.countLostSiteCopy(c.Old, c.New)
 		p.markHolders(key, c.Old.GetNodeIds())
 		p.markHolders(key, c.New.GetNodeIds())
 	}
@@ -89,6 +90,9 @@ func (p *Planner) updateNode(id string) {
 	}
 	for v := range p.st.NodeArtifacts(id) {
 		p.markHolders(stored.VersionKey(v), v.NodeIds)
+		if v.SitePart != nil && p.nodes.record(id).GetState() != pb.NodeState_NODE_STATE_READY {
+			p.sitePartLosses++
+		}
 	}
 	for part := range p.st.NodeCheckpoints(id) {
 		p.markHolders(stored.PartKey(part), part.NodeIds)

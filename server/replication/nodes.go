@@ -185,6 +185,7 @@ type planFacts struct {
 	isDeparting    bool
 	machine        string
 	isOutboundOnly bool
+	hasFullDisk    bool
 	storesTrees    bool
 	restoreSupport pb.RestoreSupport
 }
@@ -196,6 +197,7 @@ func planFactsOf(n *pb.Node) planFacts {
 		isDeparting:    n.GetDeparture() != nil,
 		machine:        n.GetBootId(),
 		isOutboundOnly: n.GetUnreached() != "",
+		hasFullDisk:    HasFullDisk(n),
 		storesTrees:    n.GetCheckpointTrees(),
 		restoreSupport: n.GetRestoreSupport(),
 	}

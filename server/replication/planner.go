@@ -58,6 +58,8 @@ type Planner struct {
 	prunable  map[string]bool // IDs of the jobs whose plans delete steps
 	nextDueMS int64           // no job's plan expires before this time; 0 if none expires
 	changed   queue[string]   // see TakeChangedNode
+
+	sitePartLosses uint64 // see SitePartLosses
 }
 
 // NewPlanner returns a planner for st, which awaits all nodes and has all content waiting for Plan.

@@ -2,6 +2,7 @@ package replication
 
 import (
 	"slices"
+	"strings"
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
@@ -13,6 +14,14 @@ import (
 // maxStallsPerRun is the number of nodes that may stall on a run's parts before the rounds stop waiting for
 // copies.
 const maxStallsPerRun = 3
+
+// diskProblemPrefix starts Node.unfit if the agent's disk is full, is read-only or has too few inodes.
+const diskProblemPrefix = "the disk "
+
+// HasFullDisk reports whether the agent of a node has reported that its disk cannot take more data. n may be nil.
+func HasFullDisk(n *pb.Node) bool { return strings.HasPrefix(n.GetUnfit(), diskProblemPrefix) }
+
+func (p *Planner) hasSpace(nodeID string) bool { return !HasFullDisk(p.nodes.record(nodeID)) }
 
 func (p *Planner) isOutsideSite(part *pb.SitePart, nodeID string) bool {
 	if nodeID == part.NodeId {
@@ -60,10 +69,26 @@ func (p *Planner) pickOutsideHolder(v *pb.ArtifactVersion, targets replicaTarget
 	return search(fits)
 }
 
-// searchForSitePart prefers a fetch that is under way, and then a node that needs the part anyway.
+// searchForSitePart prefers a fetch that is under way, and then a node that needs the part anyway. It skips
+// the nodes with a full disk.
 func (p *Planner) searchForSitePart(v *pb.ArtifactVersion, targets replicaTargets) nodeSearch {
 	preferred := append(slices.Clone(p.nodes.fetchers[stored.VersionKey(v)]), v.SitePart.ReaderNodeId)
-	return targets.preferNodes(preferred, targets.searchFrom(v.Artifact+" "+v.SitePart.NodeId))
+	search := targets.preferNodes(preferred, targets.searchFrom(v.Artifact+" "+v.SitePart.NodeId))
+	return func(fits func(id string) bool) string {
+		return search(func(id string) bool { return fits(id) && p.hasSpace(id) })
+	}
+}
+
+// SitePartLosses returns a counter that grows when a part loses a copy, or when a node that stores a part stops
+// being ready. While the counter stays the same, a part that had a copy on a ready node still has that copy.
+func (p *Planner) SitePartLosses() uint64 { return p.sitePartLosses }
+
+// countLostSiteCopy counts the change of a version if it removes a copy of a part. old or next may be nil.
+func (p *Planner) countLostSiteCopy(old, next *pb.ArtifactVersion) {
+	isRemoved := func(id string) bool { return !slices.Contains(next.GetNodeIds(), id) }
+	if old.GetSitePart() != nil && slices.ContainsFunc(old.NodeIds, isRemoved) {
+		p.sitePartLosses++
+	}
 }
 
 // HasSource reports whether a connected node stores a version. v may be nil.
@@ -86,6 +111,8 @@ func (p *Planner) IsSitePartSafe(v *pb.ArtifactVersion) bool {
 	}
 	// An awaited node counts, so that a leader change does not close a round without copies.
 	class := contentClass{isVersion: true, queue: p.artifacts[v.Artifact].GetQueue()}
-	canFetch := func(id string) bool { return p.isOutsideSite(v.SitePart, id) && !slices.Contains(stalled, id) }
+	canFetch := func(id string) bool {
+		return p.isOutsideSite(v.SitePart, id) && !slices.Contains(stalled, id) && (p.hasSpace(id) || slices.Contains(v.NodeIds, id))
+	}
 	return !slices.ContainsFunc(p.nodes.targetsFor(class).ids, canFetch)
 }

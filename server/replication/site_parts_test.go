@@ -11,6 +11,8 @@ import (
 	"llmos/proto/stored"
 )
 
+const fullDiskReason = "the disk is full: 0 MiB of 1024 MiB are free"
+
 // sitePartCase describes a part that the node a1 has stored. The first letter of a node's ID is its zone, and
 // the ID of an outbound-only node ends in "nat".
 type sitePartCase struct {
@@ -21,6 +23,7 @@ type sitePartCase struct {
 	stalled      string
 	disconnected string
 	drained      string
+	full         string // the node whose disk is full
 	hasNoZones   bool
 
 	wantFetcher string // empty if no node fetches the part
@@ -39,6 +42,9 @@ func (test sitePartCase) build(t *testing.T) (*testCluster, *pb.ArtifactVersion)
 		}
 		if id == test.drained {
 			n.Drain = &pb.Drain{}
+		}
+		if id == test.full {
+			n.Unfit = fullDiskReason
 		}
 		c.addNode(n)
 	}
@@ -82,6 +88,10 @@ func TestSitePartIsCopiedOutsideItsSite(t *testing.T) {
 		{name: "single zone", nodes: "a2", wantFetcher: "a2", wantSafe: true},
 		{name: "single zone with two copies", nodes: "a2 a3", holders: "a2", wantSafe: true},
 		{name: "all outside nodes have stalled", nodes: "a2 b1", stalled: "b1", wantFetcher: "a2", wantSafe: true},
+		{name: "full reader", nodes: "b1 cnat", reader: "b1", full: "b1", wantFetcher: "cnat"},
+		{name: "only outside node is full", nodes: "a2 b1", full: "b1", wantFetcher: "a2", wantSafe: true},
+		{name: "only other node is full", nodes: "b1", full: "b1", wantSafe: true},
+		{name: "holder is full", nodes: "b1 c1", holders: "b1", full: "b1", wantSafe: true},
 		{name: "two stalls", nodes: "b1 b2 b3", stalled: "b1 b2", wantFetcher: "b3"},
 		{name: "too many stalls", nodes: "b1 b2 b3 b4", stalled: "b1 b2 b3", wantFetcher: "b4", wantSafe: true},
 	} {
@@ -113,6 +123,42 @@ func TestSitePartGetsNewCopyAfterHolderMovesIntoSite(t *testing.T) {
 	c.plan()
 	if got, isSafe := fetchingNodes(c), c.planner.IsSitePartSafe(v); got != "c1" || isSafe {
 		t.Errorf("the part is fetched by %q and IsSitePartSafe() = %t, want c1 and false", got, isSafe)
+	}
+}
+
+func TestSitePartGetsCopyAfterDiskRecovers(t *testing.T) {
+	c, v := sitePartCase{nodes: "b1", full: "b1"}.build(t)
+	c.changeNode("b1", func(n *pb.Node) { n.Unfit = "a device has failed" })
+	c.plan()
+	if got, isSafe := fetchingNodes(c), c.planner.IsSitePartSafe(v); got != "b1" || isSafe {
+		t.Errorf("the part is fetched by %q and IsSitePartSafe() = %t, want b1 and false", got, isSafe)
+	}
+}
+
+func TestSitePartLossesCountsOnlyLosses(t *testing.T) {
+	c, v := sitePartCase{nodes: "b1 c1"}.build(t)
+	setHolders := func(ids ...string) {
+		next := state.CopyArtifactVersion(v)
+		next.NodeIds = ids
+		c.edit(func(x *state.Txn) { x.PutArtifactVersion(next) })
+	}
+	silence := func(n *pb.Node) { n.State = pb.NodeState_NODE_STATE_SILENT }
+	for _, step := range []struct {
+		name   string
+		change func()
+		isLoss bool
+	}{
+		{"new copy", func() { setHolders("a1", "b1") }, false},
+		{"other node is unreachable", func() { c.changeNode("c1", silence) }, false},
+		{"holder is unreachable", func() { c.changeNode("b1", silence) }, true},
+		{"copy is removed", func() { setHolders("b1") }, true},
+	} {
+		before := c.planner.SitePartLosses()
+		step.change()
+		c.plan()
+		if got := c.planner.SitePartLosses() > before; got != step.isLoss {
+			t.Errorf("%s: the counter has grown: %t, want %t", step.name, got, step.isLoss)
+		}
 	}
 }
 
