@@ -27,16 +27,49 @@ type siteRoundLoop struct {
 	// The runs that have a complete contribution or a next snapshot, by job ID.
 	waiting map[string]*openRound
 	checkAt time.Duration
+	// The results of areNodesReady since the last change to the jobs or the nodes.
+	readyAttempts map[siteAttempt]bool
+}
+
+type siteAttempt struct {
+	jobID string
+	epoch uint64
 }
 
 // openRound is the soft state of a run's open round. A new leader starts the grace period again.
 type openRound struct {
 	number   uint64
 	deadline time.Duration // end of the grace period; 0 before the first announcement
+	// A run is checked after every change to any part. These fields spare a check from reading all parts.
+	scanned             scanInputs       // the inputs of the last scan that found no unusable upload
+	safeParts           map[uint64]int32 // the number of leading parts that were safe, by first version of a complete upload
+	isSnapshotReachable bool             // all parts of the next snapshot were on ready nodes after that scan
+}
+
+// scanInputs holds everything that can make an open upload unusable or unreachable.
+type scanInputs struct {
+	artifact    string
+	generation  compat.Generation
+	nextVersion uint64
+	partLosses  uint64
+	complete    []uint64 // the first versions of the complete uploads
+}
+
+func (a scanInputs) equal(b scanInputs) bool {
+	isSameRun := a.artifact == b.artifact && a.generation == b.generation && a.nextVersion == b.nextVersion
+	return isSameRun && a.partLosses == b.partLosses && slices.Equal(a.complete, b.complete)
+}
+
+// runCheck is one check of a run. It reads a constant number of parts for each site, amortized over a round.
+type runCheck struct {
+	*Controller
+	run           *pb.SiteRun
+	open          *openRound
+	readyAttempts map[siteAttempt]bool
 }
 
 func newSiteRoundLoop() *siteRoundLoop {
-	return &siteRoundLoop{seen: state.New(), waiting: map[string]*openRound{}}
+	return &siteRoundLoop{seen: state.New(), waiting: map[string]*openRound{}, readyAttempts: map[siteAttempt]bool{}}
 }
 
 func (l *siteRoundLoop) nextWakeup(c *Controller) time.Duration {
@@ -56,8 +89,11 @@ func (l *siteRoundLoop) run(c *Controller) {
 	for run := range c.st.ChangedSiteRuns(l.seen) {
 		isDue = true
 		if l.waiting[run.JobId] == nil {
-			l.waiting[run.JobId] = &openRound{}
+			l.waiting[run.JobId] = &openRound{safeParts: map[uint64]int32{}}
 		}
+	}
+	if !c.st.SameWork(l.seen) {
+		clear(l.readyAttempts)
 	}
 	l.seen = c.st
 	if !isDue || len(l.waiting) == 0 {
@@ -67,7 +103,9 @@ func (l *siteRoundLoop) run(c *Controller) {
 	var commands []*pb.Command
 	for _, id := range slices.Sorted(maps.Keys(l.waiting)) {
 		run := c.st.SiteRun(id)
-		if rounds.HasUnusableUploads(run, compat.ClusterGeneration(c.st.Cluster()), c.st) {
+		open := l.waiting[id]
+		check := &runCheck{Controller: c, run: run, open: open, readyAttempts: l.readyAttempts}
+		if run != nil && check.hasUnusableUploads() {
 			discard := &pb.AdvanceRun{JobId: id}
 			commands = append(commands, &pb.Command{Op: &pb.Command_AdvanceRun{AdvanceRun: discard}})
 			continue
@@ -76,8 +114,7 @@ func (l *siteRoundLoop) run(c *Controller) {
 			delete(l.waiting, id)
 			continue
 		}
-		open := l.waiting[id]
-		if advance := c.decideAboutRun(run, open); advance != nil {
+		if advance := check.decide(); advance != nil {
 			commands = append(commands, &pb.Command{Op: &pb.Command_AdvanceRun{AdvanceRun: advance}})
 		}
 		l.checkAt = earliestAfter(c.now, l.checkAt, open.deadline)
@@ -92,34 +129,87 @@ func needsLeader(run *pb.SiteRun) bool {
 	return run.GetNextSnapshot() != nil || slices.ContainsFunc(run.GetSites(), hasContributed)
 }
 
-// decideAboutRun returns the next command for a run, or nil if the run must wait.
-func (c *Controller) decideAboutRun(run *pb.SiteRun, open *openRound) *pb.AdvanceRun {
-	if advance := c.decideAboutSnapshot(run); advance != nil {
+// completeUploads returns the first versions of the open uploads whose parts are all stored.
+func completeUploads(run *pb.SiteRun) (firstVersions []uint64) {
+	if rounds.IsComplete(run.NextSnapshot) {
+		firstVersions = append(firstVersions, run.NextSnapshot.FirstVersion)
+	}
+	for _, s := range run.Sites {
+		if rounds.IsComplete(s.Contribution) {
+			firstVersions = append(firstVersions, s.Contribution.FirstVersion)
+		}
+	}
+	return firstVersions
+}
+
+// hasUnusableUploads is like rounds.HasUnusableUploads, but scans the parts only if the result can have changed.
+func (c *runCheck) hasUnusableUploads() bool {
+	inputs := scanInputs{
+		artifact:    c.run.Artifact,
+		generation:  compat.ClusterGeneration(c.st.Cluster()),
+		nextVersion: c.run.NextVersion,
+		partLosses:  c.planner.SitePartLosses(),
+		complete:    completeUploads(c.run),
+	}
+	if inputs.equal(c.open.scanned) {
+		return false
+	}
+	if rounds.HasUnusableUploads(c.run, inputs.generation, c.st) {
+		return true
+	}
+	c.open.scanned = inputs
+	c.open.isSnapshotReachable = false
+	maps.DeleteFunc(c.open.safeParts, func(first uint64, _ int32) bool { return !slices.Contains(inputs.complete, first) })
+	return false
+}
+
+// decide returns the next command for the run, or nil if the run must wait.
+func (c *runCheck) decide() *pb.AdvanceRun {
+	if advance := c.decideAboutSnapshot(); advance != nil {
 		return advance
 	}
-	if open.number != run.ClosedRound+1 {
-		*open = openRound{number: run.ClosedRound + 1}
+	if c.open.number != c.run.ClosedRound+1 {
+		c.open.number = c.run.ClosedRound + 1
+		c.open.deadline = 0
 	}
-	advance := &pb.AdvanceRun{JobId: run.JobId, CloseRound: open.number}
+	// seemsSafe can only overstate the announcements, so a round that must wait by its results must wait in fact.
+	if c.membersOfClose(c.seemsSafe) == nil {
+		return nil
+	}
+	announced := c.membersOfClose(c.isSafe)
+	if announced == nil {
+		return nil
+	}
+	return &pb.AdvanceRun{JobId: c.run.JobId, CloseRound: c.open.number, Announced: announced, NeedsSnapshot: !c.canFetchHistory(c.run)}
+}
+
+// membersOfClose returns the first versions of the announced contributions, or nil if the round must stay open. It
+// starts the grace period at the first announcement.
+func (c *runCheck) membersOfClose(isSafe func(rounds.Span) bool) (announced []uint64) {
 	var others []*pb.Site
-	for _, s := range run.Sites {
-		if !rounds.IsComplete(s.Contribution) || !c.isUploadSafe(run, rounds.ContributionSpan(run, s.Contribution)) {
+	for _, s := range c.run.Sites {
+		if !rounds.IsComplete(s.Contribution) {
 			others = append(others, s)
 			continue
 		}
-		advance.Announced = append(advance.Announced, s.Contribution.FirstVersion)
-		if open.deadline == 0 {
-			open.deadline = c.now + c.gracePeriod(s)
+		span := rounds.ContributionSpan(c.run, s.Contribution)
+		isFirst := c.open.deadline == 0
+		if !isSafe(span) || isFirst && !c.isSafe(span) {
+			others = append(others, s)
+			continue
+		}
+		announced = append(announced, span.First)
+		if isFirst {
+			c.open.deadline = c.now + c.gracePeriod(s)
 		}
 	}
-	if len(advance.Announced) == 0 || !rounds.CanClose(run) {
+	if len(announced) == 0 || !rounds.CanClose(c.run) {
 		return nil
 	}
-	if c.now < open.deadline && (slices.ContainsFunc(others, c.isSiteAwaited) || c.awaitsFirstJoin(run)) {
+	if c.now < c.open.deadline && (slices.ContainsFunc(others, c.isSiteAwaited) || c.awaitsFirstJoin()) {
 		return nil
 	}
-	advance.NeedsSnapshot = !c.canFetchHistory(run)
-	return advance
+	return announced
 }
 
 // gracePeriod returns how long a round waits for the others after a site has made the first announcement.
@@ -134,7 +224,8 @@ func (c *Controller) gracePeriod(first *pb.Site) time.Duration {
 	return max(time.Duration(trainingMS+copyMS)*time.Millisecond, minDefaultGrace)
 }
 
-func (c *Controller) decideAboutSnapshot(run *pb.SiteRun) *pb.AdvanceRun {
+func (c *runCheck) decideAboutSnapshot() *pb.AdvanceRun {
+	run := c.run
 	next := run.NextSnapshot
 	if next == nil {
 		return nil
@@ -147,9 +238,9 @@ func (c *Controller) decideAboutSnapshot(run *pb.SiteRun) *pb.AdvanceRun {
 		if isOverdue || !c.isSiteRunning(rounds.FindSite(run, next.Site)) {
 			return drop
 		}
-	case c.isUploadSafe(run, span):
+	case c.seemsSafe(span) && c.isSafe(span):
 		return &pb.AdvanceRun{JobId: run.JobId, KeepSnapshot: next.FirstVersion}
-	case !c.allParts(run, span, c.isOnReadyNode):
+	case !c.isSnapshotReachable(span):
 		return drop
 	}
 	return nil
@@ -164,8 +255,28 @@ func (c *Controller) allParts(run *pb.SiteRun, span rounds.Span, test func(*pb.A
 	return true
 }
 
-func (c *Controller) isUploadSafe(run *pb.SiteRun, span rounds.Span) bool {
-	return c.allParts(run, span, c.planner.IsSitePartSafe)
+// seemsSafe is like isSafe, but starts at the first part that was unsafe in the last call. It can therefore return
+// true although an earlier part has become unsafe. A result of false is exact.
+func (c *runCheck) seemsSafe(span rounds.Span) bool {
+	count := c.open.safeParts[span.First]
+	for count < span.Count && c.planner.IsSitePartSafe(c.st.ArtifactVersion(c.run.Artifact, span.First+uint64(count))) {
+		count++
+	}
+	c.open.safeParts[span.First] = count
+	return count >= span.Count
+}
+
+// isSafe reports whether a round can rely on all parts of a complete upload.
+func (c *runCheck) isSafe(span rounds.Span) bool {
+	delete(c.open.safeParts, span.First)
+	return c.seemsSafe(span)
+}
+
+func (c *runCheck) isSnapshotReachable(span rounds.Span) bool {
+	if !c.open.isSnapshotReachable {
+		c.open.isSnapshotReachable = c.allParts(c.run, span, c.isOnReadyNode)
+	}
+	return c.open.isSnapshotReachable
 }
 
 func (c *Controller) isNodeReady(id string) bool {
@@ -186,31 +297,39 @@ func (c *Controller) canFetchHistory(run *pb.SiteRun) bool {
 	return true
 }
 
-func (c *Controller) isSiteAwaited(s *pb.Site) bool {
+func (c *runCheck) isSiteAwaited(s *pb.Site) bool {
 	isBeingCopied := rounds.IsComplete(s.Contribution) && c.areNodesReady(s.JobId, s.Epoch)
 	return isBeingCopied || s.Awaited && c.isSiteRunning(s)
 }
 
 // isSiteRunning reports whether the attempt that has joined for a site still runs on reachable nodes.
-func (c *Controller) isSiteRunning(s *pb.Site) bool {
+func (c *runCheck) isSiteRunning(s *pb.Site) bool {
 	return c.isAttemptRunning(s.GetJobId(), s.GetEpoch())
 }
 
-func (c *Controller) isAttemptRunning(jobID string, epoch uint64) bool {
+func (c *runCheck) isAttemptRunning(jobID string, epoch uint64) bool {
 	return c.st.Attempt(jobID, epoch).GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE && c.areNodesReady(jobID, epoch)
 }
 
-func (c *Controller) areNodesReady(jobID string, epoch uint64) bool {
+func (c *runCheck) areNodesReady(jobID string, epoch uint64) bool {
+	key := siteAttempt{jobID, epoch}
+	if areReady, isKnown := c.readyAttempts[key]; isKnown {
+		return areReady
+	}
+	areReady := true
 	for t := range c.st.JobTasks(jobID, epoch) {
 		if !c.isNodeReady(t.NodeId) {
-			return false
+			areReady = false
+			break
 		}
 	}
-	return true
+	c.readyAttempts[key] = areReady
+	return areReady
 }
 
 // awaitsFirstJoin reports whether the first round of a run lacks a site that is still starting.
-func (c *Controller) awaitsFirstJoin(run *pb.SiteRun) bool {
+func (c *runCheck) awaitsFirstJoin() bool {
+	run := c.run
 	if run.ClosedRound > 0 {
 		return false
 	}

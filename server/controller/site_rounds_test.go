@@ -23,10 +23,13 @@ type roundsController struct {
 	siteNodes []string
 	connected []string
 	graceMS   int64
+	parts     int32 // of one contribution
 }
 
-func newRoundsController(t *testing.T) *roundsController {
-	r := &roundsController{testController: newTestController(t)}
+func newRoundsController(t *testing.T) *roundsController { return newRoundsControllerWithParts(t, 1) }
+
+func newRoundsControllerWithParts(t *testing.T, parts int32) *roundsController {
+	r := &roundsController{testController: newTestController(t), parts: parts}
 	for _, id := range []string{"n-a", "n-b", "n-c"} {
 		r.addNode(id)
 	}
@@ -66,7 +69,7 @@ func (r *roundsController) changeSite(site int32, change *pb.SiteChange) {
 }
 
 func (r *roundsController) join(site int32) {
-	settings := &pb.SiteSettings{Parts: 1, StepsPerRound: 30, OuterRate: 1, LayoutSha256: partDigest(0)}
+	settings := &pb.SiteSettings{Parts: r.parts, StepsPerRound: 30, OuterRate: 1, LayoutSha256: partDigest(0)}
 	join := &pb.JoinRound{Session: "s", Round: r.run().GetClosedRound() + 1, Settings: settings, WeightsSha256: partDigest(0)}
 	join.GraceMs = r.graceMS
 	r.changeSite(site, &pb.SiteChange{Change: &pb.SiteChange_Join{Join: join}})
@@ -84,6 +87,21 @@ func (r *roundsController) copyToHub(span rounds.Span) {
 		hold := &pb.HoldArtifact{NodeId: hubNode, Artifact: r.run().Artifact, Version: version, ManifestSha256: partDigest(version)}
 		r.mustApply(&pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: hold}})
 	}
+}
+
+func (r *roundsController) loseCopy(node string, version uint64) {
+	hold := &pb.HoldArtifact{NodeId: node, Artifact: r.run().Artifact, Version: version, ManifestSha256: partDigest(version), Lost: true}
+	r.mustApply(&pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: hold}})
+	r.runCommand("settle")
+}
+
+func (r *roundsController) copyPartToHub(version uint64) {
+	r.copyToHub(rounds.Span{First: version, Count: 1})
+	r.runCommand("settle")
+}
+
+func (r *roundsController) firstPart(site int32) uint64 {
+	return rounds.FindSite(r.run(), site).Contribution.FirstVersion
 }
 
 func (r *roundsController) disconnect(node string) {
@@ -226,6 +244,78 @@ func TestLeaderDecidesAboutSnapshot(t *testing.T) {
 				t.Errorf("the snapshots are %q, want %q", got, test.want)
 			}
 		})
+	}
+}
+
+func TestLeaderRechecksPartsBeforeClose(t *testing.T) {
+	r := newRoundsControllerWithParts(t, 3)
+	r.runSteps("store-snapshot, copy-snapshot, join 1 2, announce 0 1")
+	r.loseCopy(hubNode, r.firstPart(0))
+	r.runSteps("announce 2")
+	if got := formatMembers(r.run()); got != "[]" {
+		t.Fatalf("the members are %s while a part lacks its copy, want no closed round", got)
+	}
+	r.copyPartToHub(r.firstPart(0))
+	if got := formatMembers(r.run()); got != "[[0 1 2]]" {
+		t.Errorf("the members are %s after the new copy, want [[0 1 2]]", got)
+	}
+}
+
+func TestLeaderRechecksPartsBeforeGracePeriod(t *testing.T) {
+	r := newRoundsControllerWithParts(t, 2)
+	r.runSteps("store-snapshot, copy-snapshot, grace 10s, join 1 2, store 1")
+	first := r.firstPart(1)
+	r.copyPartToHub(first)
+	r.loseCopy(hubNode, first)
+	r.copyPartToHub(first + 1)
+	r.runSteps("pass 20s")
+	r.copyPartToHub(first)
+	r.runSteps("pass 9s")
+	before := formatMembers(r.run())
+	r.runSteps("pass 1s")
+	if after := formatMembers(r.run()); before != "[]" || after != "[[1]]" {
+		t.Errorf("the members are %s before and %s after the end of the grace period, want [] and [[1]]", before, after)
+	}
+}
+
+func TestLeaderRechecksPartsBeforeItKeepsSnapshot(t *testing.T) {
+	r := newRoundsController(t)
+	r.runSteps("store-snapshot")
+	first := r.run().NextSnapshot.FirstVersion
+	r.copyPartToHub(first)
+	r.loseCopy(hubNode, first)
+	r.copyPartToHub(first + 1)
+	before := len(r.run().Snapshots)
+	r.copyPartToHub(first)
+	if after := len(r.run().Snapshots); before != 0 || after != 1 {
+		t.Errorf("the run has %d snapshots before and %d after the last copy, want 0 and 1", before, after)
+	}
+}
+
+func TestLeaderDiscardsUploadsThatLosePart(t *testing.T) {
+	r := newRoundsControllerWithParts(t, 3)
+	r.runSteps("store-snapshot, store 0")
+	r.loseCopy(r.siteNodes[0], r.firstPart(0)+2)
+	if got := rounds.FindSite(r.run(), 0).Contribution; got != nil {
+		t.Errorf("the contribution is %v, want none", got)
+	}
+	r.loseCopy(r.siteNodes[0], r.run().NextSnapshot.FirstVersion+2)
+	if got := r.run().NextSnapshot; got != nil {
+		t.Errorf("the next snapshot is %v, want none", got)
+	}
+}
+
+// Each lookup of a part allocates its key, so the allocations of a check count the parts that it reads.
+func TestRoundCheckDoesNotReadAllParts(t *testing.T) {
+	allocations := func(parts int32) float64 {
+		r := newRoundsControllerWithParts(t, parts)
+		r.runSteps("store-snapshot, join 1 2, announce 0 1, store 2")
+		r.copyToHub(rounds.Span{First: r.firstPart(2), Count: parts - 1})
+		r.runCommand("settle")
+		return testing.AllocsPerRun(10, r.loop.CheckSiteRounds)
+	}
+	if few, many := allocations(2), allocations(256); many > 2*few {
+		t.Errorf("a check makes %v allocations with 2 parts and %v with 256 parts, want about as many", few, many)
 	}
 }
 
