@@ -68,10 +68,15 @@ func continueHint(st *state.State, job *pb.Job) string {
 		return ""
 	}
 	hint := fmt.Sprintf("to continue from the checkpoint at step %d, run: llmos run --continue %s", step.Step, job.Id)
-	if job.EndReason.GetKind() == pb.EndKind_END_KIND_TIME_LIMIT {
-		hint += "; to change the time limit, add --time-limit DURATION"
+	return hint + timeLimitHint(job)
+}
+
+// timeLimitHint returns a suffix for a command that continues a job, or "" if the job has not reached its time limit.
+func timeLimitHint(job *pb.Job) string {
+	if job.EndReason.GetKind() != pb.EndKind_END_KIND_TIME_LIMIT {
+		return ""
 	}
-	return hint
+	return "; to change the time limit, add --time-limit DURATION"
 }
 
 // FirewallHint returns a hint that names the ports a multi-node job needs open, because a firewall

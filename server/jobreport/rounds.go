@@ -2,6 +2,7 @@ package jobreport
 
 import (
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
+	"llmos/server/replication"
 )
 
 // This file explains the rounds of a job that trains across sites.
@@ -65,8 +67,9 @@ func FindSiteRun(st *state.State, job *pb.Job) *pb.SiteRun {
 	return run
 }
 
-// ExplainRounds adds the rounds and the sites of a job's run to x. If the run cannot get its
-// shared weights, ExplainRounds also changes the reason and the remedy. st must be the live state.
+// ExplainRounds adds the rounds, the sites and the warnings of a job's run to x. It changes the remedy if the
+// run can be continued. If the run cannot get its shared weights, it changes the reason and the remedy. st must
+// be the live state.
 func ExplainRounds(st *state.State, job *pb.Job, nowMS int64, x *pb.Explanation) {
 	run := FindSiteRun(st, job)
 	if run == nil {
@@ -90,9 +93,45 @@ func ExplainRounds(st *state.State, job *pb.Job, nowMS int64, x *pb.Explanation)
 			SentBytes:   s.SentBytes,
 		})
 	}
+	x.Warnings = append(x.Warnings, r.warnings()...)
 	if job.State != pb.JobState_JOB_STATE_SUCCEEDED {
 		r.explainMissingWeights(job, x)
 	}
+	if x.Rounds.Problem == "" {
+		r.recommendContinue(job, x)
+	}
+}
+
+// recommendContinue sets the remedy of an array or an index that has ended without success. A rerun with --again
+// would start at round 0. A job that is not an array cannot inherit rounds, so it keeps its remedy.
+func (r *runReport) recommendContinue(job *pb.Job, x *pb.Explanation) {
+	array := r.st.Job(r.run.JobId)
+	hasSucceeded := job.State == pb.JobState_JOB_STATE_SUCCEEDED && job.CopiesFailed == 0
+	if array.GetSpec().GetArray() == nil || !state.IsJobFinished(job.State) || hasSucceeded || rounds.NewestSnapshot(r.run) == nil {
+		return
+	}
+	nodes, isLost := r.findUnavailableParts(rounds.HistorySpans(r.run))
+	if isLost && !r.canRenewSnapshot() {
+		return
+	}
+	// The command names the array, because a continued index would train alone.
+	command := "llmos run --continue " + array.Id + timeLimitHint(job)
+	remedy := fmt.Sprintf("to continue from round %d, run: %s", r.run.ClosedRound, command)
+	switch {
+	case array.State == pb.JobState_JOB_STATE_STOPPING:
+		remedy = fmt.Sprintf("to continue from round %d, wait until the array has stopped, and then run: %s", r.run.ClosedRound, command)
+	case !state.IsJobFinished(array.State):
+		remedy = fmt.Sprintf("the other sites continue without this site; to continue with this site from the last closed round "+
+			"(now round %d), run llmos stop %s, and then run: %s", r.run.ClosedRound, array.Id, command)
+	case len(nodes) > 0:
+		remedy = fmt.Sprintf("to continue from round %d, reconnect the nodes that store its weights (%s), and then run: %s",
+			r.run.ClosedRound, humanize.TruncatedList(nodes, maxNodesInReason), command)
+	}
+	// A remedy for the cause of an index's failure stays valid.
+	if job.Id != array.Id && x.Remedy != "" && x.Remedy != continueHint(r.st, job) {
+		remedy = x.Remedy + "; " + remedy
+	}
+	x.Remedy = remedy
 }
 
 // collectSites lists the sites that have joined, and then the array's other unfinished jobs up to the limit of a run.
@@ -169,21 +208,37 @@ func (r *runReport) partsOf(spans ...rounds.Span) (parts []*pb.ArtifactVersion) 
 // awaitsCopy reports whether a part has no copy outside its site, although a node there could store a copy.
 // The leader also accepts a part whose copies have stalled, which the state does not show.
 func (r *runReport) awaitsCopy(v *pb.ArtifactVersion) bool {
-	part := v.SitePart
-	isOutside := func(id string) bool {
-		isInSite := id == part.GetNodeId() || part.GetLabelValue() != "" && r.st.Node(id).GetLabels()[part.Label] == part.LabelValue
-		return !isInSite && r.isNodeReady(id)
-	}
-	if slices.ContainsFunc(v.NodeIds, isOutside) {
+	if slices.ContainsFunc(v.NodeIds, func(id string) bool { return r.isOutsideSite(v, id) && r.isNodeReady(id) }) {
 		return false
 	}
-	queue := r.st.Artifact(v.Artifact).GetQueue()
-	for node := range r.st.Nodes() {
-		if isOutside(node.Id) && node.Drain == nil && state.NodeAllowsQueue(node, queue) {
+	for node := range r.outsideTargets(v) {
+		if !replication.HasFullDisk(node) {
 			return true
 		}
 	}
 	return false
+}
+
+// isOutsideSite reports whether a node is outside the site that has stored a part.
+func (r *runReport) isOutsideSite(v *pb.ArtifactVersion, nodeID string) bool {
+	part := v.SitePart
+	if nodeID == part.GetNodeId() {
+		return false
+	}
+	return part.GetLabelValue() == "" || r.st.Node(nodeID).GetLabels()[part.Label] != part.LabelValue
+}
+
+// outsideTargets iterates over the nodes in service that are outside a part's site and may store the part.
+func (r *runReport) outsideTargets(v *pb.ArtifactVersion) iter.Seq[*pb.Node] {
+	queue := r.st.Artifact(v.Artifact).GetQueue()
+	return func(yield func(*pb.Node) bool) {
+		for node := range r.st.Nodes() {
+			isTarget := state.IsNodeInService(node) && state.NodeAllowsQueue(node, queue) && r.isOutsideSite(v, node.Id)
+			if isTarget && !yield(node) {
+				return
+			}
+		}
+	}
 }
 
 func (r *runReport) leftOutNotice(s *pb.Site) string {
