@@ -9,9 +9,10 @@ import os
 import sys
 import time
 
-import llmos.torch
 import torch
 from torch import nn
+
+import llmos.torch
 
 fault, rounds = sys.argv[1], int(sys.argv[2])
 site = int(os.environ["LLMOS_ARRAY_INDEX"])

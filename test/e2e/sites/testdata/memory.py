@@ -2,9 +2,10 @@
 
 import json
 
-import llmos.torch
 import torch
 from torch import nn
+
+import llmos.torch
 
 
 def status(field):

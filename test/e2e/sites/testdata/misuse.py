@@ -2,8 +2,9 @@
 
 import unittest
 
-import llmos.torch
 import torch
+
+import llmos.torch
 from llmos._site_layout import Layout
 from llmos._site_ranks import Ranks
 from llmos._site_recovery import SkippedStepGuard

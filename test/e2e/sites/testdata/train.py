@@ -7,9 +7,10 @@ import os
 import time
 from pydoc_data.topics import topics
 
-import llmos.torch
 import torch
 from torch import nn
+
+import llmos.torch
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--wrap", choices=["ddp", "fsdp"], default="ddp")

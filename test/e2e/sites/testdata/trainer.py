@@ -4,9 +4,10 @@ import hashlib
 import json
 import sys
 
-import llmos.transformers
 import torch
 import transformers
+
+import llmos.transformers
 
 torch.set_num_threads(1)
 torch.manual_seed(0)
