@@ -7,7 +7,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
-	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -25,8 +24,6 @@ import (
 const (
 	replicas = 2
 	numFiles = 4
-	// coldUpdates is the number of versions that a node receives before it has retired files to reuse.
-	coldUpdates = 2
 )
 
 // The methods that the benchmark compares.
@@ -100,9 +97,13 @@ func run(bin string, size, runs, busy int) error {
 		}()
 	}
 	fmt.Printf("%d MiB of bf16 in %d files in %s, %d replicas, each behind a link of 1 Gbit/s\n", size>>20, numFiles, os.TempDir(), replicas)
-	rows := []*row{{label: "1.0%, cold", share: 0.01, runs: coldUpdates}}
+	// A node receives two versions before it has retired files to reuse.
+	rows := []*row{
+		{label: "1.0%, first", share: 0.01, runs: 1, rivals: []int{methodFull}},
+		{label: "1.0%, second", share: 0.01, runs: 1, rivals: []int{methodFull}},
+	}
 	for _, share := range []float64{0.005, 0.01, 0.03} {
-		rows = append(rows, &row{label: fmt.Sprintf("%.1f%%", 100*share), share: share, runs: runs, mustBeFastest: busy == 0})
+		rows = append(rows, &row{label: fmt.Sprintf("%.1f%%", 100*share), share: share, runs: runs, rivals: []int{methodXOR, methodFull}})
 	}
 	fmt.Println("changed       method          MB per replica  CPU s  save to last replica, s")
 	// Each method sends all its versions in a row, so that it finds the page cache as it has left it.
@@ -114,7 +115,7 @@ func run(bin string, size, runs, busy int) error {
 		}
 	}
 	for _, r := range rows {
-		if err := r.check(); err != nil {
+		if err := r.check(busy == 0); err != nil {
 			return fmt.Errorf("%s: %w", r.label, err)
 		}
 	}
@@ -123,22 +124,24 @@ func run(bin string, size, runs, busy int) error {
 
 // row holds the measurements for one share of changed values.
 type row struct {
-	label         string
-	share         float64
-	runs          int
-	mustBeFastest bool
-	costs         [numMethods][]cost
+	label  string
+	share  float64
+	runs   int
+	rivals []int // the methods that must be slower than llmos
+	costs  [numMethods][]cost
 }
 
-func (r *row) check() error {
+func (r *row) check(judgesTime bool) error {
 	for i, own := range r.costs[methodLLMOS] {
 		if xor := r.costs[methodXOR][i]; own.bytes >= xor.bytes {
 			return fmt.Errorf("llmos sent %d bytes, and XOR with zstd only %d", own.bytes, xor.bytes)
 		}
 	}
 	wall := func(method int) time.Duration { return medianCost(r.costs[method]).wall }
-	if r.mustBeFastest && wall(methodLLMOS) >= min(wall(methodXOR), wall(methodFull)) {
-		return errors.New("llmos was not the fastest method")
+	for _, rival := range r.rivals {
+		if judgesTime && wall(methodLLMOS) >= wall(rival) {
+			return fmt.Errorf("llmos was not faster than the method %q", methodNames[rival])
+		}
 	}
 	return nil
 }
