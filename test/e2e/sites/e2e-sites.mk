@@ -1,7 +1,7 @@
 # Purpose: train across two NAT sites with slow links; measure the loss, the bytes and the memory, and cut off and kill sites
 # Options: TESTS=PATTERN TORCH=ENVIRONMENT
 # Needs: root micromamba
-# Minutes: 25, plus 2 to install PyTorch
+# Minutes: 30, plus 2 to install PyTorch
 # When: after changes to llmos.torch.Sites or to fsm/rounds
 
 TORCH ?= $(CACHE)/sites-torch-2.13.0
