@@ -268,8 +268,7 @@ func (p *sitePromises) checkRest() {
 		for _, span := range rounds.ClosedSpans(run) {
 			for number := range span.Versions() {
 				v := st.ArtifactVersion(run.Artifact, number)
-				digest := string(v.ManifestSha256)
-				isExcused := len(v.NodeIds) == 0 && (c.promises.lost[digest] || c.promises.exposed[digest])
+				isExcused := len(v.NodeIds) == 0 && (c.promises.lost[string(v.ManifestSha256)] || c.promises.exposed[string(v.ManifestSha256)])
 				if got := c.countCopies(v.ManifestSha256); got < state.DefaultReplicaCount && !isExcused {
 					c.Failf("part %d of job %s has %d copies at rest", number, run.JobId, got)
 				}

@@ -103,7 +103,7 @@ class Layout:
         self._shards = [_Range(parameter, 0, len(_flat_view(parameter))) for _, parameter in trainable if is_dtensor(parameter)]
         self._rank = ranks.rank
         self._replicated_size = sum(parameter.numel() for parameter in self._replicated)
-        self._bounds = [self._replicated_size * rank // ranks.count for rank in range(ranks.count + 1)]
+        self._bounds: List[int] = [self._replicated_size * rank // ranks.count for rank in range(ranks.count + 1)]
         self.size = self.slice_size(ranks.rank) + sum(shard.stop for shard in self._shards)
         """The number of values in this rank's part."""
         self.chunk_values = min(max(self.size // _CHUNKS_PER_PART, _MIN_CHUNK_VALUES), _MAX_CHUNK_VALUES)
