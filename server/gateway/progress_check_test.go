@@ -73,7 +73,11 @@ func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
 			r.addService("m", &pb.ServiceSpec{Engine: c.engine}, startHTTPEngine(t, engine), startHTTPEngine(t, engine))
 			answer := make(chan string, 1)
 			long := fmt.Sprintf(`,"user":"long","stream":%t`, strings.HasPrefix(c.name, "stream"))
-			go func() { _, body := r.postChatCompletion("m", long); answer <- body }()
+			go func() {
+				resp, body := r.postChatCompletion("m", long)
+				_ = resp.Body.Close()
+				answer <- body
+			}()
 			<-held
 			r.postChatCompletion("m", `,"user":"short"`)
 			// A second check shows that the gateway has used the result of the first check.

@@ -36,7 +36,7 @@ func TestHubStopsWhenRankExitsDuringJoin(t *testing.T) {
 			if err := clientHandshake(conn, c.Group.Key, 0); err != nil {
 				t.Fatal(err)
 			}
-			conn.Close()
+			_ = conn.Close()
 			want := "rank 0 of job train-1 (epoch 3) closed its connection during collective 0"
 			if err := <-ended; err == nil || err.Error() != want {
 				t.Errorf("Serve() returned %v, want %q", err, want)

@@ -19,7 +19,6 @@ _MIN_CHUNK_VALUES = 1 << 14
 _MAX_CHUNK_VALUES = 1 << 22
 _SAMPLE_VALUES = 256
 _DIGEST_CHUNK_BYTES = 1 << 20
-_DTYPES = (torch.float32, torch.bfloat16, torch.float16)
 _WRAPPER_NAMES = re.compile(r"^module\.|_orig_mod\.|_checkpoint_wrapped_module\.")
 
 
@@ -164,7 +163,7 @@ def _check_trainable(trainable: List[Tuple[str, Any]]) -> None:
     if not trainable:
         raise ValueError("the model has no trainable parameters")
     for name, parameter in trainable:
-        if parameter.dtype not in _DTYPES:
+        if parameter.dtype not in (torch.float32, torch.bfloat16, torch.float16):
             raise TypeError(f"the parameter {name} has the type {parameter.dtype}; Sites supports float32, bfloat16 and float16")
         if parameter.is_meta:
             raise ValueError(f"the parameter {name} is on the meta device; initialize the model before you create Sites")
