@@ -167,7 +167,9 @@ class RoundsClient:
         """Return the run. The call waits for a few seconds if the round `await_round` has not opened yet."""
         return self._call("GET", f"/v1/rounds?await={await_round}", [], _parse_run)
 
-    def join(self, session: str, number: int, settings: Settings, weights_digest: bytes, grace: Optional[float], first_step: int) -> Run:
+    def join(
+        self, session: str, number: int, settings: Settings, weights_digest: bytes, grace: Optional[float], first_step: int = 0
+    ) -> Run:
         """Join a round. If the round is not the open one, the result has no contribution for this session."""
         request = {
             "session": session,
