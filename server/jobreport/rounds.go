@@ -259,7 +259,7 @@ func (r *runReport) describeClosedRound(nowMS int64) []string {
 	if number == 0 {
 		return nil
 	}
-	step := number * uint64(r.run.Settings.GetStepsPerRound())
+	step := r.run.Step
 	last := rounds.LastClosed(r.run)
 	if last == nil { // the run continues from the snapshot of another job
 		return []string{fmt.Sprintf("round %d: closed at step %d", number, step)}

@@ -30,6 +30,7 @@ func newRunFixture(sites int32) *runFixture {
 		Artifact:    taskconventions.RoundsArtifact("lm-1", 5),
 		Settings:    &pb.SiteSettings{Parts: 1, StepsPerRound: 50},
 		ClosedRound: 20,
+		Step:        1000,
 		Snapshots:   []*pb.SiteUpload{{Round: 20, FirstVersion: 1}},
 	}
 	f.parts = []*pb.ArtifactVersion{{Artifact: f.run.Artifact, Version: 1, NodeIds: []string{"store"}}}

@@ -36,7 +36,7 @@ await portray(page, 'rounds-site', ['light']);
 const markup = '<img src=x onerror=alert(1)><b>bold</b>';
 await page.route('**/api/v1/jobs/lm-1_2:explain', async (route) => {
   const reason = `the run cannot continue, because the shared weights of round 2 are only on unreachable nodes (${markup})`;
-  await route.fulfill({ json: { reason, remedy: markup, details: [], would_start: [] } });
+  await route.fulfill({ json: { reason, remedy: markup, details: [], would_start: [], rounds: { summary: [], sites: [], problem: reason } } });
 });
 await page.reload();
 await page.getByText('the run cannot continue').waitFor();
