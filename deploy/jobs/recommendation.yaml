@@ -13,7 +13,7 @@ checkpoint: {keep: 3, ranks: each}
 roles:
   - name: worker
     count: 3
-    command: [bin/frameworks/torch/bin/python, deploy/jobs/recommendation/train.py, --data, bin/frameworks/data/movielens.npz, --steps, "100"]
+    command: [bin/frameworks/torch/bin/python, deploy/jobs/recommendation/train.py, --data, bin/frameworks/data/movielens.npz, --steps, "300"]
     workdir: ../..
     env: {OMP_NUM_THREADS: 1, OPENBLAS_NUM_THREADS: 1}
     resources: {cpu: 500m, memory: 512Mi}
