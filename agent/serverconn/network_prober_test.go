@@ -7,8 +7,8 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
 	"llmos/server/keyring"
+	"llmos/transport"
 )
 
 func newAgentCredentials(t *testing.T, authority *keyring.CA, nodeID string) *transport.Credentials {
