@@ -22,6 +22,8 @@ func TestProtoFieldsThatAreReadAreAlsoSet(t *testing.T) {
 	for _, field := range slices.Sorted(maps.Keys(uses.read)) {
 		// Clients of the HTTP API can set any field of a request. The .proto files set the method options.
 		setElsewhere := strings.Contains(field, "Request.") || strings.HasPrefix(field, "MethodCall.")
+		// The agent decodes these messages from the Python SDK's JSON.
+		setElsewhere = setElsewhere || strings.HasPrefix(field, "JoinRound.") || strings.HasPrefix(field, "SiteSettings.")
 		if !uses.set[field] && !setElsewhere {
 			t.Errorf("%s reads %s, but no code outside tests sets that field", uses.read[field], field)
 		}
@@ -30,6 +32,7 @@ func TestProtoFieldsThatAreReadAreAlsoSet(t *testing.T) {
 
 // partialCopies lists the functions that deliberately copy only some fields of a message.
 var partialCopies = map[string]string{
+	"Continue":              "a continued run inherits only the closed rounds, and neither the job nor the sites",
 	"SpareSpec":             "a spare inherits only the fields that describe how the gang runs",
 	"StoredParts":           "a store keeps only the fields that are needed to resume",
 	"StoredPartVersion":     "a node gets only the fields that locate one part in a store",

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -24,18 +25,15 @@ const (
 // Edit returns a copy of a run that the functions of this package can change. The copy shares the closed
 // rounds and the snapshots, which never change.
 func Edit(run *pb.SiteRun) *pb.SiteRun {
-	next := &pb.SiteRun{
-		JobId:         run.JobId,
-		Artifact:      run.Artifact,
-		NextVersion:   run.NextVersion,
-		Settings:      run.Settings,
-		ClosedRound:   run.ClosedRound,
-		Step:          run.Step,
-		Snapshots:     slices.Clone(run.Snapshots),
-		NextSnapshot:  proto.CloneOf(run.NextSnapshot),
-		NeedsSnapshot: run.NeedsSnapshot,
-		Rounds:        slices.Clone(run.Rounds),
-	}
+	next := &pb.SiteRun{}
+	run.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
+		next.ProtoReflect().Set(field, value)
+		return true
+	})
+	next.Snapshots = slices.Clone(run.Snapshots)
+	next.NextSnapshot = proto.CloneOf(run.NextSnapshot)
+	next.Rounds = slices.Clone(run.Rounds)
+	next.Sites = nil
 	for _, s := range run.Sites {
 		next.Sites = append(next.Sites, proto.CloneOf(s))
 	}
