@@ -83,6 +83,7 @@ func closeRound(run *pb.SiteRun, announced []*pb.SiteUpload, nowMS int64) {
 		default:
 			closed.Contributions = append(closed.Contributions, u)
 			s.MemberRound = closed.Number
+			s.MissedRounds = 0
 			s.SentBytes += u.SizeBytes
 		}
 		s.Awaited = isAnnounced

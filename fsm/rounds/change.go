@@ -86,6 +86,9 @@ func Join(run *pb.SiteRun, by Caller, req *pb.JoinRound, nowMS int64) *pb.Fault 
 	}
 	s := run.Sites[at]
 	isSameSession := s.Session == req.Session && s.Epoch == by.Epoch
+	if isSameSession && s.Contribution == nil && s.LeftOutRound > s.MemberRound { // a preemption is not the site's fault
+		s.MissedRounds++
+	}
 	if next := run.NextSnapshot; next != nil && next.Site == s.Index && !IsComplete(next) {
 		hasOtherWeights := next.Round == run.ClosedRound && !bytes.Equal(next.WeightsSha256, req.WeightsSha256)
 		if !isSameSession || hasOtherWeights { // the site will not finish that snapshot

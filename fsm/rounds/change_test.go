@@ -197,6 +197,33 @@ func TestRoundStopsWaitingForEarlierSession(t *testing.T) {
 	}
 }
 
+func TestMissedRoundsOutliveARestart(t *testing.T) {
+	r := newStartedRun(t, 2)
+	check := func(event string, want int32) {
+		t.Helper()
+		if got := FindSite(r.SiteRun, 1).MissedRounds; got != want {
+			t.Errorf("after %s, the site has missed %d rounds, want %d", event, got, want)
+		}
+	}
+	r.trainUntil(3)
+	r.join(1)
+	r.join(1)
+	check("a late contribution and a repeated join", 1)
+
+	r.trainUntil(4)
+	r.join(1, withNewSession)
+	check("a preemption", 1)
+
+	r.trainUntil(5)
+	r.join(1, withNewSession)
+	check("a late contribution of the next session", 2)
+
+	r.contribute(1)
+	r.close(1)
+	r.join(1, withNewSession)
+	check("a contribution", 0)
+}
+
 func TestRunCountsStepsFromItsFirstSite(t *testing.T) {
 	r := newTestRun(t)
 	r.join(0, func(req *pb.JoinRound) { req.FirstStep = 1000 })

@@ -14,11 +14,15 @@
 //     its parts have such a copy, so the loss of the site cannot block the others.
 //  4. The leader closes the round when all awaited sites have announced, or a grace period after the first
 //     announcement. It awaits the previous round's members and the sites that have joined, while they run
-//     on reachable nodes. The close leaves out invalid contributions.
+//     on reachable nodes. A returning site also gets the time by which it has joined late. The close leaves
+//     out invalid contributions.
 //  5. Each process fetches its part of every contribution, and applies the mean.
 //
 // An AdvanceRun command first discards the open uploads that predate a restore, and the contributions that have
 // lost a part. Their sites then join the round again.
+//
+// The record counts the rounds in a row that have left out a site. The site fails when that count reaches a
+// limit. The count outlives a restart, so the others wait in vain only a few times, however many retries the job has.
 //
 // A site that has missed rounds applies them in order, after a snapshot if that is necessary or cheaper.
 // A run keeps two snapshots and the rounds after the older one, so a site can finish the download of a

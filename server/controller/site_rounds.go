@@ -40,6 +40,7 @@ type siteAttempt struct {
 type openRound struct {
 	number   uint64
 	deadline time.Duration // end of the grace period; 0 before the first announcement
+	first    *pb.Site      // the site that has made the first announcement, as it was then
 	// A run is checked after every change to any part. These fields spare a check from reading all parts.
 	scanned             scanInputs       // the inputs of the last scan that found no unusable upload
 	safeParts           map[uint64]int32 // the number of leading parts that were safe, by first version of a complete upload
@@ -201,15 +202,28 @@ func (c *runCheck) membersOfClose(isSafe func(rounds.Span) bool) (announced []ui
 		announced = append(announced, span.First)
 		if isFirst {
 			c.open.deadline = c.now + c.gracePeriod(s)
+			c.open.first = s
 		}
 	}
 	if len(announced) == 0 || !rounds.CanClose(c.run) {
 		return nil
 	}
-	if c.now < c.open.deadline && (slices.ContainsFunc(others, c.isSiteAwaited) || c.awaitsFirstJoin()) {
+	hasTimeLeft := func(s *pb.Site) bool { return c.now < c.deadlineOf(s) && c.isSiteAwaited(s) }
+	if slices.ContainsFunc(others, hasTimeLeft) || c.now < c.open.deadline && c.awaitsFirstJoin() {
 		return nil
 	}
 	return announced
+}
+
+// deadlineOf returns when the open round stops waiting for a site. A returning site joins in the middle of a round,
+// and gets that time back. Otherwise, a short grace period would keep even a fast site out of every round.
+func (c *runCheck) deadlineOf(s *pb.Site) time.Duration {
+	if s.MemberRound == c.run.ClosedRound {
+		return c.open.deadline
+	}
+	first := c.open.first
+	lateMS := min(s.JoinedMs, first.Contribution.CompletedMs) - first.JoinedMs
+	return c.open.deadline + time.Duration(max(lateMS, 0))*time.Millisecond
 }
 
 // gracePeriod returns how long a round waits for the others after a site has made the first announcement.

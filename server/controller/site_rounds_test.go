@@ -176,6 +176,7 @@ func formatMembers(run *pb.SiteRun) string {
 }
 
 func TestLeaderClosesRound(t *testing.T) {
+	const withoutSite2 = "join 1 2, announce 0 1, pass 30s, grace 2s, join 0 1, "
 	const firstRound = "join 1 2, announce 0 1 2, "
 	for _, test := range []struct {
 		name         string
@@ -200,6 +201,8 @@ func TestLeaderClosesRound(t *testing.T) {
 		{"member is awaited before it joins", firstRound + "join 0 1, announce 0 1, pass 29s", "pass 1s", "[[0 1 2] [0 1]]"},
 		{"late site is not awaited", "join 1 2, announce 0 1, pass 30s, join 0 1, announce 0", "announce 1", "[[0 1] [0 1]]"},
 		{"late site joins again", "join 1 2, announce 0 1, pass 30s, join 0 1 2, announce 0 1", "announce 2", "[[0 1] [0 1 2]]"},
+		{"returning site gets its time back", withoutSite2 + "pass 40s, join 2, pass 20s, announce 0 1, pass 41s", "pass 2s", "[[0 1] [0 1]]"},
+		{"member gets no time back", firstRound + "grace 2s, join 0 1, pass 40s, join 2, announce 0 1, pass 1s", "pass 1s", "[[0 1 2] [0 1]]"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			r := newRoundsController(t)

@@ -156,6 +156,9 @@ func runCluster(w *World, covered coverage) {
 	if c.Seed%8 == 3 {
 		c.checkLoneSiteRepeatsLostRounds()
 	}
+	if c.Seed%8 == 5 {
+		c.checkSlowSiteStopsDelayingOthers()
+	}
 }
 
 func (c *cluster) tick() {

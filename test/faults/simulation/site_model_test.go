@@ -17,8 +17,11 @@ import (
 
 // This file models the program of a site. The model follows _site_exchange.py in the Python SDK.
 
-// maxMissedRounds is the number of rounds in a row after which a site that is left out fails.
-const maxMissedRounds = 8
+// A site fails after these numbers of missed rounds in a row.
+const (
+	missedRoundsBeforeRestart = 3
+	maxMissedRounds           = 6
+)
 
 type sitePhase string
 
@@ -37,6 +40,7 @@ type site struct {
 	ownerID   string
 	lastRound uint64
 	graceMS   int64
+	isSlow    bool // the site misses every round in which another site takes part
 
 	phase        sitePhase
 	progressedAt time.Duration // when the site last joined a new round or could not work
@@ -45,7 +49,7 @@ type site struct {
 	trainedAt    time.Duration
 	uploads      []roundPart // the parts that the ranks are storing
 	storedParts  int64
-	missedRounds int
+	missLimit    int32
 
 	weights         []byte
 	applied         uint64 // the round whose result the weights are
@@ -70,11 +74,23 @@ func newSite(t *task) *site {
 	s.ranks = make([]*task, t.Assignment.Attempt.WorldSize)
 	s.ranks[0] = t
 	s.graceMS = Pick(c.World, 0, 0, 2*time.Second).Milliseconds()
+	if job.Spec.Labels[slowSiteLabel] != "" {
+		s.graceMS = (2 * time.Second).Milliseconds()
+		s.isSlow = s.index == 1
+	}
+	s.missLimit = missedRoundsBeforeRestart
+	if s.missedRounds(c.State().SiteRun(s.ownerID)) >= missedRoundsBeforeRestart {
+		s.missLimit = maxMissedRounds
+	}
 	s.weights = content{producer: Pick(c.World, "seeded", t.id())}.digest()
 	return s
 }
 
 func (s *site) session() string { return s.ranks[0].id() }
+
+func (s *site) missedRounds(run *pb.SiteRun) int32 {
+	return rounds.FindSite(run, s.index).GetMissedRounds()
+}
 
 // tick takes at most one step of the protocol.
 func (s *site) tick() {
@@ -92,6 +108,9 @@ func (s *site) tick() {
 	switch {
 	case record == nil || state.IsTaskTerminal(record.State) || s.ranks[0].job().Epoch != record.Epoch:
 		s.fail("the attempt has ended")
+	case s.missedRounds(run) >= s.missLimit:
+		c.Logf("site-missed-%d-rounds %s", s.missedRounds(run), s.session())
+		s.fail("the site was left out too often")
 	case len(s.uploads) > 0:
 		s.storePart()
 	case s.phase == catchingUp:
@@ -296,7 +315,9 @@ func (s *site) joinOpenRound() {
 	s.hasWeights = true
 	s.phase = training
 	s.trainedAt = c.Now()
-	if c.OneIn(10) && c.Enabled("site-slow") {
+	if s.isSlow {
+		s.trainedAt += 10 * time.Second
+	} else if c.OneIn(10) && c.Enabled("site-slow") {
 		s.trainedAt += Pick(c.World, 5*time.Second, 40*time.Second)
 	}
 }
@@ -384,7 +405,7 @@ func (s *site) awaitClose(run *pb.SiteRun) {
 	s.phase = catchingUp
 	own := rounds.FindSite(run, s.index)
 	if own.GetMemberRound() == number {
-		s.missedRounds = 0
+		s.missLimit = missedRoundsBeforeRestart
 		return
 	}
 	reason := pb.LeftOutReason_LEFT_OUT_REASON_LATE
@@ -393,8 +414,4 @@ func (s *site) awaitClose(run *pb.SiteRun) {
 	}
 	s.c.Logf("%s %s in round %d", reason, s.session(), number)
 	s.hasWeights = s.hasWeights && reason != pb.LeftOutReason_LEFT_OUT_REASON_OTHER_WEIGHTS
-	s.missedRounds++
-	if s.missedRounds >= maxMissedRounds {
-		s.fail("the site was left out too often")
-	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"llmos/fsm/rounds"
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -18,6 +19,9 @@ import (
 
 // sitesLabel marks such an array. The value is the number of the last round.
 const sitesLabel = "sites"
+
+// slowSiteLabel marks an array whose site 1 is always too slow.
+const slowSiteLabel = "slow-site"
 
 func isSiteJob(j *pb.Job) bool { return j.GetSpec().GetLabels()[sitesLabel] != "" }
 
@@ -38,6 +42,21 @@ func (u *users) submitSites() {
 		sitesLabel, fmt.Sprint(Pick(w, 3, 2*rounds.SnapshotInterval+3)), Pick(w, 1, 2, 2, 3), Pick(w, 1, 2), Pick(w, "low", "normal"),
 		Pick(w, "", ", within: rack"))
 	u.submit("ada", sitesLabel, fields)
+}
+
+// checkSlowSiteStopsDelayingOthers runs an array that has more retries than its slow site may use for rounds.
+func (c *cluster) checkSlowSiteStopsDelayingOthers() {
+	fields := fmt.Sprintf(`labels: {%s: "90", %s: "yes"}, array: 2, retries: 4, resources: {cpu: 100m}`, sitesLabel, slowSiteLabel)
+	id := c.users.submit("ada", sitesLabel, fields)
+	slow := func() *pb.Site { return rounds.FindSite(c.State().SiteRun(id), 1) }
+	for end := c.Now() + time.Hour; !state.IsJobFinished(c.State().Job(id).GetState()); c.tick() {
+		if c.Now() > end {
+			c.Failf("job %s does not end\n%s", id, c.DescribeJobs())
+		}
+	}
+	if s := slow(); s.GetMissedRounds() != maxMissedRounds || s.Epoch != 2 {
+		c.Failf("the slow site is %v, want %d missed rounds and no join after its second attempt", s, maxMissedRounds)
+	}
 }
 
 // canContinueRounds reports whether an array has a closed round, and an index that has not succeeded.

@@ -6,6 +6,7 @@ In each step, site N adds N + 1 to every weight.
 import hashlib
 import json
 import os
+import pathlib
 import sys
 import time
 
@@ -51,11 +52,21 @@ tensors = [torch.randn(width, 500), torch.randn(3, 4, 5, 6).to(memory_format=tor
 if fault == "device":
     tensors = [OnDevice(tensor.bfloat16()) for tensor in tensors]
 model = nn.ParameterList(nn.Parameter(tensor) for tensor in tensors)
+client = llmos._rounds.RoundsClient(os.environ["LLMOS_API"], False)
 if fault == "layout" and site == 1:
-    client = llmos._rounds.RoundsClient(os.environ["LLMOS_API"], False)
     while not client.get_run(1).snapshots:  # site 0 defines the run
         time.sleep(0.1)
-sites = llmos.torch.Sites(model, None, every=EVERY, grace=600, hook=False, outer_momentum=0.5 * (fault == "device"))
+sites = llmos.torch.Sites(model, None, every=EVERY, grace=0.2 if fault == "slow" else 600, hook=False, outer_momentum=0.5 * (fault == "device"))
+
+
+def let_round_close_without_site_1():
+    has_joined = pathlib.Path(f"{__file__}.joined.{sites.round}")
+    if site == 1:
+        has_joined.touch()
+    while not has_joined.exists() or site == 1 and client.get_run(sites.round + 2).closed == sites.round:
+        time.sleep(0.05)
+
+
 while sites.step < rounds * EVERY:
     is_faulty = site == 1 and sites.round == 1
     for parameter in model:
@@ -68,6 +79,8 @@ while sites.step < rounds * EVERY:
         exchange.contribution = exchange._join_open_round(exchange._get_run(0))
     while fault == "pause" and sites.round in (40, 200) and not os.path.exists(f"{__file__}.{sites.round}"):
         time.sleep(0.1)
+    if fault == "slow":
+        let_round_close_without_site_1()
     if fault == "exit" and sites.round == 12 and llmos.epoch() == 1:
         os._exit(3)
     sites.advance()

@@ -73,6 +73,7 @@ class Run:
     member_round: int
     left_out_round: int
     left_out_reason: str
+    missed_rounds: int  # in a row, also in earlier attempts
 
     def bytes_after(self, number: int) -> int:
         """Return the size of the contributions to the closed rounds after the given round."""
@@ -118,6 +119,7 @@ def _parse_run(response: http.client.HTTPResponse) -> Run:
         member_round=int(own.get("member_round", 0)),
         left_out_round=int(own.get("left_out_round", 0)),
         left_out_reason=own.get("left_out_reason", ""),
+        missed_rounds=own.get("missed_rounds", 0),
     )
 
 

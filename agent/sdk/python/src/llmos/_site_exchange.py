@@ -9,7 +9,7 @@ import secrets
 import sys
 import time
 from http.client import HTTPResponse
-from typing import Callable, List, Optional
+from typing import Callable, List, Optional, Tuple
 
 from ._error import LlmosError
 from ._rounds import Conflict, PartUnavailable, RoundsClient, Run, Settings, Upload, read_exactly
@@ -17,7 +17,9 @@ from ._site_layout import Layout, describe_difference
 from ._site_ranks import Ranks
 from ._site_weights import SharedWeights, hash_buffers
 
-_MAX_MISSED_ROUNDS = 8  # a site that misses this many rounds in a row only wastes its GPUs
+# A site that keeps missing rounds wastes its GPUs, and makes the others wait. It gets one restart, which can cure a slow host.
+_MISSED_ROUNDS_BEFORE_RESTART = 3
+_MAX_MISSED_ROUNDS = 6
 _MAX_CHASES = 100  # times that the others can close further rounds while a site catches up
 _REPLAN_DELAY_S = 0.5
 
@@ -29,6 +31,17 @@ _CAUSES_AND_FIXES = {
     _OTHER_WEIGHTS: ("it started from other weights", "check the memory of this site's hosts"),
     _LATE: ("its contribution did not arrive in time", "give this site smaller batches, or pass a longer grace to Sites"),
 }
+
+
+def _explain(reason: str) -> Tuple[str, str]:
+    return _CAUSES_AND_FIXES.get(reason, _CAUSES_AND_FIXES[_LATE])
+
+
+def _check_missed_rounds(run: Run, limit: int) -> None:
+    if run.missed_rounds < limit:
+        return
+    cause, fix = _explain(run.left_out_reason)
+    raise LlmosError(f"site {run.site} was left out of {run.missed_rounds} rounds in a row, because {cause}; {fix}", 1)
 
 
 class Exchange:
@@ -58,7 +71,6 @@ class Exchange:
         self._session = ranks.from_first(lambda: secrets.token_hex(8))
         self._applied: Optional[int] = None  # the round whose result the shared weights are; None if unknown
         self._prefers_snapshot = False
-        self._missed_rounds = 0
         self._checks_for_equal_data = True
         self.weights = SharedWeights(layout, ranks, outer_rate, outer_momentum)
         self.members: List[int] = []
@@ -68,6 +80,8 @@ class Exchange:
         self.has_contributed = False
         self._client.begin_wait()
         run = self._get_run(0)
+        _check_missed_rounds(run, _MAX_MISSED_ROUNDS)
+        self._is_last_chance = run.missed_rounds >= _MISSED_ROUNDS_BEFORE_RESTART
         if run.session and run.settings == self._settings:  # nobody must wait for the site's earlier processes
             run = self._request_join(0, self.weights.digest())
         self.contribution = self._join_open_round(run)
@@ -85,8 +99,8 @@ class Exchange:
         run = self._await_close(number)
         reason = None
         if run.member_round == number:
-            self._missed_rounds = 0
             self.has_contributed = True
+            self._is_last_chance = False
         else:
             reason = run.left_out_reason if run.left_out_round == number else _LATE
             self._handle_left_out(run, number, reason)
@@ -120,10 +134,7 @@ class Exchange:
         return run.contribution is not None and run.session == self._session
 
     def _handle_left_out(self, run: Run, number: int, reason: str) -> None:
-        cause, fix = _CAUSES_AND_FIXES.get(reason, _CAUSES_AND_FIXES[_LATE])
-        self._missed_rounds += 1
-        if self._missed_rounds >= _MAX_MISSED_ROUNDS:
-            raise LlmosError(f"site {run.site} was left out of {self._missed_rounds} rounds in a row, because {cause}; {fix}", 1)
+        cause, _ = _explain(reason)
         self.say(f"round {number} left out site {run.site}, because {cause}; the site continues from the shared weights")
         if reason == _OTHER_WEIGHTS:
             self._applied = None
@@ -151,6 +162,7 @@ class Exchange:
                 if self._can_train(joined, run):
                     break
                 run = joined
+        _check_missed_rounds(joined, _MAX_MISSED_ROUNDS if self._is_last_chance else _MISSED_ROUNDS_BEFORE_RESTART)
         assert joined.contribution is not None
         self.step = joined.step
         self.weights.copy_to_model()

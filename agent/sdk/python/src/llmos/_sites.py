@@ -30,7 +30,8 @@ class Sites:
     - `outer_rate`, `outer_momentum`: The learning rate and the Nesterov momentum with which the sites apply the mean
       of their changes, as in DiLoCo. The defaults apply the plain mean.
     - `grace`: The number of seconds for which a round waits for the other sites after the first has finished. The
-      default is the time that the first site needed for the round, and at least 30 seconds.
+      default is the time that the first site needed for the round, and at least 30 seconds. A site that returns in the
+      middle of a round gets that time in addition.
     - `hook`: If `True`, each call of `optimizer.step` counts as a step, which needs PyTorch 2. If `False`, call
       `advance` after each step.
 
