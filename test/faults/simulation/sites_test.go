@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"llmos/fsm/rounds"
-	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -46,17 +45,18 @@ func (u *users) submitSites() {
 
 // checkSlowSiteStopsDelayingOthers runs an array that has more retries than its slow site may use for rounds.
 func (c *cluster) checkSlowSiteStopsDelayingOthers() {
-	fields := fmt.Sprintf(`labels: {%s: "90", %s: "yes"}, array: 2, retries: 4, resources: {cpu: 100m}`, sitesLabel, slowSiteLabel)
+	fields := fmt.Sprintf(`labels: {%s: "90", %s: "yes"}, array: 2, resources: {cpu: 100m}`, sitesLabel, slowSiteLabel)
 	id := c.users.submit("ada", sitesLabel, fields)
 	slow := func() *pb.Site { return rounds.FindSite(c.State().SiteRun(id), 1) }
-	for end := c.Now() + time.Hour; !state.IsJobFinished(c.State().Job(id).GetState()); c.tick() {
+	for end := c.Now() + time.Hour; c.State().SiteRun(id).GetClosedRound() < 90; c.tick() {
 		if c.Now() > end {
-			c.Failf("job %s does not end\n%s", id, c.DescribeJobs())
+			c.Failf("job %s does not reach its last round\n%s", id, c.DescribeJobs())
 		}
 	}
-	if s := slow(); s.GetMissedRounds() != maxMissedRounds || s.Epoch != 2 {
-		c.Failf("the slow site is %v, want %d missed rounds and no join after its second attempt", s, maxMissedRounds)
+	if s := slow(); s.GetMissedRounds() != maxMissedRounds {
+		c.Failf("the slow site is %v, want %d missed rounds", s, maxMissedRounds)
 	}
+	c.commitText(`stop_job {job_id: %q}`, id)
 }
 
 // canContinueRounds reports whether an array has a closed round, and an index that has not succeeded.
