@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"llmos/agent/content"
 	"llmos/agent/reconcile"
 	"llmos/agent/taskenv"
 	"llmos/agent/weights"
@@ -25,6 +26,8 @@ const (
 	// The sync therefore starts syncDelayAfterLoad after the load, or maxSyncDelay after the staging.
 	syncDelayAfterLoad = 3 * time.Second
 	maxSyncDelay       = 30 * time.Second
+	// earlyFilesRetention is how long early files wait for their version, whose save may have failed.
+	earlyFilesRetention = 15 * time.Minute
 )
 
 // weightsUpdater stages and loads the weights of one task, in its own goroutine.
@@ -41,6 +44,7 @@ type weightsUpdater struct {
 	state         weights.State
 	persistStaged func() error // syncs the most recently staged version; nil if that is done
 	syncDue       <-chan time.Time
+	early         *content.EarlyFetch
 }
 
 // weightsEvent carries the state of a task's weights. If failure is set, the engine must not serve any more.
@@ -109,13 +113,18 @@ func (u *weightsUpdater) run(ctx context.Context) {
 	}
 	u.report("")
 	defer u.persist()
-	var retry <-chan time.Time
+	u.early = u.content.NewEarlyFetch()
+	defer u.early.Discard()
+	var retry, earlyExpiry <-chan time.Time
 	for failures := 0; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-u.changed:
 		case <-retry:
+		case <-earlyExpiry:
+			u.early.Discard()
+			continue
 		case <-u.syncDue:
 			if !u.persist() {
 				return
@@ -131,8 +140,12 @@ func (u *weightsUpdater) run(ctx context.Context) {
 		if v := desired.Target.Version; u.state.MustLoad(v) && !u.load(ctx, v) {
 			return
 		}
-		if u.state.MustStage(desired.Next.GetVersion()) && !u.persist() {
+		// A delta needs a complete base.
+		if (u.state.MustStage(desired.Next.GetVersion()) || len(desired.EarlyFilesSha256) > 0) && !u.persist() {
 			return
+		}
+		if u.early.Update(ctx, u.assignment, desired) {
+			earlyExpiry = time.After(earlyFilesRetention)
 		}
 		err := u.stage(ctx, desired)
 		if retry = nil; err != nil && ctx.Err() == nil {
@@ -174,6 +187,8 @@ func (u *weightsUpdater) stage(ctx context.Context, desired *pb.AssignedWeights)
 	if err := u.dir.RemoveExcept(u.state.Loaded); err != nil {
 		return err
 	}
+	u.early.Stop()
+	defer u.early.Discard()
 	stagingCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan error, 1)

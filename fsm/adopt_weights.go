@@ -20,7 +20,7 @@ func (a *applier) adoptLoadedWeights(replica *pb.Job, reported *pb.WeightVersion
 	service, status := copyForWeights(a.txn.Job(replica.Parent))
 	// A node gains no access to an artifact by naming it.
 	v := &pb.WeightVersion{Serial: reported.Serial, Number: reported.Number, Content: known.Loaded.Content}
-	source := cmp.Or(service.Spec.Service.Weights.GetArtifact().GetName(), weightsArtifactName(service))
+	source := cmp.Or(service.Spec.Service.Weights.GetArtifact().GetName(), state.WeightsArtifact(service))
 	isFromSource := reported.Content.GetName() == source && len(reported.Content.ManifestSha256) == manifestDigestBytes
 	if isFromSource {
 		v.Content = &pb.ArtifactRef{Name: source, Version: reported.Content.Version, ManifestSha256: reported.Content.ManifestSha256}

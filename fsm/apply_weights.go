@@ -130,7 +130,7 @@ func (a *applier) offeredContent(service *pb.Job, offer *pb.WeightsOffer) (v *pb
 }
 
 func (a *applier) storeExtractedWeights(service *pb.Job, content *pb.ArtifactVersion, step int64) (v *pb.ArtifactVersion, problem string) {
-	name, queue := weightsArtifactName(service), state.JobQueue(service.Spec)
+	name, queue := state.WeightsArtifact(service), state.JobQueue(service.Spec)
 	artifact := &pb.Artifact{Name: name, Owner: service.User, Queue: queue, CreatedMs: a.txn.TimeMS()}
 	if existing := a.txn.Artifact(name); existing != nil {
 		artifact = state.CopyArtifact(existing)
@@ -160,7 +160,7 @@ func (a *applier) storeExtractedWeights(service *pb.Job, content *pb.ArtifactVer
 func (a *applier) replicateCurrentWeights(service *pb.Job) {
 	ref := service.Serving.Weights.Current.GetContent()
 	v := a.txn.ArtifactVersion(ref.GetName(), ref.GetVersion())
-	if v.GetCopies() != 1 || v.Artifact != weightsArtifactName(service) || !a.txn.Supports(stateversion.WeightsAsContent) {
+	if v.GetCopies() != 1 || v.Artifact != state.WeightsArtifact(service) || !a.txn.Supports(stateversion.WeightsAsContent) {
 		return
 	}
 	v = state.CopyArtifactVersion(v)
@@ -174,7 +174,7 @@ func (a *applier) deleteUnusedWeights(service *pb.Job) {
 	if service.Serving.GetWeights() == nil {
 		return
 	}
-	for _, v := range a.txn.ArtifactVersions(weightsArtifactName(service)) {
+	for _, v := range a.txn.ArtifactVersions(state.WeightsArtifact(service)) {
 		// While a restored cluster is paused, a replica can still report that it serves an adopted version.
 		isTemporary := v.KeepMs > 0 || v.Adopted && a.txn.Supports(stateversion.WeightsAsContent) && !a.txn.Cluster().GetPaused()
 		if isTemporary && a.retentionReason(a.txn.Artifact(v.Artifact), v) == "" {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -41,6 +42,14 @@ func (s *SavedStep) Identity() []byte {
 	}
 	digests = append(digests, s.Model().GetSha256())
 	return ContentIdentity(s.Step, digests...)
+}
+
+// WeightsNameInfix follows the service's ID in the result of WeightsArtifact.
+const WeightsNameInfix = ".weights-"
+
+// WeightsArtifact returns the name of the artifact with the weights that a service takes from checkpoints.
+func WeightsArtifact(service *pb.Job) string {
+	return fmt.Sprintf("%s%s%d%s", service.Id, WeightsNameInfix, service.SubmitIndex, service.Serving.GetWeights().GetArtifactSuffix())
 }
 
 // RestartsForWeights reports whether a rollout, instead of a reload, changes the weights of a service.

@@ -2,6 +2,7 @@ package state
 
 import (
 	"slices"
+	"time"
 
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
@@ -89,4 +90,30 @@ func isReachable(s weightsReader, v *pb.WeightVersion) bool {
 func StoredPartVersion(v *pb.StoredVersion, part *pb.Checkpoint) *pb.StoredVersion {
 	p := &pb.StoredPart{Rank: part.Rank, Name: part.Name, ManifestSha256: part.ManifestSha256, SizeBytes: part.SizeBytes, Files: part.Files}
 	return &pb.StoredVersion{Location: v.Location, Queue: v.Queue, JobName: v.JobName, JobId: v.JobId, OriginMs: v.OriginMs, Number: v.Number, Parts: []*pb.StoredPart{p}}
+}
+
+// weightsStallTimeout is how long replicas that cannot fetch a version delay newer versions.
+const weightsStallTimeout = 10 * time.Minute
+
+// AcceptsWeightsOffer reports whether the service is done with its earlier versions. Versions that appear in the
+// meantime are skipped, except for the newest.
+func (s *State) AcceptsWeightsOffer(service *pb.Job, nowMS int64) bool {
+	status := service.Serving.Weights
+	// After a restore, the replicas first report what they have loaded since the backup.
+	if s.Cluster().GetPaused() || IsTryingWeights(s, service) {
+		return false
+	}
+	if nowMS-status.ChangedMs >= weightsStallTimeout.Milliseconds() {
+		return true
+	}
+	for r := range s.Replicas(service.Id) {
+		t := s.Task(TaskID(r.Id, r.Epoch, 0))
+		if !t.GetReady() || s.Node(t.NodeId).GetState() != pb.NodeState_NODE_STATE_READY {
+			continue
+		}
+		if v := WantedWeights(service, r); IsLoadingWeights(r) || v != nil && s.IsWeightVersionReachable(v) {
+			return false
+		}
+	}
+	return true
 }

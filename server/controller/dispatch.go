@@ -79,6 +79,7 @@ type agentTask struct {
 	sentServices  *pb.ServiceAccess // nil unless the job owns services
 	sentWarningMS int64             // value of Assignment.warning_at_ms last sent
 	sentWeights   weightSerials     // zero unless the task has weights
+	early         *earlyWeights     // files that the task may fetch before its next weights; can be nil
 
 	sentPeerHosts  []string // value of Assignment.peer_hosts last sent
 	needsPeerCheck bool     // sentPeerHosts may be out of date
@@ -313,7 +314,7 @@ func (c *Controller) sendChangedAssignments(s *session) int {
 		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logReplicas, t.LogKeepers) ||
 			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) ||
 			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) || k.sentWarningMS != c.dueWarningMS(t) ||
-			c.checkPeerHosts(s, k, t) {
+			k.early.isUnsent() || c.checkPeerHosts(s, k, t) {
 			d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 		}
 	}
@@ -390,6 +391,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		k.sentServices = a.Services
 		if j.Replica != nil {
 			a.Weights, k.sentWeights = c.assignedWeights(t), c.taskWeightSerials(t)
+			k.assignEarlyWeights(a.Weights)
 		}
 		if owner := state.JobOwner(j); owner.Relation == state.Spare {
 			a.SpareOf = owner.JobID

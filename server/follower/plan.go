@@ -3,14 +3,10 @@ package follower
 import (
 	"bytes"
 	"slices"
-	"time"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
-
-// stallTimeout is how long replicas that cannot fetch a version delay newer versions.
-const stallTimeout = 10 * time.Minute
 
 // candidate is the newest checkpoint or artifact version of a service's source.
 type candidate struct {
@@ -24,7 +20,7 @@ type candidate struct {
 // findCandidate returns what a service must be offered at the Unix time nowMS, or nil.
 func findCandidate(st *state.State, service *pb.Job, nowMS int64) *candidate {
 	spec, status := service.Spec.Service.Weights, service.Serving.Weights
-	if !acceptsOffer(st, service, nowMS) {
+	if !st.AcceptsWeightsOffer(service, nowMS) {
 		return nil
 	}
 	if spec.Artifact != nil {
@@ -71,29 +67,6 @@ func findCandidate(st *state.State, service *pb.Job, nowMS int64) *candidate {
 		c.holders[0], c.holders[i] = c.holders[i], c.holders[0]
 	}
 	return c
-}
-
-// acceptsOffer reports whether the service is done with its earlier versions. Versions that appear in the
-// meantime are skipped, except for the newest.
-func acceptsOffer(st *state.State, service *pb.Job, nowMS int64) bool {
-	status := service.Serving.Weights
-	// After a restore, the replicas first report what they have loaded since the backup.
-	if st.Cluster().GetPaused() || state.IsTryingWeights(st, service) {
-		return false
-	}
-	if nowMS-status.ChangedMs >= stallTimeout.Milliseconds() {
-		return true
-	}
-	for r := range st.Replicas(service.Id) {
-		t := st.Task(state.TaskID(r.Id, r.Epoch, 0))
-		if !t.GetReady() || st.Node(t.NodeId).GetState() != pb.NodeState_NODE_STATE_READY {
-			continue
-		}
-		if v := state.WantedWeights(service, r); state.IsLoadingWeights(r) || v != nil && st.IsWeightVersionReachable(v) {
-			return false
-		}
-	}
-	return true
 }
 
 // nodesForQueue returns the ready nodes that may store the data of a queue.

@@ -88,7 +88,7 @@ func (f sharedFiles) find() (shared map[int]string, err error) {
 }
 
 func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error {
-	var linked []int
+	var linked, unsynced []int // chunks
 	rejected := map[int]bool{}
 	err := shared(func(file int, from *Content, fromFile int) bool {
 		if c.HasChunk(c.manifest.chunksOf(file).From) {
@@ -104,12 +104,20 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 		if replaceWithHardLink(from.root, dataFileName(fromFile), c.root, dataFileName(file)) != nil {
 			return false
 		}
-		c.inheritVerification(file, from, fromFile)
+		isEarly := from.defersSync // the chunks count as fetched by c
+		if !isEarly {
+			c.inheritVerification(file, from, fromFile)
+		}
 		// With the checksums, later reads of the file need not compute the chunks' hashes.
 		for r, other := c.manifest.chunksOf(file), from.manifest.chunksOf(fromFile).From; r.From < r.To; r.From, other = r.From+1, other+1 {
 			c.checksums.set(r.From, from.ChunkChecksum(other))
+			switch {
+			case !isEarly:
+				linked = append(linked, r.From)
+			case from.HasChunk(other):
+				unsynced = append(unsynced, r.From)
+			}
 		}
-		linked = append(linked, file)
 		return true
 	})
 	if err == nil {
@@ -117,10 +125,11 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 		err = c.resetFiles(rejected) // undoes linkSnapshotFiles
 		c.syncMu.Unlock()
 	}
-	for _, file := range linked {
-		for r := c.manifest.chunksOf(file); r.From < r.To && err == nil; r.From++ {
-			err = c.markPresent(r.From, c.manifest.Chunk(r.From), false) // complete content has been synced
+	for n, i := range slices.Concat(unsynced, linked) {
+		if err != nil {
+			break
 		}
+		err = c.markPresent(i, c.manifest.Chunk(i), n < len(unsynced))
 	}
 	return err
 }

@@ -54,6 +54,11 @@ func (sv *Saver) fetchAndStoreTree(dir checkpoint.TreeDir, plan *checkpoint.Tree
 		return err
 	}
 	copier.Lost = fetch.failed
+	if plan.Index.Leads && !sv.tree.InMemory {
+		var done func()
+		copier.Early, done = sv.manager.OfferWeightsEarly(sv.tree.assignment, plan)
+		defer done()
+	}
 	ref, err := sv.addPart(func(store *checkpoint.Store) (*chunk.Manifest, error) {
 		return sv.tree.AddTree(sv.ctx, store, copier, plan)
 	}, func(m *chunk.Manifest) (checkpoint.Ref, error) {

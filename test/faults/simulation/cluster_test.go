@@ -45,7 +45,7 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
 		"stop-replica", "shell-restored", "volume-reused", "volume-fallback", "volume-confirmed", "volume-returned", "volume-full",
 		"move-to-site", "round-closed", "rounds-dropped", "rounds-continued", "rounds-deleted", "site-read-snapshot", "damage-part",
-		"LEFT_OUT_REASON_LATE", "LEFT_OUT_REASON_NOT_FINITE", "LEFT_OUT_REASON_OTHER_WEIGHTS"}
+		"LEFT_OUT_REASON_LATE", "LEFT_OUT_REASON_NOT_FINITE", "LEFT_OUT_REASON_OTHER_WEIGHTS", "site-missed-6-rounds", "early-weights"}
 	for _, fault := range faultKinds {
 		kinds = append(kinds, fault.name)
 	}
