@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
 	"llmos/server/logview"
@@ -36,6 +37,8 @@ type app struct {
 	location      *time.Location
 	logTimes      logview.TimeOptions // how to show timestamps in logs
 	clusterFlags  []clusterFlag       // the flags that suggested commands must repeat
+	// buildCommand returns the top-level command with the given name, or nil.
+	buildCommand func(name string) *cobra.Command
 
 	downloads        *downloadResult // see reportDownloadsAs; nil prints each path at once
 	stopsOnInterrupt bool            // set by --stop-on-interrupt

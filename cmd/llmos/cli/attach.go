@@ -1,6 +1,9 @@
 package cli
 
 import (
+	"context"
+	"errors"
+
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/taskattach"
@@ -41,4 +44,25 @@ terminal without disconnecting another client, run "llmos exec JOB".`,
 		}}
 	c.addFlags(cmd)
 	return cmd
+}
+
+// execExitedOnItsOwn reports whether err means that the remote command exited, as opposed to being
+// interrupted or disconnected.
+func execExitedOnItsOwn(ctx context.Context, err error) bool {
+	var status exitStatus
+	var cut taskattach.InterruptedError
+	return err == nil || errors.As(err, &status) && !errors.As(err, &cut) && ctx.Err() == nil
+}
+
+// stopOrDetachShellJob stops the job if end is true, and otherwise prints how to reattach.
+func (a *app) stopOrDetachShellJob(s *session, job string, end bool) {
+	if !end {
+		a.eprintf("%s is still running\n  llmos attach %s  # reconnect to the shell\n  llmos exec %s    # open another shell\n  llmos stop %s    # stop the job\n", job, job, job, job)
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), defaultCallTimeout)
+	defer cancel()
+	if _, err := s.StopJob(ctx, &pb.StopJobRequest{JobId: job, Reason: "the shell exited"}); err != nil {
+		a.eprintf("llmos: cannot stop job %s: %v\n", job, err)
+	}
 }

@@ -10,14 +10,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
-
-const contextEnvVar = cmdutil.ContextEnvVar
 
 // contextCommand returns the `llmos context` command.
 func (a *app) contextCommand() *cobra.Command {
@@ -28,31 +25,6 @@ func (a *app) contextCommand() *cobra.Command {
 Commands use the current context. To use another context for one command or one shell, set
 --context or LLMOS_CONTEXT to the context's name or to the cluster's ID.`
 	return cmd
-}
-
-// listContexts returns the contexts of the client directory that the --client-dir flag selects.
-func (a *app) listContexts(clientDirFlag string) (*credentials.Contexts, error) {
-	root, err := credentials.ResolveClientDir(a.getenv, clientDirFlag)
-	if err != nil {
-		return nil, err
-	}
-	return credentials.ListContexts(root)
-}
-
-// contextDir returns the directory with the credentials that the connection flags select.
-func (a *app) contextDir(c *connectionFlags) (string, error) {
-	contexts, err := a.listContexts(c.clientDir)
-	if err != nil {
-		return "", err
-	}
-	if c.context == "" && c.ignoreCurrentContext {
-		return contexts.Root, nil
-	}
-	found, err := contexts.Find(c.context)
-	if err != nil {
-		return "", err
-	}
-	return found.Dir, nil
 }
 
 // withContexts adds --client-dir to cmd, and makes cmd call run with that directory's contexts.

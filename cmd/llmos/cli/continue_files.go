@@ -91,3 +91,11 @@ func (a *app) prepareInteractiveJob(cmd *cobra.Command, s *session, r *runFlags,
 func (r *runFlags) addContinueFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&r.continued, "continue", "", "start with the settings and the files of the stopped shell or notebook `JOB`")
 }
+
+// homeVolumeOf returns the volume that is the home directory of a job, or nil.
+func homeVolumeOf(spec *pb.JobSpec) *pb.VolumeMount {
+	if volumes := spec.Roles[0].Volumes; len(volumes) > 0 && volumes[0].Project != "" {
+		return volumes[0]
+	}
+	return nil
+}

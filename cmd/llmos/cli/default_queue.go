@@ -1,22 +1,14 @@
 package cli
 
 import (
-	"cmp"
 	"context"
-	"slices"
-
-	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/credentials"
-	pb "llmos/proto/llmos/v1"
-	"llmos/proto/util/humanize"
 	"llmos/server/jobinput"
 )
 
 // This file selects the queue of a job that names none. The context's default queue comes first. If
 // there is none, the servers use the caller's only queue, or else the queue "default".
-
-const maxChildQueuesListed = 10
 
 // contextQueue returns the default queue of the session's context, or "".
 func (s *session) contextQueue() string {
@@ -34,63 +26,4 @@ func (s *session) defaultQueue(ctx context.Context) (string, error) {
 	return jobinput.DefaultQueue(ctx, s)
 }
 
-func (a *app) contextQueueCommand() *cobra.Command {
-	var c connectionFlags
-	var unset bool
-	cmd := &cobra.Command{Use: "queue [QUEUE]", Short: "Show or set the default queue of a context", Args: requireArgCount(0, 1, "at most one queue"),
-		Example: "  llmos context queue\n  llmos context queue vision\n  llmos context queue --unset",
-		Long: `Show or set the queue of the jobs and services that you submit without --queue. The queue must
-have no child queues.
-
-Without a default queue in the context, llmos uses your queue if you can submit to exactly one queue.
-Otherwise llmos uses the queue named "default".`}
-	c.addFlags(cmd)
-	cmd.Flags().BoolVar(&unset, "unset", false, "remove the context's default queue")
-	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		if unset && len(args) > 0 {
-			return invalidInputf("--unset cannot be used with the argument %s", args[0]).Hint("omit either --unset or the argument")
-		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-			if unset || len(args) > 0 {
-				if err := s.setContextQueue(ctx, args); err != nil {
-					return err
-				}
-			}
-			queue, err := s.defaultQueue(ctx)
-			if err == nil {
-				a.printData("%s\n", cmp.Or(queue, defaultQueueName))
-			}
-			return err
-		})
-	}
-	return cmd
-}
-
-// setContextQueue stores the queue in args, which must be a leaf queue, or removes the default if args
-// is empty.
-func (s *session) setContextQueue(ctx context.Context, args []string) error {
-	if s.taskSocket != "" {
-		return invalidInputf("a task has no context").Hint("the jobs that a task submits use the task's queue")
-	}
-	if len(args) == 0 {
-		return credentials.SetContextQueue(s.clientDir, s.clientConfig.ClusterID, "")
-	}
-	queues, err := s.ListQueues(ctx, &pb.ListQueuesRequest{})
-	if err != nil {
-		return err
-	}
-	if !slices.ContainsFunc(queues.Queues, func(v *pb.QueueView) bool { return v.GetQueue().GetName() == args[0] }) {
-		return invalidInputf("there is no queue %q", args[0]).Hint("to list the queues, run: llmos queue ls")
-	}
-	var children []string
-	for _, v := range queues.Queues {
-		if v.GetQueue().GetParent() == args[0] {
-			children = append(children, v.Queue.Name)
-		}
-	}
-	if len(children) > 0 {
-		return invalidInputf("queue %s has child queues and does not accept jobs directly", args[0]).
-			Hint("choose a queue below it; its child queues are %s", humanize.TruncatedList(children, maxChildQueuesListed))
-	}
-	return credentials.SetContextQueue(s.clientDir, s.clientConfig.ClusterID, args[0])
-}
+const defaultQueueName = jobinput.DefaultQueueName

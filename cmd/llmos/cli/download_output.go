@@ -1,10 +1,6 @@
 package cli
 
-import (
-	"encoding/json"
-
-	"github.com/spf13/cobra"
-)
+import "github.com/spf13/cobra"
 
 // downloadResult is the JSON output of the commands that download files.
 type downloadResult struct {
@@ -33,14 +29,4 @@ func (a *app) reportDownload(path string) {
 		return
 	}
 	a.downloads.Paths = append(a.downloads.Paths, path)
-}
-
-// printJSONValue is like printJSON for a value that is no protobuf message.
-func (a *app) printJSONValue(value any) error {
-	text, err := json.Marshal(value)
-	if err != nil {
-		return err
-	}
-	a.printData("%s\n", text)
-	return nil
 }

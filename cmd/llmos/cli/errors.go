@@ -76,9 +76,6 @@ func (a *app) reportError(ctx context.Context, err error) int {
 	if f.Hint != "" {
 		a.eprintf("%s %s\n", t.colorize(styleFaint, "hint:"), f.Hint)
 	}
-	if isServerRemoved(err) {
-		return exitOutdated
-	}
 	if code, known := exitCodeByKind[f.Kind]; known && code != exitOK {
 		return code
 	}

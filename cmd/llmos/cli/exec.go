@@ -75,18 +75,6 @@ func validateExecArgs(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// resolveJobID resolves a job name to an ID, so that later calls refer to the same job even if a
-// newer job takes the name.
-func resolveJobID(ctx context.Context, s *session, c *connectionFlags, job string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
-	defer cancel()
-	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: job})
-	if err != nil {
-		return "", s.diagnoseError(err)
-	}
-	return view.GetJob().GetId(), nil
-}
-
 // parseJobAndRank parses JOB or JOB.RANK. The rank defaults to 0.
 func parseJobAndRank(text string) (job string, rank int32, err error) {
 	job, number, found := strings.Cut(text, ".")

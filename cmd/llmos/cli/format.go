@@ -1,11 +1,16 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
+	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
 
@@ -139,4 +144,41 @@ func renderGauge(part, total int64) string {
 		done = int(gaugeWidth * min(max(part, 0), total) / total)
 	}
 	return strings.Repeat("━", done) + strings.Repeat("─", gaugeWidth-done)
+}
+
+// gaugeWidth is the width in columns of a progress bar in a table.
+const gaugeWidth = 8
+
+// maskDigits replaces numbers with "#", so that reasons that differ only in a counter compare
+// equal.
+func maskDigits(s string) string { return strings.Join(strings.FieldsFunc(s, unicode.IsDigit), "#") }
+
+// formatRateLimit formats a rate limit, such as "60 requests, 100k tokens a minute".
+func formatRateLimit(l *pb.RateLimit) string {
+	var parts []string
+	if l.GetRequestsPerMin() > 0 {
+		parts = append(parts, formatCount(l.RequestsPerMin)+" requests")
+	}
+	if l.GetTokensPerMin() > 0 {
+		parts = append(parts, formatCount(l.TokensPerMin)+" tokens")
+	}
+	if len(parts) == 0 {
+		return "-"
+	}
+	return strings.Join(parts, ", ") + " per minute"
+}
+
+// formatLabels formats labels sorted by name, such as "rack=r7, zone=a".
+func formatLabels(labels map[string]string) string {
+	var parts []string
+	for _, name := range slices.Sorted(maps.Keys(labels)) {
+		parts = append(parts, name+"="+labels[name])
+	}
+	return cmp.Or(strings.Join(parts, ", "), "-")
+}
+
+func sortedKeys(m map[string]int) []string { return slices.Sorted(maps.Keys(m)) }
+
+func (a *app) formatDateTime(ms int64) string {
+	return time.UnixMilli(ms).In(a.location).Format(time.DateTime)
 }

@@ -3,10 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
-	"net"
-	"net/url"
 	"slices"
-	"strings"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -37,9 +34,3 @@ func gatewayPreference(gatewayURL string) int {
 
 // firstGatewayURL returns the base URL of the preferred gateway, or "" if no gateway is known.
 func firstGatewayURL(ctx context.Context, s *session) string { return cmp.Or(gatewayURLs(ctx, s)...) }
-
-// isLoopbackURL reports whether the host of a URL is localhost or a loopback address.
-func isLoopbackURL(text string) bool {
-	u, err := url.Parse(text)
-	return err == nil && (strings.EqualFold(u.Hostname(), "localhost") || net.ParseIP(u.Hostname()).IsLoopback())
-}

@@ -108,9 +108,6 @@ func formatJobProgress(v *pb.JobView) string {
 	return text
 }
 
-// gaugeWidth is the width in columns of a progress bar in a table.
-const gaugeWidth = 8
-
 // formatProgressCell returns a progress bar if the output is a terminal and the job is unfinished
 // with a known step count. Otherwise it returns text.
 func (a *app) formatProgressCell(v *pb.JobView, text string) string {
@@ -206,3 +203,12 @@ func jobExitCode(job *pb.Job) int {
 func (a *app) jobProblem(v *pb.JobView) *pb.Problem {
 	return cmp.Or(v.Problem, jobreport.StallProblem(v.Stalls, a.now().UnixMilli()))
 }
+
+func formatStep(p *pb.Progress) string {
+	if p.Steps > 0 {
+		return fmt.Sprintf("step %d/%d", p.Step, p.Steps)
+	}
+	return fmt.Sprintf("step %d", p.Step)
+}
+
+func isSweep(spec *pb.JobSpec) bool { return len(spec.GetArray().GetParameters()) > 0 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
 
 	"llmos/proto/client"
@@ -17,14 +16,9 @@ import (
 )
 
 const (
-	plainProgressInterval = 10 * time.Second // between progress lines when not on a terminal
-	pendingReasonDelay    = time.Second      // before a pending reason is printed; most jobs start sooner
-	progressBarWidth      = 24               // in columns
-	maxShownMetrics       = 4                // metrics shown after the bar
-	spinnerInterval       = 100 * time.Millisecond
+	progressBarWidth = 24 // in columns
+	maxShownMetrics  = 4  // metrics shown after the bar
 )
-
-var spinnerFrames = []rune("⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏")
 
 // jobStatusFormatter is the statusFormatter for a job. It turns successive job views into messages
 // and a status line. Its methods do not print or read the clock.
@@ -122,10 +116,6 @@ func (f *jobStatusFormatter) delayedMessages(now time.Time) []string {
 	f.reportedReason, f.reportedAt = f.pendingReason, now
 	return []string{f.last.GetJob().GetId() + " is " + jobStateName(f.last.GetJob()) + ": " + f.pendingReason}
 }
-
-// maskDigits replaces numbers with "#", so that reasons that differ only in a counter compare
-// equal.
-func maskDigits(s string) string { return strings.Join(strings.FieldsFunc(s, unicode.IsDigit), "#") }
 
 // progressFields returns the fields of a progress line, such as "step 120/400", "eta 1m40s" and
 // "loss 1.83".
@@ -253,13 +243,6 @@ func (f *jobStatusFormatter) summaryLine() string {
 		text += "; warning: " + sanitizeLine(job.InputWarning)
 	}
 	return text + formatFilesNotice(job)
-}
-
-func formatStep(p *pb.Progress) string {
-	if p.Steps > 0 {
-		return fmt.Sprintf("step %d/%d", p.Step, p.Steps)
-	}
-	return fmt.Sprintf("step %d", p.Step)
 }
 
 // appendGangStoppedNote adds a note to cause if one rank of a job with several tasks failed by

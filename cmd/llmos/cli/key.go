@@ -198,21 +198,6 @@ func (a *app) apiKeyTable(keys []*pb.AccessKey) *table {
 	return t
 }
 
-// formatRateLimit formats a rate limit, such as "60 requests, 100k tokens a minute".
-func formatRateLimit(l *pb.RateLimit) string {
-	var parts []string
-	if l.GetRequestsPerMin() > 0 {
-		parts = append(parts, formatCount(l.RequestsPerMin)+" requests")
-	}
-	if l.GetTokensPerMin() > 0 {
-		parts = append(parts, formatCount(l.TokensPerMin)+" tokens")
-	}
-	if len(parts) == 0 {
-		return "-"
-	}
-	return strings.Join(parts, ", ") + " per minute"
-}
-
 func (a *app) keyRemoveCommand() *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{

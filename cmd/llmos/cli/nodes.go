@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -184,15 +183,6 @@ func formatNodeDisk(a *pb.NodeAccount) string {
 	return humanize.CompactBytes(a.DiskAllocated) + "/" + humanize.CompactBytes(a.DiskCapacity)
 }
 
-// formatLabels formats labels sorted by name, such as "rack=r7, zone=a".
-func formatLabels(labels map[string]string) string {
-	var parts []string
-	for _, name := range slices.Sorted(maps.Keys(labels)) {
-		parts = append(parts, name+"="+labels[name])
-	}
-	return cmp.Or(strings.Join(parts, ", "), "-")
-}
-
 // drainUserField returns the field with the user who drained a node, or nil.
 func drainUserField(n *pb.NodeView) *string {
 	if d := n.GetNode().GetDrain(); d != nil {
@@ -233,32 +223,6 @@ func (a *app) formatNodeDrain(n *pb.NodeView) string {
 	return text
 }
 
-// formatNodeGPUs formats allocated/total GPUs for each model, such as "1.25/4 H100-80GB".
-func formatNodeGPUs(n *pb.NodeView) string {
-	used, total := map[string]int64{}, map[string]int{}
-	for _, d := range n.GetNode().GetDevices() {
-		if d.Health != pb.DeviceHealth_DEVICE_HEALTH_GONE {
-			total[d.Model]++
-		}
-	}
-	for i, d := range n.GetAccount().GetDevices() {
-		if i == 0 {
-			used[d.Model] = n.GetAccount().GetGpusBlockedMilli()
-		}
-		used[d.Model] += int64(d.ShareAllocated)
-	}
-	var parts []string
-	for _, m := range sortedKeys(total) {
-		parts = append(parts, strings.TrimSpace(fmt.Sprintf("%s/%d %s", formatMilli(used[m]), total[m], m)))
-	}
-	if len(parts) == 0 {
-		return "-"
-	}
-	return strings.Join(parts, ", ")
-}
-
-func sortedKeys(m map[string]int) []string { return slices.Sorted(maps.Keys(m)) }
-
 // containerRuntimeCell returns the cell for a node's container runtime. A runtime with a socket but
 // no kind was detected earlier and is currently unreachable.
 func containerRuntimeCell(e *pb.ContainerEngine) tableCell {
@@ -285,19 +249,6 @@ func filterToNode(nodes *pb.ListNodesResponse, name string) error {
 
 func nodeNotFoundError(name string) error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no node %q", name).Hint("to list the nodes, run: llmos nodes")
-}
-
-// fetchNodeNames returns node names by ID. The map is empty if the request fails.
-func fetchNodeNames(ctx context.Context, s *session) map[string]string {
-	names := map[string]string{}
-	nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{Stale: true})
-	if err != nil {
-		return names
-	}
-	for _, n := range nodes.Nodes {
-		names[n.GetNode().GetId()] = n.GetNode().GetName()
-	}
-	return names
 }
 
 // nodesRemoveCommand returns the `llmos nodes rm` command.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -144,4 +145,14 @@ func (a *app) printWarnings(warnings []string) {
 	for _, warning := range warnings {
 		a.eprintf("warning: %s\n", warning)
 	}
+}
+
+// printJSONValue is like printJSON for a value that is no protobuf message.
+func (a *app) printJSONValue(value any) error {
+	text, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	a.printData("%s\n", text)
+	return nil
 }

@@ -16,8 +16,6 @@ import (
 	"llmos/server/jobspec"
 )
 
-const maxShownIndexRanges = 8 // ranges of array indices shown in a message
-
 func (a *app) planCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat

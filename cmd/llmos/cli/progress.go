@@ -8,6 +8,12 @@ import (
 	"llmos/server/logview"
 )
 
+const (
+	plainProgressInterval = 10 * time.Second // between progress lines when not on a terminal
+	pendingReasonDelay    = time.Second      // before a pending reason is printed; most jobs start sooner
+	spinnerInterval       = 100 * time.Millisecond
+)
+
 // statusFormatter turns successive views of a job into text. Implementations do not print or read
 // the clock.
 type statusFormatter interface {
@@ -101,3 +107,5 @@ func (p *statusPrinter) startRedrawLoop() (stop func()) {
 		p.mu.Unlock()
 	}
 }
+
+var spinnerFrames = []rune("⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏")

@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/proto/client"
-	"llmos/proto/indices"
 	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -200,35 +199,6 @@ func (a *app) warnOfMoreJobs(jobs *pb.ListJobsResponse) {
 	}
 }
 
-// psRow is one row of `llmos ps`: a job, an array or a service.
-type psRow struct {
-	view     *pb.JobView
-	children []*pb.JobView // array jobs or replicas, if the response included them
-}
-
-// groupsChildren reports whether the row of job also stands for its children.
-func groupsChildren(job *pb.Job) bool { return job.GetSpec().GetArray() != nil || isService(job) }
-
-// groupJobsIntoRows attaches array jobs and replicas to the row of the parent. If each is true, the
-// children also get separate rows.
-func groupJobsIntoRows(views []*pb.JobView, each bool) []psRow {
-	copies := map[string][]*pb.JobView{}
-	gathers := map[string]bool{}
-	for _, v := range views {
-		gathers[v.GetJob().GetId()] = groupsChildren(v.GetJob())
-		if parent := v.GetJob().GetParent(); parent != "" {
-			copies[parent] = append(copies[parent], v)
-		}
-	}
-	var lines []psRow
-	for _, v := range views {
-		if parent := v.GetJob().GetParent(); each || parent == "" || !gathers[parent] {
-			lines = append(lines, psRow{view: v, children: copies[v.GetJob().GetId()]})
-		}
-	}
-	return lines
-}
-
 func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) *table {
 	t := &table{header: []string{"ID", "STATE", "QUEUE", "TASKS", "GPUS", "PROGRESS", "AGE", "WHY/NODE"}, optionalColumns: []int{2, 6, 3, 4, 5}, truncateNames: true}
 	run := "" // ID of the last job that is not a part of another
@@ -271,45 +241,6 @@ func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copie
 }
 
 func jobQueueName(job *pb.Job) string { return cmp.Or(job.GetSpec().GetQueue(), defaultQueueName) }
-
-// formatArrayProgress formats the finished and total job counts of an array, such as "40/100".
-func formatArrayProgress(job *pb.Job) string {
-	all := max(job.GetSpec().GetArray().GetCount(), job.GetCopies())
-	return fmt.Sprintf("%d/%d", job.GetCopies()-job.GetCopiesUnfinished(), all)
-}
-
-// formatArrayStates counts an array's jobs by state, as in "10 running, 50 pending, 38
-// succeeded, 2 failed".
-func (r psRow) formatArrayStates() string {
-	job := r.view.GetJob()
-	if client.Finished(job.GetState()) && job.GetCopiesFailed() == 0 {
-		return formatJobOutcome(job)
-	}
-	running := int(r.view.GetCopiesRunning())
-	for _, c := range r.children { // older servers list the children instead of counting them
-		if s := c.GetJob().GetState(); s == pb.JobState_JOB_STATE_RUNNING || s == pb.JobState_JOB_STATE_STOPPING {
-			running++
-		}
-	}
-	text := ""
-	add := func(n int, what string) {
-		if n > 0 {
-			text += fmt.Sprintf(", %d %s", n, what)
-		}
-	}
-	unfinished := int(job.GetCopiesUnfinished())
-	add(running, "running")
-	add(unfinished-running, "pending")
-	add(int(job.GetCopies()-job.GetCopiesUnfinished()-job.GetCopiesFailed()), "succeeded")
-	add(int(job.GetCopiesFailed()), "failed")
-	if text == "" {
-		return cmp.Or(job.GetReason(), "creating the array jobs")
-	}
-	if array := job.GetSpec().GetArray(); array.GetIndices() != "" {
-		text += "; indices " + indices.Of(array).Text(maxShownIndexRanges)
-	}
-	return text[2:]
-}
 
 // formatCronStatus formats a cron job's schedule and the time of the next run.
 func (a *app) formatCronStatus(v *pb.JobView) string {

@@ -12,9 +12,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// startedJobStates are the states in which a job can have tasks on nodes.
-var startedJobStates = []pb.JobState{pb.JobState_JOB_STATE_RUNNING, pb.JobState_JOB_STATE_STOPPING}
-
 // listJobs returns the jobs that match the filters in req, up to the row limit. If parent is not
 // nil, it returns only the children of parent. A shortened list keeps the running jobs.
 func (f *psFlags) listJobs(ctx context.Context, s *session, req *pb.ListJobsRequest, parent *pb.Job) (*pb.ListJobsResponse, error) {
@@ -78,16 +75,6 @@ func listStartedJobs(ctx context.Context, list client.ListJobsFunc, req *pb.List
 	req.All = false
 	req.Limit = 0
 	return client.AllJobs(ctx, list, req)
-}
-
-// hasStarted reports whether the row's job is running or stopping. An array has the running state
-// from its submission, so it counts only if one of its jobs has started.
-func (r psRow) hasStarted() bool {
-	started := func(v *pb.JobView) bool { return slices.Contains(startedJobStates, v.GetJob().GetState()) }
-	if r.view.GetJob().GetSpec().GetArray() != nil {
-		return r.view.CopiesRunning > 0 || slices.ContainsFunc(r.children, started)
-	}
-	return started(r.view)
 }
 
 func splitStartedRows(rows []psRow) (started, others []psRow) {

@@ -8,7 +8,6 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
-	"llmos/server/jobinput"
 	"llmos/server/jobspec"
 )
 
@@ -127,8 +126,6 @@ func listQueuesToPrune(ctx context.Context, s *session, queues []*pb.Queue) ([]s
 	}
 	return gone, nil
 }
-
-const defaultQueueName = jobinput.DefaultQueueName
 
 func (a *app) queueListCommand() *cobra.Command {
 	var c connectionFlags

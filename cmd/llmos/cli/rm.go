@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -15,7 +13,6 @@ import (
 	"llmos/proto/joblabels"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/jobspec"
 )
 
 // removeFlags holds the flags of `llmos rm`.
@@ -71,39 +68,6 @@ user's jobs instead, add --user. On a terminal, the command asks before it delet
 	f.BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd
 }
-
-// withUntimedSession is like withSession for a command that can prompt or send many requests. do must
-// apply --timeout to each request.
-func (a *app) withUntimedSession(cmd *cobra.Command, c *connectionFlags, do func(context.Context, *session) error) error {
-	s, err := a.openSession(cmd.Context(), c)
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	return s.diagnoseError(do(cmd.Context(), s))
-}
-
-// ageFlag is the --older-than flag.
-type ageFlag struct {
-	text string
-	age  time.Duration
-}
-
-func (f *ageFlag) parse(cmd *cobra.Command) error {
-	if !cmd.Flags().Changed("older-than") {
-		return nil
-	}
-	ms, err := jobspec.ParseDuration(f.text)
-	if err != nil {
-		return fault.From(err).At("--older-than", 0)
-	}
-	const maxAgeMS = 100 * 365 * 24 * 3600 * 1000 // longer ages could overflow
-	f.age = time.Duration(min(ms, maxAgeMS)) * time.Millisecond
-	return nil
-}
-
-// accepts reports whether an object of the given age is selected.
-func (f *ageFlag) accepts(age time.Duration) bool { return f.age == 0 || age > f.age }
 
 func (f *removeFlags) selects() bool { return f.all || len(f.labels) > 0 || f.olderThan.text != "" }
 
@@ -166,20 +130,6 @@ func (a *app) removeJobs(ctx context.Context, s *session, f *removeFlags, names 
 	return reportErr
 }
 
-// confirmDeletion prompts on a terminal, unless yes is set. It reports whether to continue.
-func (a *app) confirmDeletion(yes bool, cost string) bool {
-	return yes || !canPrompt(a.in, a.errTTY) || promptToContinue(a.in, a.messageErrOut(), cost)
-}
-
-// summarizeNames lists the first names and counts the others.
-func summarizeNames(names []string) string {
-	const shown = 5
-	if len(names) <= shown {
-		return joinWithAnd(names)
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
-}
-
 // deleteJobs calls DeleteJobs in batches. After an error, it returns the results of the earlier batches.
 func (f *removeFlags) deleteJobs(ctx context.Context, s *session, names []string, dryRun bool) (results []*pb.JobDeletion, _ error) {
 	for batch := range slices.Chunk(names, limits.JobsPerDelete) {
@@ -222,13 +172,6 @@ func (a *app) reportJobDeletions(f *removeFlags, results []*pb.JobDeletion) erro
 		a.eprintf("llmos: %s\n", one.Message)
 	}
 	return fault.New(faults[0].Kind, "cannot delete %d of the %d jobs", len(faults), len(results)).Hint("%s", faults[0].Hint)
-}
-
-func deletedVerb(dryRun bool) string {
-	if dryRun {
-		return "would delete"
-	}
-	return "deleted"
 }
 
 // selectJobsToRemove returns the IDs of the finished jobs that the flags select. It omits the jobs that

@@ -6,7 +6,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 )
 
@@ -94,7 +93,28 @@ func (a *app) addSubcommands(root *cobra.Command, args []string) {
 
 // run executes one command line and returns the exit code.
 func (a *app) run(ctx context.Context, args []string) int {
-	return a.runGuarded(ctx, func(ctx context.Context, a *app) error { return a.execute(ctx, args) })
+	a.buildCommand = func(name string) *cobra.Command { return a.buildNamedCommand(name) }
+	var err error
+	code := a.runGuarded(ctx, func(ctx context.Context, a *app) error {
+		err = a.execute(ctx, args)
+		return err
+	})
+	if isServerRemoved(err) {
+		return exitOutdated
+	}
+	return code
+}
+
+// buildNamedCommand returns the top-level command with the given name, or nil.
+func (a *app) buildNamedCommand(name string) *cobra.Command {
+	for _, factories := range a.commandsByGroup() {
+		for _, factory := range factories {
+			if factory.name == name {
+				return factory.build()
+			}
+		}
+	}
+	return nil
 }
 
 func (a *app) execute(ctx context.Context, args []string) error {
@@ -178,21 +198,7 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 	return root
 }
 
-// newParentCommand returns a command that only groups subcommands.
-func newParentCommand(use, short string, commands ...*cobra.Command) *cobra.Command {
-	cmd := &cobra.Command{Use: use, Short: short, Args: requireArgCount(0, 0, "a subcommand"), Example: commands[0].Example,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
-	cmd.AddCommand(commands...)
-	return cmd
-}
-
-// bindFlagToEnv makes an environment variable the default of a flag, and mentions the variable in
-// the flag's help.
-var bindFlagToEnv = daemonconfig.BindEnv
-
 // applyEnvToFlags fills in unset flags from their environment variables.
 func (a *app) applyEnvToFlags(cmd *cobra.Command) error {
 	return daemonconfig.ApplyEnv(cmd.Flags(), cmd.CommandPath(), a.lookupEnv)
 }
-
-var requireArgCount = cmdutil.RequireArgCount

@@ -3,18 +3,12 @@ package cli
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/hex"
-	"path/filepath"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
-
-const requestIDBytes = 16 // random bytes, encoded as hex
 
 // runFlags holds the flags of `llmos run`.
 type runFlags struct {
@@ -120,29 +114,6 @@ func (a *app) runCommand() *cobra.Command {
 	return cmd
 }
 
-// validateRunArgs checks that args is either a list of job files or a command after "--".
-func (a *app) validateRunArgs(cmd *cobra.Command, args []string) error {
-	dash := cmd.ArgsLenAtDash()
-	verb := cmd.CommandPath()
-	switch {
-	case len(args) == 0 && cmd.Flags().Changed("image"): // the image has a default command
-		return nil
-	case len(args) == 0:
-		return invalidInputf("%s requires a job file, or a command after --", verb).Hint("for example: %s train.yaml, or %s -- python train.py", verb, verb)
-	case dash == 0, dash < 0 && len(args) == 1:
-		return nil
-	case dash > 0:
-		return invalidInputf("%s takes a job file or a command after --, but not both", verb).Hint("to submit only the command, run: %s -- %s", verb, strings.Join(args[dash:], " "))
-	}
-	for _, name := range args {
-		if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
-			return invalidInputf("%s takes YAML job files, but %s does not end in .yaml or .yml", verb, name).
-				Hint("to run a command, put the command after --, as in: %s -- %s", verb, strings.Join(args, " "))
-		}
-	}
-	return nil
-}
-
 func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 	if a.stopsOnInterrupt && !r.wait && !r.follow {
 		return invalidInputf("--stop-on-interrupt needs --wait or --follow").Hint("add one of those flags")
@@ -222,10 +193,4 @@ func (r *runFlags) explainSubmitError(s *session, spec *pb.JobSpec, err error) e
 		f.Hint("to update the running service with the same file, run: llmos serve FILE")
 	}
 	return s.diagnoseError(f)
-}
-
-func newRequestID() string {
-	b := make([]byte, requestIDBytes)
-	_, _ = rand.Read(b) // crypto/rand.Read never returns an error
-	return hex.EncodeToString(b)
 }

@@ -1,94 +1,16 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-
-	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/slurm"
-	"llmos/server/jobspec"
 )
-
-// submission holds the jobs of one command line, in submission order.
-type submission struct {
-	specs        []*pb.JobSpec
-	files        []*jobspec.File // source of each spec; nil if the job came from flags
-	dependencies [][]int         // per spec, the index in specs of each `after` job, or -1
-	digests      submit.RequestDigests
-}
-
-// loadSubmission builds the jobs from job files or from the command after "--". It runs all
-// client-side validation before any job is submitted.
-func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string) (*submission, error) {
-	if err := flags.sweep.loadParameterFile(cmd.Context(), a, cmd.Flags()); err != nil {
-		return nil, err
-	}
-	if cmd.ArgsLenAtDash() == 0 || len(args) == 0 {
-		spec, err := a.specFromCommandLine(cmd.Flags(), flags, args)
-		if err != nil {
-			return nil, err
-		}
-		a.warnAboutSlurmScript(args)
-		return &submission{specs: []*pb.JobSpec{spec}, dependencies: [][]int{make([]int, len(spec.After))}}, nil
-	}
-	if len(args) > 1 && cmd.Flags().Changed("name") {
-		return nil, invalidInputf("--name works with only one job, but %d job files were specified", len(args)).Hint("set the name in each job file")
-	}
-	var files []*jobspec.File
-	for _, name := range args {
-		f, err := a.loadJobFile(cmd.Context(), cmd.Flags(), flags, name)
-		if err != nil {
-			return nil, err
-		}
-		files = append(files, f)
-	}
-	sorted, needs, err := jobspec.SortByDependencies(files)
-	var setErr *jobspec.FileError
-	if errors.As(err, &setErr) {
-		return nil, &specErrors{file: setErr.File, errs: jobspec.ErrorList{setErr.Err}}
-	}
-	if err != nil {
-		return nil, err
-	}
-	b := &submission{dependencies: needs, files: sorted}
-	for _, f := range sorted {
-		b.specs = append(b.specs, f.Spec)
-	}
-	return b, nil
-}
-
-// loadJobFile reads one job file and applies the flags as overrides. The name "-" means standard
-// input.
-func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlags, name string) (*jobspec.File, error) {
-	from := inputFile{name: name, description: "job file", maxBytes: jobspec.MaxFileBytes, notFoundHint: relativePathHint}
-	if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
-		from.notFoundHint = "to submit a command instead of a job file, run: llmos run -- " + name
-	}
-	src, err := a.readInputFile(ctx, from)
-	if err != nil {
-		return nil, err
-	}
-	if bytes.HasPrefix(src, []byte("#!")) && slurm.HasDirectives(string(src)) {
-		return nil, invalidInputf("%s is a Slurm script, not a job file", name).Hint("to submit the script, run: llmos sbatch %s", name)
-	}
-	path, err := a.resolveJobFilePath(name)
-	if err != nil {
-		return nil, err
-	}
-	return a.parseJobFileWithFlags(ctx, set, flags, name, path, src)
-}
 
 // submitAll submits the jobs in order. It then prints their IDs, or waits for the jobs if --wait or
 // --follow is set.
@@ -131,24 +53,6 @@ func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submiss
 		return nil
 	}
 	return a.waitForSubmittedJobs(ctx, s, r, b, ids)
-}
-
-// addErrorLocation adds the source location of the invalid field to a server error about job i. The
-// location is a file and line, or a flag.
-func (s *submission) addErrorLocation(err error, i int) error {
-	f := fault.From(err)
-	field := f.Fault.Field
-	if field == "" {
-		return f
-	}
-	if s.files == nil {
-		return f.At(cmp.Or(flagForSpecField(field), field), 0)
-	}
-	at := s.files[i].Name
-	if line := s.files[i].FieldLine(field); line > 0 {
-		at = fmt.Sprintf("%s:%d", at, line)
-	}
-	return f.At(at+": "+field, 0)
 }
 
 // printSubmitResult prints the ID and warnings of a submitted job. After the last job it also
@@ -218,21 +122,13 @@ func appendSubmittedIDsToError(err error, ids []string) error {
 	return f
 }
 
-// warnAboutSlurmScript warns if a command runs a local script that has #SBATCH lines.
-func (a *app) warnAboutSlurmScript(command []string) {
-	const headerBytes = 16 << 10
-	for _, name := range command[:min(len(command), 2)] {
-		path, _ := a.absPath(name)
-		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
-			continue
-		}
-		f, err := os.Open(path)
-		if err != nil {
-			continue
-		}
-		header, _ := io.ReadAll(io.LimitReader(f, headerBytes))
-		if f.Close(); slurm.HasDirectives(string(header)) {
-			a.eprintf("warning: llmos run ignores the #SBATCH lines in %s; to apply them, run: llmos sbatch %s\n", name, name)
-		}
+// checkServerSupportsSweeps returns an error if a server of an earlier release answers. That server
+// would run a sweep as an array without parameters. It also lacks ListRuns, which is a conflict.
+func checkServerSupportsSweeps(ctx context.Context, s *session, r *runFlags) error {
+	ctx, cancel := context.WithTimeout(ctx, r.conn.timeout)
+	defer cancel()
+	if _, err := s.ListRuns(ctx, &pb.ListRunsRequest{}); fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT {
+		return err
 	}
+	return nil
 }

@@ -198,16 +198,6 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	return a.showServiceEndpoints(ctx, s, o, shown, out)
 }
 
-// unsetDefaultReplicas clears a replica count that the user did not specify, so that an update
-// keeps the service's current count.
-func (s *submission) unsetDefaultReplicas() {
-	if s.files != nil {
-		s.files[0].ClearDefaultReplicas()
-	} else if v := s.specs[0].Service; v != nil {
-		v.ReplicasMin, v.ReplicasMax = 0, 0
-	}
-}
-
 func (a *app) submitService(ctx context.Context, s *session, o *serveFlags, b *submission) (*pb.SubmitJobResponse, error) {
 	spec := b.specs[0]
 	if o.requestID == "" {

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"fmt"
 	"strconv"
 	"strings"
 
@@ -74,84 +73,6 @@ func roundForDisplay(v float64) float64 {
 		return float64(int(v + 0.5))
 	}
 	return float64(int(v*10+0.5)) / 10
-}
-
-// serviceStateName returns the state shown for a service: ready, starting, unready, sleeping, or
-// the job state if the service is not running.
-func (r psRow) serviceStateName(s replicaCounts) string {
-	job := r.view.GetJob()
-	switch wanted := int(job.GetServing().GetReplicas()); {
-	case job.GetState() != pb.JobState_JOB_STATE_RUNNING:
-		return jobStateName(job)
-	case wanted == 0 && s.ready == 0:
-		return "sleeping"
-	case s.ready >= wanted:
-		return "ready"
-	case s.unready > 0 && s.starting+s.pending == 0:
-		return "unready"
-	}
-	return "starting"
-}
-
-// formatServiceGPUs formats the total GPUs allocated to a service's replicas, or "-" for none.
-func (r psRow) formatServiceGPUs() string {
-	held := int64(0)
-	for _, v := range r.children {
-		for _, alloc := range v.Allocations {
-			for _, d := range alloc.GetDevices() {
-				held += int64(d.GetShareMilli())
-			}
-		}
-	}
-	if held == 0 {
-		return "-"
-	}
-	return formatMilli(held)
-}
-
-// formatServiceStatus summarizes a service's revision, rollout and unready replicas for `llmos ps`.
-func (r psRow) formatServiceStatus(s replicaCounts) string {
-	job := r.view.GetJob()
-	if client.Finished(job.GetState()) {
-		return formatJobOutcome(job)
-	}
-	status := job.GetServing()
-	parts := []string{fmt.Sprintf("revision %d", status.GetRevision())}
-	switch status.GetRollout() {
-	case pb.RolloutState_ROLLOUT_STATE_CANARY:
-		parts[0] += " (canary)"
-	case pb.RolloutState_ROLLOUT_STATE_ROLLING:
-		parts[0] += " (rolling out)"
-	}
-	if owner := status.GetOwner(); owner != nil {
-		parts[0] = "service of " + owner.JobId
-	}
-	if v := status.GetWeights().GetCurrent(); v != nil && job.Spec.GetService().GetWeights() != nil {
-		parts = append(parts, fmt.Sprintf("weights version %d", v.Number))
-	}
-	if w := status.GetWeights(); w.GetRejectedReason() != "" {
-		parts = append(parts, fmt.Sprintf("version %d rejected", w.RejectedNumber))
-	}
-	if status.GetReplicas() == 0 && s.ready == 0 {
-		parts = append(parts, "scaled to zero until the next request")
-	}
-	for _, p := range []struct {
-		n    int
-		what string
-	}{{s.starting, "starting"}, {s.unready, "unready"}, {s.retiring, "draining"}, {s.pending, "pending"}} {
-		if p.n > 0 {
-			parts = append(parts, fmt.Sprintf("%d %s", p.n, p.what))
-		}
-	}
-	text := strings.Join(parts, ", ")
-	why := s.pendingReason
-	if why == "" && s.ready < int(status.GetReplicas()) {
-		why = status.GetReason()
-	}
-	if why != "" {
-		text += ": " + why
-	}
-	return text
 }
 
 // formatReplicaStatus describes whether a replica is starting, ready or draining.

@@ -233,3 +233,14 @@ func (c *connectionFlags) setDefaultTimeout(cmd *cobra.Command, timeout time.Dur
 	c.timeout = timeout
 	cmd.Flags().Lookup("timeout").DefValue = timeout.String()
 }
+
+// withUntimedSession is like withSession for a command that can prompt or send many requests. do must
+// apply --timeout to each request.
+func (a *app) withUntimedSession(cmd *cobra.Command, c *connectionFlags, do func(context.Context, *session) error) error {
+	s, err := a.openSession(cmd.Context(), c)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	return s.diagnoseError(do(cmd.Context(), s))
+}

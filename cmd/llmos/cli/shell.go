@@ -108,14 +108,6 @@ func (a *app) startShell(ctx context.Context, s *session, f *shellFlags, spec *p
 	return err
 }
 
-// execExitedOnItsOwn reports whether err means that the remote command exited, as opposed to being
-// interrupted or disconnected.
-func execExitedOnItsOwn(ctx context.Context, err error) bool {
-	var status exitStatus
-	var cut taskattach.InterruptedError
-	return err == nil || errors.As(err, &status) && !errors.As(err, &cut) && ctx.Err() == nil
-}
-
 // errJobStarted stops the watch when the job is running.
 var errJobStarted = errors.New("the shell job has started")
 
@@ -141,17 +133,4 @@ func (a *app) waitForShellJobStart(ctx context.Context, s *session, job string) 
 		return s.diagnoseError(err)
 	}
 	return invalidInputf("job %s finished before the shell started", job).Hint("for details, run llmos ps -a or llmos logs %s", job)
-}
-
-// stopOrDetachShellJob stops the job if end is true, and otherwise prints how to reattach.
-func (a *app) stopOrDetachShellJob(s *session, job string, end bool) {
-	if !end {
-		a.eprintf("%s is still running\n  llmos attach %s  # reconnect to the shell\n  llmos exec %s    # open another shell\n  llmos stop %s    # stop the job\n", job, job, job, job)
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), defaultCallTimeout)
-	defer cancel()
-	if _, err := s.StopJob(ctx, &pb.StopJobRequest{JobId: job, Reason: "the shell exited"}); err != nil {
-		a.eprintf("llmos: cannot stop job %s: %v\n", job, err)
-	}
 }

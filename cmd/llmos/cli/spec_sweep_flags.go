@@ -132,16 +132,3 @@ func (s *sweepFlags) applySettings(set changedFlags, spec *pb.JobSpec) jobspec.E
 	}
 	return nil
 }
-
-func isSweep(spec *pb.JobSpec) bool { return len(spec.GetArray().GetParameters()) > 0 }
-
-// checkServerSupportsSweeps returns an error if a server of an earlier release answers. That server
-// would run a sweep as an array without parameters. It also lacks ListRuns, which is a conflict.
-func checkServerSupportsSweeps(ctx context.Context, s *session, r *runFlags) error {
-	ctx, cancel := context.WithTimeout(ctx, r.conn.timeout)
-	defer cancel()
-	if _, err := s.ListRuns(ctx, &pb.ListRunsRequest{}); fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT {
-		return err
-	}
-	return nil
-}

@@ -177,17 +177,6 @@ func (a *app) selectJobsToStop(ctx context.Context, s *session, f *stopFlags) ([
 	return jobIDsInStopOrder(jobs), nil
 }
 
-// callerID returns the ID of the user as whom the session acts. A task acts as its job's owner.
-func (a *app) callerID(ctx context.Context, s *session) (string, error) {
-	if s.taskSocket != "" {
-		view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: a.getenv("LLMOS_JOB_ID")})
-		return view.GetJob().GetUser(), err
-	}
-	// A name lookup also returns the caller, and is cheaper than the list of all users.
-	resp, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{NameIds: []string{""}})
-	return resp.GetCaller(), err
-}
-
 // jobIDsInStopOrder returns the IDs to stop for jobs, which are in submission order. It omits the
 // jobs that stop with their array, service or owner. Pending jobs come first, so that none starts
 // in the place of a stopped job. Dependents come before their dependencies.

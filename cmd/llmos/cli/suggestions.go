@@ -119,14 +119,7 @@ func (a *app) findSubcommand(parent *cobra.Command, name string) *cobra.Command 
 		}
 		return nil
 	}
-	for _, factories := range a.commandsByGroup() {
-		for _, factory := range factories {
-			if factory.name == name {
-				return factory.build()
-			}
-		}
-	}
-	return nil
+	return a.buildCommand(name)
 }
 
 // missingClusterFlags returns the text to insert between the name of cmd and its suggested arguments.

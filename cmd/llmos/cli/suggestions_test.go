@@ -13,11 +13,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/cobra"
+
 	"llmos/proto/slurm"
 )
 
 func TestSuggestedCommandsGetTheClusterFlags(t *testing.T) {
 	a, _, _ := newTestApp()
+	a.buildCommand = func(name string) *cobra.Command { return a.buildNamedCommand(name) }
 	a.clusterFlags = []clusterFlag{{name: "client-dir", value: "/ann's dir"}, {name: "context", value: "prod"}, {name: "server", value: "a:1,b:2"}}
 	// <D>, <C> and <S> mark the positions of the three flags.
 	flags := strings.NewReplacer("<D>", ` --client-dir '/ann'\''s dir'`, "<C>", " --context prod", "<S>", " --server a:1,b:2")
@@ -73,6 +76,7 @@ func inspectSources(t *testing.T, dir string, visit func(at token.Position, n as
 // that addClusterFlags does not change, such as in quotes or with a misspelled name.
 func TestEverySuggestionInTheSourcesIsRecognized(t *testing.T) {
 	a, _, _ := newTestApp()
+	a.buildCommand = func(name string) *cobra.Command { return a.buildNamedCommand(name) }
 	a.clusterFlags = []clusterFlag{{name: "context", value: "prod"}}
 	suggestion := regexp.MustCompile(`(?:\b(run|with|use|see|example|as in)(:?) ["'` + "`" + `]?|\n  )llmos( [a-z].*)`)
 	checked := 0

@@ -21,6 +21,3 @@ func prepareProcess() {
 
 // raiseInterrupt does nothing, because a Windows process cannot end by a signal.
 func raiseInterrupt() {}
-
-// isReaderGone returns false. Windows reports a closed pipe only at the next write.
-func isReaderGone(*os.File) bool { return false }

@@ -3,14 +3,18 @@ package cli
 import (
 	"bufio"
 	"context"
+	"errors"
 	"net"
 	"net/http"
+	"syscall"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 )
 
@@ -53,4 +57,31 @@ func dialTaskSocketForGRPC(ctx context.Context, socket string) (net.Conn, error)
 		return nil, err
 	}
 	return c, nil
+}
+
+// taskSocketRetryDelay follows a refused connection, while the agent restarts.
+const taskSocketRetryDelay = 100 * time.Millisecond
+
+// fallbackTaskSocket returns the path of the task socket if err means that no credentials were
+// found. It returns "" for other errors and outside a task.
+func fallbackTaskSocket(getenv func(name string) (value string, set bool), err error) string {
+	if token, _ := getenv(tokenEnvVar); token != "" || fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
+		return ""
+	}
+	socket, _ := getenv("LLMOS_API")
+	return socket
+}
+
+// dialTaskSocket connects to the task socket. It retries refused connections, which occur while the
+// agent restarts.
+func dialTaskSocket(ctx context.Context, socket string) (net.Conn, error) {
+	for {
+		c, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
+		if !errors.Is(err, syscall.ECONNREFUSED) {
+			return c, err
+		}
+		if ctxtime.Sleep(ctx, taskSocketRetryDelay) != nil {
+			return nil, err
+		}
+	}
 }

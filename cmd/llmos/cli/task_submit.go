@@ -11,7 +11,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"syscall"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -22,7 +21,6 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
-	"llmos/proto/util/ctxtime"
 )
 
 // This file submits jobs from inside a task. A task has no credentials, so the CLI uses the task
@@ -32,21 +30,10 @@ import (
 // `llmos run --follow` use gRPC through the agent; see task_grpc.go.
 
 const (
-	taskJobPollInterval  = time.Second            // while waiting for a job to finish
-	taskSocketRetryDelay = 100 * time.Millisecond // after a refused connection, while the agent restarts
-	maxTaskResponseBytes = 64 << 20               // the description of a working directory lists every uploaded file
+	taskJobPollInterval  = time.Second // while waiting for a job to finish
+	maxTaskResponseBytes = 64 << 20    // the description of a working directory lists every uploaded file
 	maxExitCode          = 255
 )
-
-// fallbackTaskSocket returns the path of the task socket if err means that no credentials were
-// found. It returns "" for other errors and outside a task.
-func fallbackTaskSocket(getenv func(name string) (value string, set bool), err error) string {
-	if token, _ := getenv(tokenEnvVar); token != "" || fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
-		return ""
-	}
-	socket, _ := getenv("LLMOS_API")
-	return socket
-}
 
 // taskSubmitRequest holds the jobs and options of a submission through the task socket.
 type taskSubmitRequest struct {
@@ -203,18 +190,4 @@ func (r taskSubmitRequest) callAgent(ctx context.Context, c *http.Client, method
 		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "this node's agent responded with HTTP status %s", resp.Status)
 	}
 	return fault.Of(refused)
-}
-
-// dialTaskSocket connects to the task socket. It retries refused connections, which occur while the
-// agent restarts.
-func dialTaskSocket(ctx context.Context, socket string) (net.Conn, error) {
-	for {
-		c, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
-		if !errors.Is(err, syscall.ECONNREFUSED) {
-			return c, err
-		}
-		if ctxtime.Sleep(ctx, taskSocketRetryDelay) != nil {
-			return nil, err
-		}
-	}
 }

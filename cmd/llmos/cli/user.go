@@ -74,10 +74,6 @@ func (a *app) formatDate(ms int64) string {
 	return time.UnixMilli(ms).In(a.location).Format(time.DateOnly)
 }
 
-func (a *app) formatDateTime(ms int64) string {
-	return time.UnixMilli(ms).In(a.location).Format(time.DateTime)
-}
-
 func formatUserRoles(v *pb.PersonView) string {
 	if v.Person.RevokedMs > 0 {
 		return "revoked"

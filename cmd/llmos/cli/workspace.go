@@ -183,14 +183,6 @@ func findWorkspaceInAnyQueue(ctx context.Context, s *session, f *workspaceFlags,
 	return found, nil
 }
 
-// homeVolumeOf returns the volume that is the home directory of a job, or nil.
-func homeVolumeOf(spec *pb.JobSpec) *pb.VolumeMount {
-	if volumes := spec.Roles[0].Volumes; len(volumes) > 0 && volumes[0].Project != "" {
-		return volumes[0]
-	}
-	return nil
-}
-
 // joinWorkspace opens another shell in the job of a workspace. That shell's exit does not stop the job.
 func (a *app) joinWorkspace(cmd *cobra.Command, s *session, job *pb.Job, command []string) error {
 	flags := slices.DeleteFunc(append(specFlagNames(), "idle", "size"), func(name string) bool { return name == "queue" })

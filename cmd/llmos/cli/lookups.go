@@ -1,0 +1,62 @@
+package cli
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"net"
+	"net/url"
+	"strings"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// resolveJobID resolves a job name to an ID, so that later calls refer to the same job even if a
+// newer job takes the name.
+func resolveJobID(ctx context.Context, s *session, c *connectionFlags, job string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: job})
+	if err != nil {
+		return "", s.diagnoseError(err)
+	}
+	return view.GetJob().GetId(), nil
+}
+
+// isLoopbackURL reports whether the host of a URL is localhost or a loopback address.
+func isLoopbackURL(text string) bool {
+	u, err := url.Parse(text)
+	return err == nil && (strings.EqualFold(u.Hostname(), "localhost") || net.ParseIP(u.Hostname()).IsLoopback())
+}
+
+// fetchNodeNames returns node names by ID. The map is empty if the request fails.
+func fetchNodeNames(ctx context.Context, s *session) map[string]string {
+	names := map[string]string{}
+	nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{Stale: true})
+	if err != nil {
+		return names
+	}
+	for _, n := range nodes.Nodes {
+		names[n.GetNode().GetId()] = n.GetNode().GetName()
+	}
+	return names
+}
+
+const requestIDBytes = 16 // random bytes, encoded as hex
+
+func newRequestID() string {
+	b := make([]byte, requestIDBytes)
+	_, _ = rand.Read(b) // crypto/rand.Read never returns an error
+	return hex.EncodeToString(b)
+}
+
+// callerID returns the ID of the user as whom the session acts. A task acts as its job's owner.
+func (a *app) callerID(ctx context.Context, s *session) (string, error) {
+	if s.taskSocket != "" {
+		view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: a.getenv("LLMOS_JOB_ID")})
+		return view.GetJob().GetUser(), err
+	}
+	// A name lookup also returns the caller, and is cheaper than the list of all users.
+	resp, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{NameIds: []string{""}})
+	return resp.GetCaller(), err
+}

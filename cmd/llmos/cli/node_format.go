@@ -1,0 +1,32 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// formatNodeGPUs formats allocated/total GPUs for each model, such as "1.25/4 H100-80GB".
+func formatNodeGPUs(n *pb.NodeView) string {
+	used, total := map[string]int64{}, map[string]int{}
+	for _, d := range n.GetNode().GetDevices() {
+		if d.Health != pb.DeviceHealth_DEVICE_HEALTH_GONE {
+			total[d.Model]++
+		}
+	}
+	for i, d := range n.GetAccount().GetDevices() {
+		if i == 0 {
+			used[d.Model] = n.GetAccount().GetGpusBlockedMilli()
+		}
+		used[d.Model] += int64(d.ShareAllocated)
+	}
+	var parts []string
+	for _, m := range sortedKeys(total) {
+		parts = append(parts, strings.TrimSpace(fmt.Sprintf("%s/%d %s", formatMilli(used[m]), total[m], m)))
+	}
+	if len(parts) == 0 {
+		return "-"
+	}
+	return strings.Join(parts, ", ")
+}

@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"context"
+	"time"
+
+	"llmos/cmd/llmos/submit"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobinput"
+	"llmos/transport/chunk"
+)
+
+// newJobPreparer returns the preparer for the jobs that flags has built. timeout limits one call.
+func (a *app) newJobPreparer(s *session, flags *specFlags, timeout time.Duration) *submit.Preparer {
+	return &submit.Preparer{
+		Sources: &flags.sources,
+		Timeout: timeout,
+		Cluster: submit.Cluster{
+			Client:          s.Client,
+			InTask:          s.taskSocket != "",
+			DescribeWorkdir: a.workdirDescriber(timeout),
+			ContextQueue:    s.contextQueue,
+			DefaultQueue:    s.defaultQueue,
+			Diagnose:        s.diagnoseError,
+			NewRequestID:    newRequestID,
+		},
+		Terminal: submit.Terminal{
+			LookupEnv:     a.lookupEnv,
+			PrintNotice:   func(text string) { a.eprintf("%s\n", text) },
+			PrintWarnings: a.printWarnings,
+			FollowBuild:   func(ctx context.Context, id string) (*pb.Job, error) { return a.followBuild(ctx, s, id) },
+			NewUpload:     func() submit.Upload { return a.newUpload(s) },
+			NewImportReporter: func(printLine func(string)) (jobinput.Reporter, func()) {
+				bar := a.newTransferProgressBar()
+				return &importReporter{bar: bar, print: printLine}, bar.clear
+			},
+		},
+	}
+}
+
+func (a *app) newUpload(s *session) submit.Upload {
+	bar := a.newTransferProgressBar()
+	return submit.Upload{
+		CountRead:     bar.readCounter(),
+		ClearProgress: bar.clear,
+		Send: func(ctx context.Context, dir string, files *chunk.LocalFiles, req *pb.PublishArtifactRequest) (int64, error) {
+			return sendLocalFiles(ctx, s, dir, files, req, bar)
+		},
+	}
+}

@@ -1,0 +1,160 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"llmos/cmd/llmos/submit"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/slurm"
+	"llmos/server/jobspec"
+)
+
+// validateRunArgs checks that args is either a list of job files or a command after "--".
+func (a *app) validateRunArgs(cmd *cobra.Command, args []string) error {
+	dash := cmd.ArgsLenAtDash()
+	verb := cmd.CommandPath()
+	switch {
+	case len(args) == 0 && cmd.Flags().Changed("image"): // the image has a default command
+		return nil
+	case len(args) == 0:
+		return invalidInputf("%s requires a job file, or a command after --", verb).Hint("for example: %s train.yaml, or %s -- python train.py", verb, verb)
+	case dash == 0, dash < 0 && len(args) == 1:
+		return nil
+	case dash > 0:
+		return invalidInputf("%s takes a job file or a command after --, but not both", verb).Hint("to submit only the command, run: %s -- %s", verb, strings.Join(args[dash:], " "))
+	}
+	for _, name := range args {
+		if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
+			return invalidInputf("%s takes YAML job files, but %s does not end in .yaml or .yml", verb, name).
+				Hint("to run a command, put the command after --, as in: %s -- %s", verb, strings.Join(args, " "))
+		}
+	}
+	return nil
+}
+
+// submission holds the jobs of one command line, in submission order.
+type submission struct {
+	specs        []*pb.JobSpec
+	files        []*jobspec.File // source of each spec; nil if the job came from flags
+	dependencies [][]int         // per spec, the index in specs of each `after` job, or -1
+	digests      submit.RequestDigests
+}
+
+// loadSubmission builds the jobs from job files or from the command after "--". It runs all
+// client-side validation before any job is submitted.
+func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string) (*submission, error) {
+	if err := flags.sweep.loadParameterFile(cmd.Context(), a, cmd.Flags()); err != nil {
+		return nil, err
+	}
+	if cmd.ArgsLenAtDash() == 0 || len(args) == 0 {
+		spec, err := a.specFromCommandLine(cmd.Flags(), flags, args)
+		if err != nil {
+			return nil, err
+		}
+		a.warnAboutSlurmScript(args)
+		return &submission{specs: []*pb.JobSpec{spec}, dependencies: [][]int{make([]int, len(spec.After))}}, nil
+	}
+	if len(args) > 1 && cmd.Flags().Changed("name") {
+		return nil, invalidInputf("--name works with only one job, but %d job files were specified", len(args)).Hint("set the name in each job file")
+	}
+	var files []*jobspec.File
+	for _, name := range args {
+		f, err := a.loadJobFile(cmd.Context(), cmd.Flags(), flags, name)
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, f)
+	}
+	sorted, needs, err := jobspec.SortByDependencies(files)
+	var setErr *jobspec.FileError
+	if errors.As(err, &setErr) {
+		return nil, &specErrors{file: setErr.File, errs: jobspec.ErrorList{setErr.Err}}
+	}
+	if err != nil {
+		return nil, err
+	}
+	b := &submission{dependencies: needs, files: sorted}
+	for _, f := range sorted {
+		b.specs = append(b.specs, f.Spec)
+	}
+	return b, nil
+}
+
+// loadJobFile reads one job file and applies the flags as overrides. The name "-" means standard
+// input.
+func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlags, name string) (*jobspec.File, error) {
+	from := inputFile{name: name, description: "job file", maxBytes: jobspec.MaxFileBytes, notFoundHint: relativePathHint}
+	if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
+		from.notFoundHint = "to submit a command instead of a job file, run: llmos run -- " + name
+	}
+	src, err := a.readInputFile(ctx, from)
+	if err != nil {
+		return nil, err
+	}
+	if bytes.HasPrefix(src, []byte("#!")) && slurm.HasDirectives(string(src)) {
+		return nil, invalidInputf("%s is a Slurm script, not a job file", name).Hint("to submit the script, run: llmos sbatch %s", name)
+	}
+	path, err := a.resolveJobFilePath(name)
+	if err != nil {
+		return nil, err
+	}
+	return a.parseJobFileWithFlags(ctx, set, flags, name, path, src)
+}
+
+// addErrorLocation adds the source location of the invalid field to a server error about job i. The
+// location is a file and line, or a flag.
+func (s *submission) addErrorLocation(err error, i int) error {
+	f := fault.From(err)
+	field := f.Fault.Field
+	if field == "" {
+		return f
+	}
+	if s.files == nil {
+		return f.At(cmp.Or(flagForSpecField(field), field), 0)
+	}
+	at := s.files[i].Name
+	if line := s.files[i].FieldLine(field); line > 0 {
+		at = fmt.Sprintf("%s:%d", at, line)
+	}
+	return f.At(at+": "+field, 0)
+}
+
+// warnAboutSlurmScript warns if a command runs a local script that has #SBATCH lines.
+func (a *app) warnAboutSlurmScript(command []string) {
+	const headerBytes = 16 << 10
+	for _, name := range command[:min(len(command), 2)] {
+		path, _ := a.absPath(name)
+		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+			continue
+		}
+		f, err := os.Open(path)
+		if err != nil {
+			continue
+		}
+		header, _ := io.ReadAll(io.LimitReader(f, headerBytes))
+		if f.Close(); slurm.HasDirectives(string(header)) {
+			a.eprintf("warning: llmos run ignores the #SBATCH lines in %s; to apply them, run: llmos sbatch %s\n", name, name)
+		}
+	}
+}
+
+// unsetDefaultReplicas clears a replica count that the user did not specify, so that an update
+// keeps the service's current count.
+func (s *submission) unsetDefaultReplicas() {
+	if s.files != nil {
+		s.files[0].ClearDefaultReplicas()
+	} else if v := s.specs[0].Service; v != nil {
+		v.ReplicasMin, v.ReplicasMax = 0, 0
+	}
+}
