@@ -14,11 +14,11 @@ import (
 )
 
 // accessCommand returns the `llmos access` command.
-func (a *app) accessCommand() *cobra.Command {
-	return newParentCommand("access", "Manage the access policy (RBAC and SSO) as a file", a.accessApplyCommand(), a.accessShowCommand(), a.accessCloseCommand())
+func accessCommand(a *app) *cobra.Command {
+	return newParentCommand("access", "Manage the access policy (RBAC and SSO) as a file", accessApplyCommand(a), accessShowCommand(a), accessCloseCommand(a))
 }
 
-func (a *app) accessApplyCommand() *cobra.Command {
+func accessApplyCommand(a *app) *cobra.Command {
 	var dry, giveUp bool
 	cmd := &cobra.Command{Use: "apply FILE", Short: "Replace the access policy with a policy file", Args: requireArgCount(1, 1, "one file, or - for standard input"),
 		Long: `Replace the cluster's access policy with a YAML file, and print every change to the roles, grants,
@@ -42,7 +42,7 @@ Run "llmos access show" to print the current policy in the same format.`,
 	cmd.Flags().BoolVar(&dry, "dry-run", false, "print the changes without applying them")
 	addGiveUpAdminFlag(cmd, &giveUp)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		src, err := a.readAccessPolicy(cmd.Context(), args[0])
+		src, err := readAccessPolicy(cmd.Context(), a, args[0])
 		if unreadable := (*fs.PathError)(nil); errors.As(err, &unreadable) {
 			return invalidInputf("%w", err)
 		} else if err != nil {
@@ -57,13 +57,13 @@ Run "llmos access show" to print the current policy in the same format.`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.showAccessChanges(resp) })
+			return a.printResult(&output, resp, func() { showAccessChanges(a, resp) })
 		})
 	}
 	return cmd
 }
 
-func (a *app) readAccessPolicy(ctx context.Context, name string) ([]byte, error) {
+func readAccessPolicy(ctx context.Context, a *app, name string) ([]byte, error) {
 	if name == "-" {
 		in := open.Stream(ctx, a.in, auth.MaxPolicyFileBytes)
 		defer in.Close()
@@ -72,7 +72,7 @@ func (a *app) readAccessPolicy(ctx context.Context, name string) ([]byte, error)
 	return open.ReadFile(ctx, name, auth.MaxPolicyFileBytes)
 }
 
-func (a *app) accessShowCommand() *cobra.Command {
+func accessShowCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "show", Short: "Print the current access policy as YAML", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos access show > access.yaml"}
 	var c connectionFlags
 	var output outputFormat
@@ -94,7 +94,7 @@ func (a *app) accessShowCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) accessCloseCommand() *cobra.Command {
+func accessCloseCommand(a *app) *cobra.Command {
 	var dry bool
 	cmd := &cobra.Command{Use: "close", Short: "Reject old user certificates that belong to no known user", Args: requireArgCount(0, 0, "no arguments"),
 		Long: `Reject user certificates that do not belong to a user listed by "llmos user ls".
@@ -115,14 +115,14 @@ user (llmos token create --for NAME).`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.showAccessChanges(resp) })
+			return a.printResult(&output, resp, func() { showAccessChanges(a, resp) })
 		})
 	}
 	return cmd
 }
 
 // showAccessChanges prints the effects and warnings of an access policy change.
-func (a *app) showAccessChanges(c *pb.AccessChanges) {
+func showAccessChanges(a *app, c *pb.AccessChanges) {
 	for _, line := range c.Changes {
 		a.printf("%s\n", line)
 	}

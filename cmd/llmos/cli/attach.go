@@ -11,7 +11,7 @@ import (
 )
 
 // attachCommand returns the `llmos attach` command, which reconnects to a detached terminal.
-func (a *app) attachCommand() *cobra.Command {
+func attachCommand(a *app) *cobra.Command {
 	c := &connectionFlags{}
 	cmd := &cobra.Command{Use: "attach [JOB[.RANK]]", Short: "Reconnect to a detached shell session", Args: requireArgCount(0, 1, "at most one job (default: your most recent shell)"),
 		Long: `Reconnect to a terminal session that "llmos shell" or "llmos exec" started. A terminal session keeps
@@ -36,9 +36,9 @@ terminal without disconnecting another client, run "llmos exec JOB".`,
 			if err != nil {
 				return err
 			}
-			t, err := a.attachTerminal(cmd.Context(), s, start)
+			t, err := attachTerminal(cmd.Context(), a, s, start)
 			if t.EndsJob && !taskattach.IsJobEnding(err) {
-				a.stopOrDetachShellJob(s, start.JobId, execExitedOnItsOwn(cmd.Context(), err))
+				stopOrDetachShellJob(a, s, start.JobId, execExitedOnItsOwn(cmd.Context(), err))
 			}
 			return err
 		}}
@@ -55,7 +55,7 @@ func execExitedOnItsOwn(ctx context.Context, err error) bool {
 }
 
 // stopOrDetachShellJob stops the job if end is true, and otherwise prints how to reattach.
-func (a *app) stopOrDetachShellJob(s *session, job string, end bool) {
+func stopOrDetachShellJob(a *app, s *session, job string, end bool) {
 	if !end {
 		a.eprintf("%s is still running\n  llmos attach %s  # reconnect to the shell\n  llmos exec %s    # open another shell\n  llmos stop %s    # stop the job\n", job, job, job, job)
 		return

@@ -41,7 +41,7 @@ With -o json, each entry is one line of JSON and includes the request parameters
 Only administrators can read the audit log.`
 
 // auditCommand returns the `llmos audit` command.
-func (a *app) auditCommand() *cobra.Command {
+func auditCommand(a *app) *cobra.Command {
 	var req pb.ListAuditRequest
 	var since string
 	var raw bool
@@ -69,12 +69,12 @@ func (a *app) auditCommand() *cobra.Command {
 			}
 			req.SinceMs = time.Now().UnixMilli() - ms
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error { return a.showAudit(ctx, s, &req, raw || output.json) })
+		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error { return showAudit(ctx, a, s, &req, raw || output.json) })
 	}
 	return cmd
 }
 
-func (a *app) showAudit(ctx context.Context, s *session, req *pb.ListAuditRequest, raw bool) error {
+func showAudit(ctx context.Context, a *app, s *session, req *pb.ListAuditRequest, raw bool) error {
 	stream, err := pb.NewAuditServiceClient(s).ListAudit(ctx, req)
 	if err != nil {
 		return err

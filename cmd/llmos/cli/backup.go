@@ -23,7 +23,7 @@ To restore a backup, run "llmos server restore". Each server also writes an auto
 hours to the "backups" subdirectory of its data directory.`
 
 // backupCommand returns the `llmos backup` command.
-func (a *app) backupCommand() *cobra.Command {
+func backupCommand(a *app) *cobra.Command {
 	var stale, force bool
 	cmd := &cobra.Command{Use: "backup FILE", Short: "Back up the cluster state to a file", Long: backupLong, Args: requireArgCount(1, 1, "the path of the backup file to write"),
 		Example: "  llmos backup /mnt/safe/llmos.backup\n  llmos backup key"}
@@ -40,7 +40,7 @@ func (a *app) backupCommand() *cobra.Command {
 		a.printf("wrote %s: backup of cluster %s as of %s, Raft index %d\n", args[0], saved.Metadata.Name, time.UnixMilli(saved.Metadata.TimeMS).Format(time.DateTime), saved.Metadata.Index)
 		return nil
 	}
-	cmd.AddCommand(a.backupKeyCommand())
+	cmd.AddCommand(backupKeyCommand(a))
 	return cmd
 }
 
@@ -62,7 +62,7 @@ func downloadBackup(w io.Writer, stale bool) func(context.Context, *session) err
 }
 
 // backupKeyCommand returns the `llmos backup key` command.
-func (a *app) backupKeyCommand() *cobra.Command {
+func backupKeyCommand(a *app) *cobra.Command {
 	var renew bool
 	cmd := &cobra.Command{Use: "key", Short: "Print the recovery key that is needed to restore backups", Args: requireArgCount(0, 0, "no arguments"),
 		Long: `Print the recovery key, which encrypts the cluster's private keys inside backups.

@@ -56,12 +56,12 @@ Exit codes:
   1  Some requests failed. The output file contains the errors.
   2  The input file contains invalid requests.`
 
-func (a *app) batchCommand() *cobra.Command {
+func batchCommand(a *app) *cobra.Command {
 	o := &batchFlags{}
 	cmd := &cobra.Command{
 		Use: "batch FILE", Short: "Run batch inference on a file of requests", Long: batchLong, Args: requireArgCount(1, 1, "one file of requests"),
 		Example: "  llmos batch requests.jsonl\n  llmos batch requests.jsonl --model smollm2 --answers answers.jsonl",
-		RunE:    func(cmd *cobra.Command, args []string) error { return a.runBatch(cmd, o, args[0]) },
+		RunE:    func(cmd *cobra.Command, args []string) error { return runBatch(a, cmd, o, args[0]) },
 	}
 	o.conn.addFlags(cmd)
 	o.output.addFlag(cmd)
@@ -76,7 +76,7 @@ func (a *app) batchCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) runBatch(cmd *cobra.Command, o *batchFlags, input string) error {
+func runBatch(a *app, cmd *cobra.Command, o *batchFlags, input string) error {
 	ctx := cmd.Context()
 	s, err := a.openSession(ctx, &o.conn)
 	if err != nil && (o.key == "" || len(o.gateways) == 0) {
@@ -106,12 +106,12 @@ func (a *app) runBatch(cmd *cobra.Command, o *batchFlags, input string) error {
 	}
 	cfg.GetAPIKey = keys.nextKey
 	t := &batchProgress{colors: a.stderrColorizer(), name: filepath.Base(input), startTime: a.now()}
-	cfg.OnProgress = func(p batch.Progress) { a.showBatchProgress(t, p) }
+	cfg.OnProgress = func(p batch.Progress) { showBatchProgress(a, t, p) }
 	at, err := batch.Run(ctx, cfg)
 	if t.drawn {
 		a.eprintf("\r\x1b[K")
 	}
-	return a.reportBatchResult(ctx, o, t, cfg, at, err)
+	return reportBatchResult(ctx, a, o, t, cfg, at, err)
 }
 
 // batchKeySource supplies the API key for gateway requests. The key is the one from --key, empty if
@@ -173,7 +173,7 @@ type batchProgress struct {
 
 // showBatchProgress redraws the progress bar on a terminal, and otherwise prints a status line at
 // intervals.
-func (a *app) showBatchProgress(t *batchProgress, p batch.Progress) {
+func showBatchProgress(a *app, t *batchProgress, p batch.Progress) {
 	now, every := a.now(), plainProgressInterval
 	if a.errTTY {
 		every = batchRedrawInterval
@@ -228,7 +228,7 @@ type batchResultJSON struct {
 }
 
 // reportBatchResult prints the outcome of a batch and returns the error that sets the exit code.
-func (a *app) reportBatchResult(ctx context.Context, o *batchFlags, t *batchProgress, cfg batch.Config, at batch.Progress, err error) error {
+func reportBatchResult(ctx context.Context, a *app, o *batchFlags, t *batchProgress, cfg batch.Config, at batch.Progress, err error) error {
 	var bad *batch.InputErrors
 	switch {
 	case errors.As(err, &bad):

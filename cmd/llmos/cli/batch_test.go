@@ -58,7 +58,7 @@ func TestBatchCommandUsesTemporaryAPIKey(t *testing.T) {
 		write(c.lines...)
 		out.Reset()
 		errOut.Reset()
-		code := a.run(t.Context(), strings.Fields(strings.Replace(c.line, "FILE", file, 1)))
+		code := run(t.Context(), a, strings.Fields(strings.Replace(c.line, "FILE", file, 1)))
 		if code != c.code || !strings.Contains(out.String(), c.out) || !strings.Contains(errOut.String(), c.err) {
 			t.Errorf("llmos %s: exit code %d, stdout %q, stderr %q; want code %d, stdout with %q and stderr with %q",
 				c.line, code, out, errOut, c.code, c.out, c.err)

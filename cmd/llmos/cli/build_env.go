@@ -20,7 +20,7 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-func (a *app) buildEnvCommand() *cobra.Command {
+func buildEnvCommand(a *app) *cobra.Command {
 	return &cobra.Command{Use: "build-env REQUIREMENTS SETUP", Short: "Build a job's environment (used internally by build jobs)", Hidden: true, DisableFlagParsing: true,
 		Example: "  llmos build-env requirements.txt ''", Args: requireArgCount(1, 2, "a requirements file and a setup script, which may be empty"),
 		RunE: func(cmd *cobra.Command, args []string) error {

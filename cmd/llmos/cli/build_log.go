@@ -14,8 +14,8 @@ import (
 // This file shows the progress of the jobs that build environments.
 
 // followBuild copies the log of a build job to standard error, and returns the job once it has finished.
-func (a *app) followBuild(ctx context.Context, s *session, id string) (*pb.Job, error) {
-	job, err := a.streamBuild(ctx, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true})
+func followBuild(ctx context.Context, a *app, s *session, id string) (*pb.Job, error) {
+	job, err := streamBuild(ctx, a, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true})
 	if ctx.Err() != nil {
 		a.eprintf("detached; job %s continues to install the dependencies\n", id)
 		return nil, exitStatus(exitInterrupted)
@@ -24,31 +24,31 @@ func (a *app) followBuild(ctx context.Context, s *session, id string) (*pb.Job, 
 }
 
 // printBuildLogs copies the logs of the jobs that build a job's environments to standard error.
-func (a *app) printBuildLogs(ctx context.Context, s *session, spec *pb.JobSpec, req *pb.ReadLogsRequest) {
+func printBuildLogs(ctx context.Context, a *app, s *session, spec *pb.JobSpec, req *pb.ReadLogsRequest) {
 	for _, id := range jobspec.EnvironmentBuilds(spec) {
 		// The job's own log matters more, and the build may have been deleted.
-		_, _ = a.streamBuild(ctx, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: req.Follow, TailLines: req.TailLines, SinceMs: req.SinceMs})
+		_, _ = streamBuild(ctx, a, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: req.Follow, TailLines: req.TailLines, SinceMs: req.SinceMs})
 	}
 }
 
 // streamBuild prints the log of a build job. If req follows the log, streamBuild also reports what the
 // build does outside its log, and returns the finished job.
-func (a *app) streamBuild(ctx context.Context, s *session, req *pb.ReadLogsRequest) (job *pb.Job, err error) {
+func streamBuild(ctx context.Context, a *app, s *session, req *pb.ReadLogsRequest) (job *pb.Job, err error) {
 	to := *a
 	to.errOut = &lockedWriter{w: a.errOut}
 	to.out, to.outTTY = to.errOut, a.errTTY
 	var watching sync.WaitGroup
 	if req.Follow {
-		watching.Go(func() { job, err = to.reportBuildProgress(ctx, s, req.JobId) })
+		watching.Go(func() { job, err = reportBuildProgress(ctx, &to, s, req.JobId) })
 	}
-	_, _ = to.printJobLogs(ctx, s, req, false, false, false) // the result is needed even if the log is unavailable
+	_, _ = printJobLogs(ctx, &to, s, req, false, false, false) // the result is needed even if the log is unavailable
 	watching.Wait()
 	return job, err
 }
 
 // reportBuildProgress prints why a build is pending and how much of its result is stored, until the build
 // has finished.
-func (a *app) reportBuildProgress(ctx context.Context, s *session, id string) (job *pb.Job, err error) {
+func reportBuildProgress(ctx context.Context, a *app, s *session, id string) (job *pb.Job, err error) {
 	var mu sync.Mutex
 	var status string
 	ctx, cancel := context.WithCancel(ctx)

@@ -13,7 +13,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
-func (a *app) checkpointsCommand() *cobra.Command {
+func checkpointsCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var store storeFlags
@@ -38,19 +38,19 @@ mark a save as complete in one of these ways, so that llmos records it immediate
 		Example: "  llmos checkpoints train\n  llmos checkpoints --store s3://runs/llmos train\n  llmos run --resume train-1@1200 train.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if store.location != "" {
-				return a.listStoredCheckpoints(cmd.Context(), &store, &f, args[0])
+				return listStoredCheckpoints(cmd.Context(), a, &store, &f, args[0])
 			}
-			return a.listCheckpoints(cmd, &c, &f, args[0])
+			return listCheckpoints(a, cmd, &c, &f, args[0])
 		},
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	store.addFlags(cmd)
-	cmd.AddCommand(a.checkpointsPullCommand())
+	cmd.AddCommand(checkpointsPullCommand(a))
 	return cmd
 }
 
-func (a *app) listCheckpoints(cmd *cobra.Command, c *connectionFlags, f *outputFormat, job string) error {
+func listCheckpoints(a *app, cmd *cobra.Command, c *connectionFlags, f *outputFormat, job string) error {
 	return a.withSession(cmd, c, func(ctx context.Context, s *session) error {
 		list, err := s.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: job})
 		if err != nil {
@@ -58,20 +58,20 @@ func (a *app) listCheckpoints(cmd *cobra.Command, c *connectionFlags, f *outputF
 		}
 		return a.printResult(f, list, func() {
 			view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: list.JobId}) // only for attempt numbers
-			a.showCheckpoints(view.GetJob(), list)
-			a.showStoreStatus(list)
-			a.showCheckpointProtection(list.Protection)
+			showCheckpoints(a, view.GetJob(), list)
+			showStoreStatus(a, list)
+			showCheckpointProtection(a, list.Protection)
 		})
 	})
 }
 
-func (a *app) showCheckpointProtection(p *pb.CheckpointProtection) {
+func showCheckpointProtection(a *app, p *pb.CheckpointProtection) {
 	if p != nil {
 		a.printf("%s\n", sanitizeLine(p.Summary))
 	}
 }
 
-func (a *app) showStoreStatus(list *pb.ListCheckpointsResponse) {
+func showStoreStatus(a *app, list *pb.ListCheckpointsResponse) {
 	switch newest := list.StoreStatus.GetNewest(); {
 	case newest != nil && list.StoredStepOutdated:
 		a.printf("store %s has only an earlier save of step %d; the later changes are not uploaded yet\n", sanitizeLine(newest.Location), newest.Number)
@@ -85,7 +85,7 @@ func (a *app) showStoreStatus(list *pb.ListCheckpointsResponse) {
 	}
 }
 
-func (a *app) showCheckpoints(job *pb.Job, list *pb.ListCheckpointsResponse) {
+func showCheckpoints(a *app, job *pb.Job, list *pb.ListCheckpointsResponse) {
 	defer func() {
 		for _, e := range list.Refused {
 			a.eprintf("%s ago: %s\n", formatDuration(a.sinceUnixMilli(e.TimeMs)), sanitizeLine(e.Message))
@@ -101,10 +101,10 @@ func (a *app) showCheckpoints(job *pb.Job, list *pb.ListCheckpointsResponse) {
 		a.eprintf("job %s has no checkpoints yet; to enable checkpoints, the job file needs a line such as: checkpoint: {path: out}\n", list.JobId)
 		return
 	}
-	a.printTable(a.checkpointTable(job, list))
+	a.printTable(checkpointTable(a, job, list))
 }
 
-func (a *app) checkpointTable(job *pb.Job, list *pb.ListCheckpointsResponse) *table {
+func checkpointTable(a *app, job *pb.Job, list *pb.ListCheckpointsResponse) *table {
 	t := &table{header: []string{"STEP", "ATTEMPT", "SAVED", "SIZE", "RANKS", "STATE", "NODES"}, rightAligned: map[int]bool{0: true, 1: true, 3: true, 4: true}}
 	for _, v := range list.Checkpoints {
 		attempt := strconv.FormatUint(compat.AttemptNumber(job, v.Epoch), 10)

@@ -28,7 +28,7 @@ type checkpointPullFlags struct {
 	output outputFormat
 }
 
-func (a *app) checkpointsPullCommand() *cobra.Command {
+func checkpointsPullCommand(a *app) *cobra.Command {
 	var o checkpointPullFlags
 	cmd := &cobra.Command{
 		Use: "pull JOB[@STEP] [DIR]", Short: "Download a checkpoint to this machine", Args: requireArgCount(0, 2, "a job and an optional directory"),
@@ -44,7 +44,7 @@ command reads from a store and needs no cluster.`,
 		Example: "  llmos checkpoints pull train\n  llmos checkpoints pull train-1@1200 /models\n  llmos checkpoints pull --store s3://runs/llmos train",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 { // earlier releases list the checkpoints of the job named pull
-				return a.listCheckpoints(cmd, &o.conn, &o.output, cmd.Name())
+				return listCheckpoints(a, cmd, &o.conn, &o.output, cmd.Name())
 			}
 			ref, err := jobspec.ParseResume(args[0])
 			if err != nil {
@@ -55,9 +55,9 @@ command reads from a store and needs no cluster.`,
 				return err
 			}
 			if o.store.location != "" {
-				return a.pullFromStore(cmd.Context(), o.store.location, extstore.Query{Queue: o.store.queue, Job: ref.Job, Number: ref.Step}, &dataPullFlags{force: o.force, tree: o.tree}, dest)
+				return pullFromStore(cmd.Context(), a, o.store.location, extstore.Query{Queue: o.store.queue, Job: ref.Job, Number: ref.Step}, &dataPullFlags{force: o.force, tree: o.tree}, dest)
 			}
-			return a.pullCheckpoint(cmd.Context(), &o, ref, dest)
+			return pullCheckpoint(cmd.Context(), a, &o, ref, dest)
 		},
 	}
 	o.conn.addFlags(cmd)
@@ -69,7 +69,7 @@ command reads from a store and needs no cluster.`,
 	return cmd
 }
 
-func (a *app) pullCheckpoint(ctx context.Context, o *checkpointPullFlags, ref *pb.ResumeSpec, dest string) error {
+func pullCheckpoint(ctx context.Context, a *app, o *checkpointPullFlags, ref *pb.ResumeSpec, dest string) error {
 	s, err := a.openSession(ctx, &o.conn)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func (a *app) pullCheckpoint(ctx context.Context, o *checkpointPullFlags, ref *p
 		}
 		parts = append(parts, p)
 	}
-	return s.diagnoseError(a.pullParts(ctx, parts, &dataPullFlags{force: o.force, tree: o.tree}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
+	return s.diagnoseError(pullParts(ctx, a, parts, &dataPullFlags{force: o.force, tree: o.tree}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
 		return func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 			return s.ReadContent(ctx, &pb.ReadContentRequest{CheckpointJob: list.JobId, ManifestSha256: p.ManifestSha256, Index: list.Index, Manifest: manifest, Chunks: chunks})
 		}
@@ -101,9 +101,9 @@ func (a *app) pullCheckpoint(ctx context.Context, o *checkpointPullFlags, ref *p
 }
 
 // pullParts downloads the parts of a checkpoint into dest, and prints their paths.
-func (a *app) pullParts(ctx context.Context, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+func pullParts(ctx context.Context, a *app, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
 	if parts[0].Tree != nil {
-		return a.pullTree(ctx, parts, flags, dest, reader)
+		return pullTree(ctx, a, parts, flags, dest, reader)
 	}
 	if flags.tree {
 		return invalidInputf("the checkpoint is a single file or directory, because its job set no checkpoint.path or ran on an earlier release").Hint("omit --tree")
@@ -113,7 +113,7 @@ func (a *app) pullParts(ctx context.Context, parts []*pb.StoredPart, flags *data
 		if len(parts) > 1 {
 			dir = rankDir(dest, p.Rank)
 		}
-		if err := a.pullCheckpointContent(ctx, p.ManifestSha256, reader(p), flags, dir, p.Name); err != nil {
+		if err := pullCheckpointContent(ctx, a, p.ManifestSha256, reader(p), flags, dir, p.Name); err != nil {
 			return err
 		}
 	}
@@ -124,15 +124,15 @@ func rankDir(dest string, rank int32) string {
 	return filepath.Join(dest, "rank-"+strconv.Itoa(int(rank)))
 }
 
-func (a *app) pullCheckpointContent(ctx context.Context, digest []byte, read clienttransfer.OpenStreamFunc, flags *dataPullFlags, dir, name string) error {
+func pullCheckpointContent(ctx context.Context, a *app, digest []byte, read clienttransfer.OpenStreamFunc, flags *dataPullFlags, dir, name string) error {
 	if err := chunk.CheckLocalName(name); err != nil || filepath.Base(name) != name { // anyone with access to a store can write the name
 		return invalidInputf("the name %q is not valid on this machine", name)
 	}
-	return a.pullContent(ctx, digest, contentSource{read: read}, flags, dir, name, "name another directory")
+	return pullContent(ctx, a, digest, contentSource{read: read}, flags, dir, name, "name another directory")
 }
 
 // pullTree implements pullParts for a checkpoint directory.
-func (a *app) pullTree(ctx context.Context, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+func pullTree(ctx context.Context, a *app, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
 	var readers []clienttransfer.TreePart
 	for _, p := range parts {
 		readers = append(readers, clienttransfer.TreePart{Digest: p.ManifestSha256, Read: reader(p)})
@@ -147,12 +147,12 @@ func (a *app) pullTree(ctx context.Context, parts []*pb.StoredPart, flags *dataP
 			return err
 		}
 		digest := view.Manifest.Digest()
-		return a.pullCheckpointContent(ctx, digest[:], view.Read, flags, dir, view.Manifest.Name())
+		return pullCheckpointContent(ctx, a, digest[:], view.Read, flags, dir, view.Manifest.Name())
 	}
 	leader := max(slices.IndexFunc(parts, func(p *pb.StoredPart) bool { return len(p.Tree.GetMembers()) > 0 }), 0)
 	merged := savetree.Merge(tree.Indexes, leader, parts[leader].Rank)
 	if flags.tree {
-		a.reportOmittedLinks(merged)
+		reportOmittedLinks(a, merged)
 		return pull(tree, merged, "", dest)
 	}
 	writers := slices.DeleteFunc(slices.Clone(parts), func(p *pb.StoredPart) bool {
@@ -175,7 +175,7 @@ func (a *app) pullTree(ctx context.Context, parts []*pb.StoredPart, flags *dataP
 }
 
 // reportOmittedLinks lists the links that a download cannot represent as files.
-func (a *app) reportOmittedLinks(merged *savetree.Index) {
+func reportOmittedLinks(a *app, merged *savetree.Index) {
 	for _, f := range merged.OtherLinks() {
 		a.eprintf("the download omits the symbolic link %s, which points to %s\n", sanitizeLine(f.Path), sanitizeLine(f.Link))
 	}

@@ -12,7 +12,7 @@ import (
 func TestCheckpointsCommandPrintsTable(t *testing.T) {
 	a, out, _ := newTestApp()
 	at := func(seconds int64) int64 { return fixedNow.UnixMilli() - 1000*seconds }
-	a.showCheckpoints(nil, &pb.ListCheckpointsResponse{JobId: "train-1", Checkpoints: []*pb.CheckpointView{
+	showCheckpoints(a, nil, &pb.ListCheckpointsResponse{JobId: "train-1", Checkpoints: []*pb.CheckpointView{
 		{Epoch: 2, Step: 1300, SavedMs: at(5), SizeBytes: 3 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_PARTIAL, RanksNeeded: 4, RanksSaved: 3,
 			NodeNames: []string{"gpu-1"}, Reason: "only 3 of the 4 required ranks have saved this checkpoint"},
 		{Epoch: 2, Step: 1200, SavedMs: at(605), SizeBytes: 4 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_GOOD, RanksNeeded: 4, RanksSaved: 4, NodeNames: []string{"gpu-1", "gpu-2"}},
@@ -30,18 +30,18 @@ func TestRejectedCheckpointIsReported(t *testing.T) {
 	a, out, note := newTestApp()
 	const why = "checkpoint checkpoint-30 of rank 0 was rejected: it is not whole: the file trainer_state.json, which Trainer writes last, is missing"
 	refused := &pb.Event{TimeMs: fixedNow.UnixMilli() - 5000, Kind: "checkpoint.refused", Message: why}
-	a.showCheckpoints(nil, &pb.ListCheckpointsResponse{JobId: "train-1", Refused: []*pb.Event{refused}})
+	showCheckpoints(a, nil, &pb.ListCheckpointsResponse{JobId: "train-1", Refused: []*pb.Event{refused}})
 	if want := "5s ago: " + why + "\n"; !strings.HasSuffix(note.String(), want) {
 		t.Errorf("llmos checkpoints printed %q, want the suffix %q", note, want)
 	}
 	runs := &pb.Explanation{JobId: "train-1", State: pb.JobState_JOB_STATE_RUNNING, Events: []*pb.Event{refused}}
-	a.showExplanation(runs, false)
+	showExplanation(a, runs, false)
 	if want := "train-1 is running\n" + why + "\n"; out.String() != want {
 		t.Errorf("llmos why printed %q, want %q", out, want)
 	}
 	out.Reset()
 	runs.Events = append(runs.Events, &pb.Event{Kind: "checkpoint.saved", Message: "step 40 is saved"})
-	if a.showExplanation(runs, false); strings.Contains(out.String(), "refused") {
+	if showExplanation(a, runs, false); strings.Contains(out.String(), "refused") {
 		t.Errorf("llmos why printed %q, want no mention of the rejected checkpoint after a later save", out)
 	}
 }
@@ -54,7 +54,7 @@ func TestStoreStatusDistinguishesSavesOfOneStep(t *testing.T) {
 	stored := &pb.StoredVersion{Location: "/store", JobId: "train-1", Epoch: 2, Number: 7, TimeMs: fixedNow.UnixMilli() - 5000}
 	for isOutdated, want := range map[bool]string{false: current, true: earlier} {
 		a, out, _ := newTestApp()
-		a.showStoreStatus(&pb.ListCheckpointsResponse{Store: "/store", StoreStatus: &pb.JobStoreStatus{Newest: stored}, StoredStepOutdated: isOutdated})
+		showStoreStatus(a, &pb.ListCheckpointsResponse{Store: "/store", StoreStatus: &pb.JobStoreStatus{Newest: stored}, StoredStepOutdated: isOutdated})
 		if out.String() != want {
 			t.Errorf("llmos checkpoints printed %q, want %q", out, want)
 		}

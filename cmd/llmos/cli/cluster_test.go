@@ -217,7 +217,7 @@ func TestCommandsGiveExpectedOutputAndExitCode(t *testing.T) {
 		out.Reset()
 		errOut.Reset()
 		strip := strings.NewReplacer(": ", ":", " ,", ",")
-		code := a.run(t.Context(), strings.Fields(c.line))
+		code := run(t.Context(), a, strings.Fields(c.line))
 		if code != c.code || !strings.Contains(strip.Replace(out.String()), strip.Replace(c.out)) || !strings.Contains(errOut.String(), c.err) ||
 			c.err == "" && errOut.Len() > 0 {
 			t.Errorf("llmos %s: exit code %d, stdout %q, stderr %q; want code %d, stdout with %q and stderr with %q",
@@ -246,7 +246,7 @@ func TestRunFollowPrintsLogsAndReturnsJobExitCode(t *testing.T) {
 	end.Attempt.Cause, end.Attempt.CauseTask, end.Attempt.ExitCode = end.Job.Reason, "train-1.e2.r0", 42
 	s := &fakeServer{views: failed, logs: []*pb.LogChunk{{Data: []byte("out\n")}, {Offset: 4, Data: []byte("err\n"), Stderr: true, End: true}}}
 	a, out, errOut, _ := startFakeServer(t, s)
-	if code := a.run(t.Context(), []string{"run", "--follow", "--", "x"}); code != 42 {
+	if code := run(t.Context(), a, []string{"run", "--follow", "--", "x"}); code != 42 {
 		t.Errorf("llmos run --follow exited with code %d, want the job's exit code 42", code)
 	}
 	if out.String() != "out\n" {
@@ -258,7 +258,7 @@ func TestRunFollowPrintsLogsAndReturnsJobExitCode(t *testing.T) {
 		}
 	}
 	out.Reset()
-	if code := a.run(t.Context(), []string{"run", "-w", "-o", "json", "--", "x"}); code != 42 || !strings.HasPrefix(out.String(), "{") || strings.Count(out.String(), "\n") != 1 {
+	if code := run(t.Context(), a, []string{"run", "-w", "-o", "json", "--", "x"}); code != 42 || !strings.HasPrefix(out.String(), "{") || strings.Count(out.String(), "\n") != 1 {
 		t.Errorf("llmos run -w -o json exited with code %d and printed %q, want code 42 and one JSON object", code, out)
 	}
 }
@@ -272,7 +272,7 @@ func TestInterruptDetachesWithoutStoppingJob(t *testing.T) {
 			<-s.watching
 			cancel(signalError{})
 		}()
-		if code := a.run(ctx, []string{"run", follow, "--", "x"}); code != exitInterrupted {
+		if code := run(ctx, a, []string{"run", follow, "--", "x"}); code != exitInterrupted {
 			t.Errorf("llmos run %s exited with code %d after an interrupt, want %d", follow, code, exitInterrupted)
 		}
 		if len(s.stopped) > 0 || !strings.Contains(errOut.String(), "llmos stop train-1") {
@@ -285,7 +285,7 @@ func TestInterruptDetachesWithoutStoppingJob(t *testing.T) {
 func TestRejectedSubmitPrintsErrorAndHint(t *testing.T) {
 	s := &fakeServer{refuse: fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, `a job named "x" is still running as x-3`).Hint("stop it with llmos stop x-3")}
 	a, out, errOut, _ := startFakeServer(t, s)
-	if code := a.run(t.Context(), []string{"run", "--wait", "--", "x"}); code != exitConflict || out.Len() > 0 {
+	if code := run(t.Context(), a, []string{"run", "--wait", "--", "x"}); code != exitConflict || out.Len() > 0 {
 		t.Errorf("llmos run exited with code %d and printed %q for a rejected job, want code %d and no stdout", code, out, exitConflict)
 	}
 	if want := "llmos: a job named \"x\" is still running as x-3\nhint: stop it with llmos stop x-3\n"; errOut.String() != want {
@@ -319,7 +319,7 @@ func TestUnreachableClusterExitsAsUnavailable(t *testing.T) {
 	if err := (&credentials.ClientConfig{ClusterID: "c-1", Servers: []string{"127.0.0.1:1"}}).Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	if code := a.run(t.Context(), []string{"ps", "--timeout", "300ms"}); code != exitUnavailable {
+	if code := run(t.Context(), a, []string{"ps", "--timeout", "300ms"}); code != exitUnavailable {
 		t.Errorf("llmos ps exited with code %d for an unreachable cluster, want %d", code, exitUnavailable)
 	}
 	if got := errOut.String(); !strings.Contains(got, "127.0.0.1:1") || !strings.Contains(got, "hint: start llmos server") {
@@ -329,7 +329,7 @@ func TestUnreachableClusterExitsAsUnavailable(t *testing.T) {
 	if err := (&credentials.ClientConfig{ClusterID: "c-2", Servers: []string{"127.0.0.1:1"}}).Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	if code := a.run(t.Context(), []string{"ps"}); code != exitInvalid || !strings.Contains(errOut.String(), "is for cluster c-2, but the saved certificate is for cluster c-1") {
+	if code := run(t.Context(), a, []string{"ps"}); code != exitInvalid || !strings.Contains(errOut.String(), "is for cluster c-2, but the saved certificate is for cluster c-1") {
 		t.Errorf("llmos ps exited with code %d and printed %q, want code %d and a cluster mismatch error", code, errOut, exitInvalid)
 	}
 }
@@ -341,7 +341,7 @@ func TestExpiredCertificateErrorExplainsRenewal(t *testing.T) {
 	} {
 		a, _, errOut, _ := startFakeServer(t, &fakeServer{member: member})
 		a.now = func() time.Time { return time.Now().Add(1000 * time.Hour) }
-		if code := a.run(t.Context(), []string{"ps"}); code != exitDenied || !regexp.MustCompile("^"+want).MatchString(errOut.String()) {
+		if code := run(t.Context(), a, []string{"ps"}); code != exitDenied || !regexp.MustCompile("^"+want).MatchString(errOut.String()) {
 			t.Errorf("llmos ps as %s exited with code %d and printed %q, want code %d and %q", member, code, errOut, exitDenied, want)
 		}
 	}

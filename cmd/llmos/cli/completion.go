@@ -127,10 +127,10 @@ func fetchCompletions(cmd *cobra.Command, ask completionDialer, find completionS
 func trimCompletionDescription(name string) string { return strings.SplitN(name, "\t", 2)[0] }
 
 // dialForCompletion is the completionDialer of the CLI.
-func (a *app) dialForCompletion(cmd *cobra.Command) (pb.ClusterServiceClient, func(), error) {
+func dialForCompletion(a *app, cmd *cobra.Command) (pb.ClusterServiceClient, func(), error) {
 	quiet, c := *a, &connectionFlags{}
 	quiet.errOut = io.Discard
-	if err := quiet.applyEnvToFlags(cmd); err != nil {
+	if err := applyEnvToFlags(&quiet, cmd); err != nil {
 		return nil, nil, err
 	}
 	c.clientDir, _ = cmd.Flags().GetString("client-dir") // commands without these flags use the defaults

@@ -10,7 +10,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-func (a *app) configCommand() *cobra.Command {
+func configCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "config", Short: "Show or change scheduler settings", Args: requireArgCount(0, 0, "the subcommand get or set"),
 		Long: `Show or change the cluster-wide scheduler settings, such as backfill and preemption. The servers
@@ -20,11 +20,11 @@ To show the settings of a daemon, run "llmos server config" or "llmos agent conf
 		Example: "  llmos config get\n  llmos config set scheduler.backfill=conservative",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.configGetCommand(), a.configSetCommand())
+	cmd.AddCommand(configGetCommand(a), configSetCommand(a))
 	return cmd
 }
 
-func (a *app) configGetCommand() *cobra.Command {
+func configGetCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -42,7 +42,7 @@ the command prints only their values.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, config, func() { a.showSchedulerSettings(config, asked) })
+				return a.printResult(&f, config, func() { showSchedulerSettings(a, config, asked) })
 			})
 		},
 	}
@@ -64,7 +64,7 @@ func lookupSchedulerSettings(keys []string) (asked []*jobspec.SchedulerSetting, 
 
 // showSchedulerSettings prints the bare values of the requested settings, for use in scripts. If no
 // setting was requested, it prints a table of all settings.
-func (a *app) showSchedulerSettings(config *pb.SchedulerConfig, asked []*jobspec.SchedulerSetting) {
+func showSchedulerSettings(a *app, config *pb.SchedulerConfig, asked []*jobspec.SchedulerSetting) {
 	for _, s := range asked {
 		value, _ := s.Get(config)
 		a.printData("%s\n", value)
@@ -84,7 +84,7 @@ func (a *app) showSchedulerSettings(config *pb.SchedulerConfig, asked []*jobspec
 	a.printTable(t)
 }
 
-func (a *app) configSetCommand() *cobra.Command {
+func configSetCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -119,7 +119,7 @@ Run "llmos config get" to list the available settings.`,
 					return err
 				}
 				return a.printResult(&f, resp, func() {
-					a.showConfigChanges(now, config)
+					showConfigChanges(a, now, config)
 					a.printWarnings(resp.Warnings)
 				})
 			})
@@ -130,7 +130,7 @@ Run "llmos config get" to list the available settings.`,
 	return cmd
 }
 
-func (a *app) showConfigChanges(before, after *pb.SchedulerConfig) {
+func showConfigChanges(a *app, before, after *pb.SchedulerConfig) {
 	changed := false
 	for _, s := range jobspec.SchedulerSettings {
 		old, _ := s.Get(before)

@@ -25,7 +25,7 @@ its port over SSH:
   ssh -L 7382:127.0.0.1:7382 HOST llmos console`
 
 // consoleCommand returns the `llmos console` command.
-func (a *app) consoleCommand() *cobra.Command {
+func consoleCommand(a *app) *cobra.Command {
 	listen, readOnly := "", false
 	cmd := &cobra.Command{Use: "console", Short: "Open the web console", Long: consoleLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos console\n  llmos console --read-only"}
@@ -34,7 +34,7 @@ func (a *app) consoleCommand() *cobra.Command {
 	cmd.Flags().StringVar(&listen, "listen", "", "serve the console on this loopback `HOST:PORT` (default: 127.0.0.1:"+consoleproxy.DefaultPort+", or a free port if that port is in use)")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "serve a read-only console that cannot change the cluster or open shells")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return a.withReachableCluster(cmd.Context(), &c, func(s *session) error {
+		return withReachableCluster(cmd.Context(), a, &c, func(s *session) error {
 			l, err := consoleproxy.ListenLoopback(listen)
 			if err != nil {
 				return err
@@ -45,7 +45,7 @@ func (a *app) consoleCommand() *cobra.Command {
 			return proxy.Serve(cmd.Context(), l)
 		})
 	}
-	cmd.AddCommand(a.consoleLinkCommand())
+	cmd.AddCommand(consoleLinkCommand(a))
 	return cmd
 }
 
@@ -73,7 +73,7 @@ type consoleLinkFlags struct {
 }
 
 // consoleLinkCommand returns the `llmos console link` command.
-func (a *app) consoleLinkCommand() *cobra.Command {
+func consoleLinkCommand(a *app) *cobra.Command {
 	o := &consoleLinkFlags{}
 	cmd := &cobra.Command{Use: "link", Short: "Create a console login link for a user without the CLI", Long: consoleLinkLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos console link\n  llmos console link --for alice --role member --queue vision\n  llmos console link --at https://llmos.example.com"}
@@ -91,7 +91,7 @@ func (a *app) consoleLinkCommand() *cobra.Command {
 			}
 			o.role, o.queue = "", ""
 		}
-		return a.withReachableCluster(cmd.Context(), &c, func(s *session) error {
+		return withReachableCluster(cmd.Context(), a, &c, func(s *session) error {
 			to, err := o.resolveBaseURL(s.Servers())
 			if err != nil {
 				return err
@@ -139,7 +139,7 @@ func (f *consoleLinkFlags) createLoginCode(ctx context.Context, s *session) (cod
 
 // withReachableCluster opens a session, checks within the timeout that a server responds, and calls
 // do without a timeout.
-func (a *app) withReachableCluster(ctx context.Context, c *connectionFlags, do func(*session) error) error {
+func withReachableCluster(ctx context.Context, a *app, c *connectionFlags, do func(*session) error) error {
 	s, err := a.openSession(ctx, c)
 	if err != nil {
 		return err

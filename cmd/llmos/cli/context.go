@@ -17,9 +17,9 @@ import (
 )
 
 // contextCommand returns the `llmos context` command.
-func (a *app) contextCommand() *cobra.Command {
+func contextCommand(a *app) *cobra.Command {
 	cmd := newParentCommand("context", "Switch between the clusters that you are logged in to",
-		a.contextListCommand(), a.contextUseCommand(), a.contextRenameCommand(), a.contextRemoveCommand(), a.contextSetServersCommand(), a.contextQueueCommand())
+		contextListCommand(a), contextUseCommand(a), contextRenameCommand(a), contextRemoveCommand(a), contextSetServersCommand(a), contextQueueCommand(a))
 	cmd.Long = `A context is a named login to one cluster. "llmos login" adds a context for each cluster.
 
 Commands use the current context. To use another context for one command or one shell, set
@@ -28,7 +28,7 @@ Commands use the current context. To use another context for one command or one 
 }
 
 // withContexts adds --client-dir to cmd, and makes cmd call run with that directory's contexts.
-func (a *app) withContexts(cmd *cobra.Command, run func(contexts *credentials.Contexts, args []string) error) *cobra.Command {
+func withContexts(a *app, cmd *cobra.Command, run func(contexts *credentials.Contexts, args []string) error) *cobra.Command {
 	var dir string
 	cmd.Flags().StringVar(&dir, "client-dir", "", "use the contexts in `DIR` (default: "+credentials.DefaultClientDirHelp+")")
 	bindFlagToEnv(cmd.Flags(), "client-dir", "LLMOS_CLIENT_DIR")
@@ -45,11 +45,11 @@ func (a *app) withContexts(cmd *cobra.Command, run func(contexts *credentials.Co
 	return cmd
 }
 
-func (a *app) contextListCommand() *cobra.Command {
+func contextListCommand(a *app) *cobra.Command {
 	var output outputFormat
 	cmd := &cobra.Command{Use: "ls", Short: "List your contexts", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos context ls"}
 	output.addFlag(cmd)
-	return a.withContexts(cmd, func(contexts *credentials.Contexts, _ []string) error {
+	return withContexts(a, cmd, func(contexts *credentials.Contexts, _ []string) error {
 		type row struct {
 			Name      string   `json:"name"`
 			Current   bool     `json:"current"`
@@ -86,9 +86,9 @@ func (a *app) contextListCommand() *cobra.Command {
 	})
 }
 
-func (a *app) contextUseCommand() *cobra.Command {
+func contextUseCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "use NAME", Short: "Select the context that commands use", Args: requireArgCount(1, 1, "one context"), Example: "  llmos context use prod"}
-	return a.withContexts(cmd, func(contexts *credentials.Contexts, args []string) error {
+	return withContexts(a, cmd, func(contexts *credentials.Contexts, args []string) error {
 		c, err := contexts.Find(args[0])
 		if err != nil {
 			return err
@@ -104,9 +104,9 @@ func (a *app) contextUseCommand() *cobra.Command {
 	})
 }
 
-func (a *app) contextRenameCommand() *cobra.Command {
+func contextRenameCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "rename NAME NEW_NAME", Short: "Rename a context", Args: requireArgCount(2, 2, "a context and its new name"), Example: "  llmos context rename default prod"}
-	return a.withContexts(cmd, func(contexts *credentials.Contexts, args []string) error {
+	return withContexts(a, cmd, func(contexts *credentials.Contexts, args []string) error {
 		c, err := contexts.Find(args[0])
 		if err != nil {
 			return err
@@ -125,13 +125,13 @@ func (a *app) contextRenameCommand() *cobra.Command {
 	})
 }
 
-func (a *app) contextRemoveCommand() *cobra.Command {
+func contextRemoveCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "rm NAME", Short: "Delete a context and its credentials", Args: requireArgCount(1, 1, "one context"), Example: "  llmos context rm staging",
 		Long: `Delete a context and its credentials without contacting the cluster. To log in again, you need a new
 token or single sign-on. To also revoke the login, run "llmos logout --context NAME" instead.
 
 If you delete the current context, no context is selected until you run "llmos context use".`}
-	return a.withContexts(cmd, func(contexts *credentials.Contexts, args []string) error {
+	return withContexts(a, cmd, func(contexts *credentials.Contexts, args []string) error {
 		c, err := contexts.Find(args[0])
 		if err != nil {
 			return err
@@ -144,7 +144,7 @@ If you delete the current context, no context is selected until you run "llmos c
 	})
 }
 
-func (a *app) contextSetServersCommand() *cobra.Command {
+func contextSetServersCommand(a *app) *cobra.Command {
 	var name string
 	var timeout time.Duration
 	cmd := &cobra.Command{Use: "set-servers HOST:PORT...", Short: "Replace the server addresses of a context", Args: requireArgCount(1, -1, "one or more server addresses"),
@@ -155,7 +155,7 @@ and presents a server certificate of the context's cluster.`}
 	cmd.Flags().StringVar(&name, "context", "", "change the context `NAME` (default: the current context)")
 	cmd.Flags().DurationVar(&timeout, "timeout", defaultCallTimeout, "wait at most `DURATION` for each server to respond")
 	bindFlagToEnv(cmd.Flags(), "context", contextEnvVar)
-	return a.withContexts(cmd, func(contexts *credentials.Contexts, args []string) error {
+	return withContexts(a, cmd, func(contexts *credentials.Contexts, args []string) error {
 		c, err := contexts.Find(name)
 		if err != nil {
 			return err

@@ -14,7 +14,7 @@ import (
 
 const maxChildQueuesListed = 10
 
-func (a *app) contextQueueCommand() *cobra.Command {
+func contextQueueCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var unset bool
 	cmd := &cobra.Command{Use: "queue [QUEUE]", Short: "Show or set the default queue of a context", Args: requireArgCount(0, 1, "at most one queue"),
@@ -32,7 +32,7 @@ Otherwise llmos uses the queue named "default".`}
 		}
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			if unset || len(args) > 0 {
-				if err := s.setContextQueue(ctx, args); err != nil {
+				if err := setContextQueue(ctx, s, args); err != nil {
 					return err
 				}
 			}
@@ -48,7 +48,7 @@ Otherwise llmos uses the queue named "default".`}
 
 // setContextQueue stores the queue in args, which must be a leaf queue, or removes the default if args
 // is empty.
-func (s *session) setContextQueue(ctx context.Context, args []string) error {
+func setContextQueue(ctx context.Context, s *session, args []string) error {
 	if s.taskSocket != "" {
 		return invalidInputf("a task has no context").Hint("the jobs that a task submits use the task's queue")
 	}

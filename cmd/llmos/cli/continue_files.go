@@ -17,7 +17,7 @@ func isInteractiveSpec(spec *pb.JobSpec) bool {
 }
 
 // waitUntilFilesAreStored waits for the job with the given ID, if it is a shell or notebook that is stopping.
-func (a *app) waitUntilFilesAreStored(ctx context.Context, s *session, r *runFlags, id string) error {
+func waitUntilFilesAreStored(ctx context.Context, a *app, s *session, r *runFlags, id string) error {
 	callCtx, cancel := context.WithTimeout(ctx, r.conn.timeout)
 	defer cancel()
 	view, err := s.GetJob(callCtx, &pb.GetJobRequest{JobId: id}, client.DiscardNotices())
@@ -31,7 +31,7 @@ func (a *app) waitUntilFilesAreStored(ctx context.Context, s *session, r *runFla
 
 // continueFrom makes spec start where the job with the given ID ended. A shell or notebook gets the
 // job's files, and a job with checkpoints resumes from them.
-func (a *app) continueFrom(ctx context.Context, s *session, id string, spec *pb.JobSpec) error {
+func continueFrom(ctx context.Context, a *app, s *session, id string, spec *pb.JobSpec) error {
 	if !isInteractiveSpec(spec) {
 		return submit.ContinueFrom(ctx, s, id, spec)
 	}
@@ -64,16 +64,16 @@ func removeWrittenFilesInput(role *pb.RoleSpec) {
 
 // prepareInteractiveJob returns the spec that `llmos shell` or `llmos notebook` submits: fresh with
 // its code uploaded, or with --continue the earlier job with the program of fresh.
-func (a *app) prepareInteractiveJob(cmd *cobra.Command, s *session, r *runFlags, fresh *pb.JobSpec) (*pb.JobSpec, error) {
+func prepareInteractiveJob(a *app, cmd *cobra.Command, s *session, r *runFlags, fresh *pb.JobSpec) (*pb.JobSpec, error) {
 	if r.continued == "" {
-		p := a.newJobPreparer(s, &r.spec, r.conn.timeout)
+		p := newJobPreparer(a, s, &r.spec, r.conn.timeout)
 		p.WaitForBuilds = true
 		return fresh, p.PrepareJobs(cmd.Context(), fresh)
 	}
 	if err := r.rejectFlagsForRerun(cmd); err != nil {
 		return nil, err
 	}
-	spec, _, err := a.specForRerun(cmd, s, r)
+	spec, _, err := specForRerun(a, cmd, s, r)
 	if err != nil {
 		return nil, err
 	}

@@ -10,18 +10,18 @@ import (
 
 // This file connects the commands of package daemon to the CLI.
 
-func (a *app) devCommand() *cobra.Command     { return a.daemons().Dev() }
-func (a *app) agentCommand() *cobra.Command   { return a.daemons().Agent() }
-func (a *app) gatewayCommand() *cobra.Command { return a.daemons().Gateway() }
-func (a *app) serviceCommand() *cobra.Command { return a.daemons().Service() }
+func devCommand(a *app) *cobra.Command     { return daemons(a).Dev() }
+func agentCommand(a *app) *cobra.Command   { return daemons(a).Agent() }
+func gatewayCommand(a *app) *cobra.Command { return daemons(a).Gateway() }
+func serviceCommand(a *app) *cobra.Command { return daemons(a).Service() }
 
-func (a *app) serverCommand() *cobra.Command {
-	cmd := a.daemons().Server()
-	cmd.AddCommand(a.serverRemoveCommand(), a.serverReplaceCommand())
+func serverCommand(a *app) *cobra.Command {
+	cmd := daemons(a).Server()
+	cmd.AddCommand(serverRemoveCommand(a), serverReplaceCommand(a))
 	return cmd
 }
 
-func (a *app) process() cmdutil.Process {
+func process(a *app) cmdutil.Process {
 	return cmdutil.Process{
 		In:            a.in,
 		Out:           a.out,
@@ -35,10 +35,10 @@ func (a *app) process() cmdutil.Process {
 	}
 }
 
-func (a *app) daemons() *daemon.Commands {
+func daemons(a *app) *daemon.Commands {
 	color := a.stdoutColorizer()
 	return &daemon.Commands{
-		Process: a.process(),
+		Process: process(a),
 		ErrTTY:  a.errTTY,
 		Color:   bool(color),
 		Bold:    func(text string) string { return color.colorize(styleBold, text) },
@@ -49,7 +49,7 @@ func (a *app) daemons() *daemon.Commands {
 			}
 			return maxOutputWidth
 		},
-		PrintSettings: a.printDaemonSettings,
+		PrintSettings: func(settings []daemonconfig.EffectiveSetting) { printDaemonSettings(a, settings) },
 		AddOutputFlag: func(cmd *cobra.Command) func() bool {
 			var format outputFormat
 			format.addFlag(cmd)
@@ -69,7 +69,7 @@ func (a *app) daemons() *daemon.Commands {
 	}
 }
 
-func (a *app) printDaemonSettings(settings []daemonconfig.EffectiveSetting) {
+func printDaemonSettings(a *app, settings []daemonconfig.EffectiveSetting) {
 	t := &table{header: []string{"SETTING", "VALUE", "FROM"}}
 	for _, s := range settings {
 		t.addRow(plainCell(s.Name), plainCell(s.Value), plainCell(s.Source))

@@ -8,11 +8,11 @@ func TestFlagsOverrideEnvironmentVariables(t *testing.T) {
 	a, _, _ := newTestApp()
 	a.lookupEnv = func(name string) (string, bool) { return "10.0.0.1:7300,10.0.0.2:7300", name == "LLMOS_JOIN" }
 	for _, args := range [][]string{nil, {"--join", "h:1"}} {
-		cmd := a.agentCommand()
+		cmd := agentCommand(a)
 		if err := cmd.ParseFlags(args); err != nil {
 			t.Fatal(err)
 		}
-		if err := a.applyEnvToFlags(cmd); err != nil {
+		if err := applyEnvToFlags(a, cmd); err != nil {
 			t.Fatal(err)
 		}
 		got, _ := cmd.Flags().GetStringSlice("join")
@@ -21,7 +21,7 @@ func TestFlagsOverrideEnvironmentVariables(t *testing.T) {
 		}
 	}
 	a.lookupEnv = func(name string) (string, bool) { return "soon", name == "LLMOS_PORT_RANGE" || name == "LLMOS_SERVER" }
-	if cmd := a.psCommand(); a.applyEnvToFlags(cmd) != nil {
+	if cmd := psCommand(a); applyEnvToFlags(a, cmd) != nil {
 		t.Error("applyEnvToFlags() rejected the server addresses in the environment, want success")
 	}
 }

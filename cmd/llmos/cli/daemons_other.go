@@ -10,34 +10,34 @@ import (
 
 // This file replaces the commands that run or install a daemon or run on a node, which need Linux.
 
-func (a *app) devCommand() *cobra.Command {
+func devCommand(a *app) *cobra.Command {
 	return linuxOnlyCommand("dev", "Run a single-machine cluster for development")
 }
 
-func (a *app) agentCommand() *cobra.Command { return linuxOnlyCommand("agent", "Run a node agent") }
+func agentCommand(a *app) *cobra.Command { return linuxOnlyCommand("agent", "Run a node agent") }
 
-func (a *app) gatewayCommand() *cobra.Command {
+func gatewayCommand(a *app) *cobra.Command {
 	return linuxOnlyCommand("gateway", "Run a standalone model gateway")
 }
 
-func (a *app) serviceCommand() *cobra.Command {
+func serviceCommand(a *app) *cobra.Command {
 	return linuxOnlyCommand("service", "Install a server or agent as a systemd service")
 }
 
-func (a *app) slurmCommand() *cobra.Command {
+func slurmCommand(a *app) *cobra.Command {
 	return linuxOnlyCommand("slurm", "Run Slurm scripts on llmos, or llmos on a Slurm cluster")
 }
 
-func (a *app) buildEnvCommand() *cobra.Command {
+func buildEnvCommand(a *app) *cobra.Command {
 	cmd := linuxOnlyCommand("build-env", "Build a job's environment")
 	cmd.Hidden = true
 	return cmd
 }
 
 // serverCommand keeps the subcommands that only send requests to a cluster.
-func (a *app) serverCommand() *cobra.Command {
+func serverCommand(a *app) *cobra.Command {
 	cmd := linuxOnlyCommand("server", "Run a control plane server")
-	cmd.AddCommand(a.serverRemoveCommand(), a.serverReplaceCommand())
+	cmd.AddCommand(serverRemoveCommand(a), serverReplaceCommand(a))
 	return cmd
 }
 

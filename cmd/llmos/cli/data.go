@@ -30,15 +30,15 @@ A job file declares the artifacts that the job reads and creates:
 If you push an artifact with --queue, only jobs in that queue and its child queues can use the
 artifact.`
 
-func (a *app) dataCommand() *cobra.Command {
+func dataCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "data", Short: "Manage artifacts (versioned models and datasets)", Long: dataLong,
 		Args:    requireArgCount(0, 0, "one of the subcommands push, pull, ls, tag, pin, unpin, share, rm, du, quarantine or adopt"),
 		Example: "  llmos data push ./llama llama:v3\n  llmos data ls\n  llmos data pull my-model",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.dataPushCommand(), a.dataPullCommand(), a.dataListCommand(), a.dataTagCommand(), a.dataPinCommand(), a.dataUnpinCommand(),
-		a.dataShareCommand(), a.dataRemoveCommand(), a.dataUsageCommand(), a.dataQuarantineCommand(), a.dataAdoptCommand())
+	cmd.AddCommand(dataPushCommand(a), dataPullCommand(a), dataListCommand(a), dataTagCommand(a), dataPinCommand(a), dataUnpinCommand(a),
+		dataShareCommand(a), dataRemoveCommand(a), dataUsageCommand(a), dataQuarantineCommand(a), dataAdoptCommand(a))
 	return cmd
 }
 
@@ -50,7 +50,7 @@ func (q *asQueueFlag) addFlag(cmd *cobra.Command) {
 	bindFlagToEnv(cmd.Flags(), "as-queue", "LLMOS_QUEUE")
 }
 
-func (a *app) dataListCommand() *cobra.Command {
+func dataListCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var as asQueueFlag
@@ -61,15 +61,15 @@ func (a *app) dataListCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 				name := strings.TrimPrefix(strings.Join(args, ""), jobspec.ArtifactScheme)
-				list, err := s.listArtifacts(ctx, name, as.queue)
+				list, err := listArtifacts(ctx, s, name, as.queue)
 				if err != nil {
 					return err
 				}
 				if f.json || name == "" {
-					return a.printResult(&f, list, func() { a.showArtifacts(list) })
+					return a.printResult(&f, list, func() { showArtifacts(a, list) })
 				}
 				replaceUserIDs(ctx, s, list.Artifacts[0].Versions, func(v *pb.ArtifactVersion) *string { return &v.User })
-				a.printTable(a.artifactVersionTable(list.Artifacts[0], fetchNodeNames(ctx, s)))
+				a.printTable(artifactVersionTable(a, list.Artifacts[0], fetchNodeNames(ctx, s)))
 				return nil
 			})
 		},
@@ -82,7 +82,7 @@ func (a *app) dataListCommand() *cobra.Command {
 
 // changeArtifact applies a metadata change to the named artifact version and prints the version
 // followed by done.
-func (a *app) changeArtifact(cmd *cobra.Command, c *connectionFlags, f *outputFormat, change *pb.ChangeArtifact, name, done string) error {
+func changeArtifact(a *app, cmd *cobra.Command, c *connectionFlags, f *outputFormat, change *pb.ChangeArtifact, name, done string) error {
 	ref, err := parseArtifactArg(name)
 	if err != nil {
 		return err
@@ -97,7 +97,7 @@ func (a *app) changeArtifact(cmd *cobra.Command, c *connectionFlags, f *outputFo
 	})
 }
 
-func (a *app) dataTagCommand() *cobra.Command {
+func dataTagCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var as asQueueFlag
@@ -112,7 +112,7 @@ to the version that you name. Use --drop to remove tags.`,
 			if drop {
 				change.Tags, change.DropTags, done = nil, args[1:], "and all other versions are no longer tagged "+joinWithAnd(args[1:])
 			}
-			return a.changeArtifact(cmd, &c, &f, change, args[0], done)
+			return changeArtifact(a, cmd, &c, &f, change, args[0], done)
 		},
 	}
 	c.addFlags(cmd)
@@ -122,7 +122,7 @@ to the version that you name. Use --drop to remove tags.`,
 	return cmd
 }
 
-func (a *app) dataPinCommand() *cobra.Command {
+func dataPinCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var as asQueueFlag
@@ -135,7 +135,7 @@ func (a *app) dataPinCommand() *cobra.Command {
 		Example: "  llmos data pin llama:v3 --copies 3 --reason \"in production\"",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			change := &pb.ChangeArtifact{AsQueue: as.queue, Pin: &pb.ArtifactPin{Reason: reason}, Copies: copies}
-			return a.changeArtifact(cmd, &c, &f, change, args[0], "is now pinned")
+			return changeArtifact(a, cmd, &c, &f, change, args[0], "is now pinned")
 		},
 	}
 	c.addFlags(cmd)
@@ -146,7 +146,7 @@ func (a *app) dataPinCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) dataUnpinCommand() *cobra.Command {
+func dataUnpinCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var as asQueueFlag
@@ -154,7 +154,7 @@ func (a *app) dataUnpinCommand() *cobra.Command {
 		Use: "unpin NAME[:TAG|@VERSION]", Short: "Allow a pinned artifact version to be deleted", Args: requireArgCount(1, 1, "one artifact"),
 		Example: "  llmos data unpin llama:v3",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeArtifact(cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Unpin: true}, args[0], "is now unpinned and can be deleted")
+			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Unpin: true}, args[0], "is now unpinned and can be deleted")
 		},
 	}
 	c.addFlags(cmd)
@@ -163,7 +163,7 @@ func (a *app) dataUnpinCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) dataShareCommand() *cobra.Command {
+func dataShareCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var as asQueueFlag
@@ -179,7 +179,7 @@ versions of the artifact.`,
 			if queue != "" {
 				done = "and all other versions are now restricted to jobs in queue " + queue
 			}
-			return a.changeArtifact(cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Scope: &pb.ArtifactScope{Queue: queue}}, args[0], done)
+			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Scope: &pb.ArtifactScope{Queue: queue}}, args[0], done)
 		},
 	}
 	c.addFlags(cmd)
@@ -189,7 +189,7 @@ versions of the artifact.`,
 	return cmd
 }
 
-func (a *app) dataUsageCommand() *cobra.Command {
+func dataUsageCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var as asQueueFlag
 	var format outputFormat
@@ -228,8 +228,8 @@ To see the size of a job's rounds, run llmos why JOB.`,
 				if format.json {
 					return a.printJSONValue(used)
 				}
-				a.showDataUsage(used, nodes)
-				a.showVolumeUsage(used.Volumes)
+				showDataUsage(a, used, nodes)
+				showVolumeUsage(a, used.Volumes)
 				return nil
 			})
 		},

@@ -59,7 +59,7 @@ func checkOutputReachable(output arrayoutput.Output, unreachable []uint64) error
 
 // pullArrayOutput downloads an output into the directory dest, and prints the new path. It downloads an
 // incomplete output too, and then fails.
-func (a *app) pullArrayOutput(ctx context.Context, output arrayoutput.Output, source func(*pb.ArtifactVersion) contentSource, flags *dataPullFlags, dest string) error {
+func pullArrayOutput(ctx context.Context, a *app, output arrayoutput.Output, source func(*pb.ArtifactVersion) contentSource, flags *dataPullFlags, dest string) error {
 	newest := output.Newest
 	if newest.ArrayPart == nil {
 		return invalidInputf("version %d of artifact %s is not from a job array, or is from a sweep", newest.Version, newest.Artifact).Hint("omit --by-index")
@@ -86,7 +86,7 @@ func (a *app) pullArrayOutput(ctx context.Context, output arrayoutput.Output, so
 }
 
 func (p *outputPull) forEachPart(ctx context.Context, what string, do func(ctx context.Context, i int, part arrayoutput.Part) error) error {
-	bar := p.a.newTransferProgressBar()
+	bar := newTransferProgressBar(p.a)
 	defer bar.clear()
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxConcurrentIndexPulls)
@@ -133,7 +133,7 @@ func (p *outputPull) download(ctx context.Context, dest string) error {
 	isFromOlderPart := func(f arraymerge.File) bool { return p.merger.Parts[f.Part].Version != newest.Version }
 	alternative := "download to another directory: llmos data pull " + newest.Artifact + " DIR"
 	if !p.flags.byIndex && !slices.ContainsFunc(files, isFromOlderPart) {
-		return p.a.pullContent(ctx, newest.ManifestSha256, p.source(newest), p.flags, dest, newest.ContentName, alternative)
+		return pullContent(ctx, p.a, newest.ManifestSha256, p.source(newest), p.flags, dest, newest.ContentName, alternative)
 	}
 	name := newest.ContentName
 	if p.flags.byIndex {

@@ -12,7 +12,7 @@ import (
 	"llmos/transport/objstore"
 )
 
-func (a *app) showArtifacts(list *pb.ListArtifactsResponse) {
+func showArtifacts(a *app, list *pb.ListArtifactsResponse) {
 	if len(list.Artifacts) == 0 {
 		a.eprintf("no artifacts found; to upload an artifact, run: llmos data push PATH NAME\n")
 		return
@@ -35,7 +35,7 @@ func (a *app) showArtifacts(list *pb.ListArtifactsResponse) {
 
 // artifactVersionTable returns a table of an artifact's versions and the nodes that store each
 // version.
-func (a *app) artifactVersionTable(v *pb.ArtifactView, nodes map[string]string) *table {
+func artifactVersionTable(a *app, v *pb.ArtifactView, nodes map[string]string) *table {
 	t := &table{header: []string{"VERSION", "TAGS", "SIZE", "FILES", "MADE", "BY", "SHA256", "NODES", "FROM"}, rightAligned: map[int]bool{0: true, 2: true, 3: true}}
 	for _, one := range v.Versions {
 		var tags []string
@@ -69,7 +69,7 @@ func (a *app) artifactVersionTable(v *pb.ArtifactView, nodes map[string]string) 
 	return t
 }
 
-func (a *app) showDataUsage(used *diskUsage, nodes *pb.ListNodesResponse) {
+func showDataUsage(a *app, used *diskUsage, nodes *pb.ListNodesResponse) {
 	t := &table{header: []string{"ARTIFACT", "VERSIONS", "OWN", "SHARED", "ON DISKS", "OWNER"}, rightAligned: map[int]bool{1: true, 2: true, 3: true, 4: true}}
 	for _, v := range used.Artifacts {
 		t.addRow(plainCell(v.Name), plainCell(fmt.Sprint(v.Versions)), plainCell(humanize.CompactBytes(v.Own)), plainCell(humanize.CompactBytes(v.Shared)), plainCell(humanize.CompactBytes(v.Disks)),

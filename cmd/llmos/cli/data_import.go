@@ -12,7 +12,7 @@ import (
 
 // importArtifactFromURL makes a node download the --from URL, and records the node, manifest digest
 // and source in req.
-func (a *app) importArtifactFromURL(ctx context.Context, s *session, p *dataPushFlags, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
+func importArtifactFromURL(ctx context.Context, a *app, s *session, p *dataPushFlags, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
 	fetch := &pb.FetchContentRequest{Url: p.sourceURL, Sha256: p.sha256, Secret: p.secret, AsQueue: req.AsQueue}
 	report := &importReporter{bar: bar, print: func(text string) { a.eprintf("%s\n", sanitizeLine(text)) }}
 	resolver := &jobinput.Resolver{API: s.ClusterServiceClient, Reporter: report}

@@ -81,7 +81,7 @@ func checkArtifactQueue(ctx context.Context, s *session, timeout time.Duration, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	list, err := s.listArtifacts(ctx, name, asQueue)
+	list, err := listArtifacts(ctx, s, name, asQueue)
 	if exitCodeByKind[fault.Kind(err)] == exitUnavailable {
 		return s.diagnoseError(err)
 	}

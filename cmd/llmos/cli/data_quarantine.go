@@ -17,7 +17,7 @@ import (
 // content.
 const quarantineIDDigits = 12
 
-func (a *app) dataQuarantineCommand() *cobra.Command {
+func dataQuarantineCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -36,7 +36,7 @@ Only administrators can list quarantined content.`,
 				}
 				return a.printResult(&f, &pb.ListQuarantineResponse{Contents: found.Quarantined}, func() {
 					replaceUserIDs(ctx, s, found.Quarantined, quarantineOwnerField)
-					a.showQuarantine(found)
+					showQuarantine(a, found)
 				})
 			})
 		},
@@ -54,7 +54,7 @@ func quarantineOwnerField(q *pb.QuarantinedContent) *string {
 	return nil
 }
 
-func (a *app) showQuarantine(found *pb.ResumeResponse) {
+func showQuarantine(a *app, found *pb.ResumeResponse) {
 	t := &table{header: []string{"ID", "NODE", "CONTENT", "OWNER", "QUEUE", "SIZE", "EXPIRES"}}
 	for _, q := range found.Quarantined {
 		c := q.GetContent()
@@ -86,7 +86,7 @@ func describeQuarantined(c *pb.Checkpoint) string {
 	return fmt.Sprintf("output %s of job %s", c.Artifact, c.JobId)
 }
 
-func (a *app) dataAdoptCommand() *cobra.Command {
+func dataAdoptCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var queue string

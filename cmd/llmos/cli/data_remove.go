@@ -40,7 +40,7 @@ type versionRemoval struct {
 
 func (r *versionRemoval) String() string { return fmt.Sprintf("%s@%d", r.Artifact, r.Version) }
 
-func (a *app) dataRemoveCommand() *cobra.Command {
+func dataRemoveCommand(a *app) *cobra.Command {
 	o := &dataRemoveFlags{}
 	cmd := &cobra.Command{
 		Use:   "rm NAME[:TAG|@VERSION]",
@@ -66,7 +66,7 @@ and are selected only by a pattern that starts with "_".`,
 			}
 			if o.selects() {
 				return a.withUntimedSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
-					return a.removeSelectedVersions(ctx, s, o)
+					return removeSelectedVersions(ctx, a, s, o)
 				})
 			}
 			ref, err := o.parseArgument(args[0])
@@ -74,7 +74,7 @@ and are selected only by a pattern that starts with "_".`,
 				return err
 			}
 			return a.withUntimedSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
-				return a.removeNamedArtifact(ctx, s, o, ref)
+				return removeNamedArtifact(ctx, a, s, o, ref)
 			})
 		},
 	}
@@ -128,12 +128,12 @@ func (f *dataRemoveFlags) remove(ctx context.Context, s *session, ref *pb.Artifa
 	return s.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref, All: all, AsQueue: f.as.queue})
 }
 
-func (a *app) removeNamedArtifact(ctx context.Context, s *session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
+func removeNamedArtifact(ctx context.Context, a *app, s *session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
 	if f.dryRun {
-		return a.previewNamedArtifact(ctx, s, f, ref)
+		return previewNamedArtifact(ctx, a, s, f, ref)
 	}
 	if !f.yes && canPrompt(a.in, a.errTTY) {
-		cost, err := a.describeOthersData(ctx, s, f, ref)
+		cost, err := describeOthersData(ctx, a, s, f, ref)
 		if err != nil {
 			return err
 		}
@@ -188,7 +188,7 @@ func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *session, ref
 
 // describeOthersData returns the text of the prompt if another user owns the artifact or created one of
 // the selected versions. Otherwise it returns "".
-func (a *app) describeOthersData(ctx context.Context, s *session, f *dataRemoveFlags, ref *pb.ArtifactRef) (string, error) {
+func describeOthersData(ctx context.Context, a *app, s *session, f *dataRemoveFlags, ref *pb.ArtifactRef) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
 	defer cancel()
 	view, err := f.findNamedVersions(ctx, s, ref)
@@ -225,7 +225,7 @@ func (a *app) describeOthersData(ctx context.Context, s *session, f *dataRemoveF
 }
 
 // previewNamedArtifact implements --dry-run for an artifact argument.
-func (a *app) previewNamedArtifact(ctx context.Context, s *session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
+func previewNamedArtifact(ctx context.Context, a *app, s *session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
 	defer cancel()
 	view, err := f.findNamedVersions(ctx, s, ref)
@@ -241,7 +241,7 @@ func (a *app) previewNamedArtifact(ctx context.Context, s *session, f *dataRemov
 		}
 		removals = append(removals, removal)
 	}
-	return a.printVersionRemovals(f, removals)
+	return printVersionRemovals(a, f, removals)
 }
 
 func newVersionRemoval(view *pb.ArtifactView, v *pb.ArtifactVersion) *versionRemoval {
@@ -266,7 +266,7 @@ func (f *dataRemoveFlags) matchesName(name string) bool {
 }
 
 // selectVersions returns the versions that --match, --older-than and --user select, oldest version first.
-func (a *app) selectVersions(ctx context.Context, s *session, f *dataRemoveFlags) (removals []*versionRemoval, err error) {
+func selectVersions(ctx context.Context, a *app, s *session, f *dataRemoveFlags) (removals []*versionRemoval, err error) {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
 	defer cancel()
 	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: f.as.queue, ReportUse: true})
@@ -307,8 +307,8 @@ func (a *app) selectVersions(ctx context.Context, s *session, f *dataRemoveFlags
 
 // removeSelectedVersions deletes a selection. It continues after a version that the servers reject, because
 // the user cannot exclude that version from the selection.
-func (a *app) removeSelectedVersions(ctx context.Context, s *session, f *dataRemoveFlags) error {
-	removals, err := a.selectVersions(ctx, s, f)
+func removeSelectedVersions(ctx context.Context, a *app, s *session, f *dataRemoveFlags) error {
+	removals, err := selectVersions(ctx, a, s, f)
 	if err != nil {
 		return err
 	}
@@ -324,7 +324,7 @@ func (a *app) removeSelectedVersions(ctx context.Context, s *session, f *dataRem
 		}
 	}
 	if f.dryRun || len(deletable) == 0 {
-		return a.printVersionRemovals(f, removals)
+		return printVersionRemovals(a, f, removals)
 	}
 	if !a.confirmDeletion(f.yes, "This deletes "+summarizeNames(names)) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no versions were deleted")
@@ -344,13 +344,13 @@ func (a *app) removeSelectedVersions(ctx context.Context, s *session, f *dataRem
 		removal.Kept = last.Message
 		failed++
 	}
-	if err := a.printVersionRemovals(f, removals); err != nil || failed == 0 {
+	if err := printVersionRemovals(a, f, removals); err != nil || failed == 0 {
 		return err
 	}
 	return fault.New(last.Kind, "cannot delete %d of the %d selected versions", failed, len(deletable)).Hint("%s", last.Hint)
 }
 
-func (a *app) printVersionRemovals(f *dataRemoveFlags, removals []*versionRemoval) error {
+func printVersionRemovals(a *app, f *dataRemoveFlags, removals []*versionRemoval) error {
 	if f.output.json {
 		return a.printJSONValue(map[string][]*versionRemoval{"versions": append([]*versionRemoval{}, removals...)})
 	}

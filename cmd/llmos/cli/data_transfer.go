@@ -39,7 +39,7 @@ type dataPushFlags struct {
 	replicaCount     int32
 }
 
-func (a *app) dataPushCommand() *cobra.Command {
+func dataPushCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var p dataPushFlags
@@ -75,7 +75,7 @@ a cluster operator, the S3 objects must be public.`,
 			}
 			return requireArgCount(2, 2, "a file or directory, and an artifact name")(cmd, args)
 		},
-		RunE: func(cmd *cobra.Command, args []string) error { return a.pushArtifact(cmd.Context(), &c, &f, &p, args) },
+		RunE: func(cmd *cobra.Command, args []string) error { return pushArtifact(cmd.Context(), a, &c, &f, &p, args) },
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
@@ -89,7 +89,7 @@ a cluster operator, the S3 objects must be public.`,
 	return cmd
 }
 
-func (a *app) pushArtifact(ctx context.Context, c *connectionFlags, f *outputFormat, p *dataPushFlags, args []string) error {
+func pushArtifact(ctx context.Context, a *app, c *connectionFlags, f *outputFormat, p *dataPushFlags, args []string) error {
 	ref, err := parseArtifactArg(args[len(args)-1])
 	if err != nil {
 		return err
@@ -108,13 +108,13 @@ func (a *app) pushArtifact(ctx context.Context, c *connectionFlags, f *outputFor
 	if err := checkArtifactQueue(ctx, s, c.timeout, ref.Name, p.asQueueFlag.queue, p.queue); err != nil {
 		return err
 	}
-	bar := a.newTransferProgressBar()
+	bar := newTransferProgressBar(a)
 	defer bar.clear()
 	req := &pb.PublishArtifactRequest{Name: ref.Name, Tag: ref.Tag, AsQueue: p.asQueueFlag.queue, Queue: p.queue, Copies: p.replicaCount}
 	if p.sourceURL != "" {
-		err = a.importArtifactFromURL(ctx, s, p, req, bar)
+		err = importArtifactFromURL(ctx, a, s, p, req, bar)
 	} else {
-		err = a.uploadLocalFiles(ctx, s, p, args[0], req, bar)
+		err = uploadLocalFiles(ctx, a, s, p, args[0], req, bar)
 	}
 	if err != nil {
 		return s.diagnoseError(err)
@@ -129,7 +129,7 @@ func (a *app) pushArtifact(ctx context.Context, c *connectionFlags, f *outputFor
 
 // uploadLocalFiles uploads the files at path to a node, and records the node, manifest digest and
 // source in req.
-func (a *app) uploadLocalFiles(ctx context.Context, s *session, p *dataPushFlags, path string, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
+func uploadLocalFiles(ctx context.Context, a *app, s *session, p *dataPushFlags, path string, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
 	path, err := a.absPath(path)
 	if err != nil {
 		return err
@@ -178,7 +178,7 @@ func sendLocalFiles(ctx context.Context, s *session, path string, files *chunk.L
 	return sent, err
 }
 
-func (a *app) dataPullCommand() *cobra.Command {
+func dataPullCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var p dataPullFlags
 	var format outputFormat
@@ -211,7 +211,7 @@ indices. NAME@VERSION selects the files of one index.`,
 				return invalidInputf("--delete cannot be used without --force").Hint("add --force to update an existing local copy")
 			}
 			if p.store == "" {
-				return a.pullArtifact(cmd.Context(), &c, &p, ref, dest)
+				return pullArtifact(cmd.Context(), a, &c, &p, ref, dest)
 			}
 			if p.byIndex {
 				return invalidInputf("--by-index cannot be used with --store").Hint("download each version with %s@VERSION", ref.Name)
@@ -219,7 +219,7 @@ indices. NAME@VERSION selects the files of one index.`,
 			if ref.Tag != "" || len(ref.ManifestSha256) > 0 {
 				return invalidInputf("a store identifies versions only by number").Hint("use %s for the newest version, or %s@VERSION", ref.Name, ref.Name)
 			}
-			return a.pullFromStore(cmd.Context(), p.store, extstore.Query{Queue: p.queue, Artifact: ref.Name, Number: int64(ref.Version)}, &p, dest)
+			return pullFromStore(cmd.Context(), a, p.store, extstore.Query{Queue: p.queue, Artifact: ref.Name, Number: int64(ref.Version)}, &p, dest)
 		},
 	}
 	cmd.Flags().StringVar(&p.store, "store", "", storeFlagUsage)
@@ -244,19 +244,19 @@ type dataPullFlags struct {
 	include       func(path string) bool // see clienttransfer.PullRequest.Include
 }
 
-func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
+func pullArtifact(ctx context.Context, a *app, c *connectionFlags, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
 	s, err := a.openSession(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	return a.downloadArtifact(ctx, s, c.timeout, p, ref, dest)
+	return downloadArtifact(ctx, a, s, c.timeout, p, ref, dest)
 }
 
 // downloadArtifact downloads an artifact version into the directory dest, and prints the new path.
-func (a *app) downloadArtifact(ctx context.Context, s *session, timeout time.Duration, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
+func downloadArtifact(ctx context.Context, a *app, s *session, timeout time.Duration, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
 	callCtx, cancel := context.WithTimeout(ctx, timeout) // the transfer itself has no time limit
-	list, err := s.listArtifacts(callCtx, ref.Name, p.queue)
+	list, err := listArtifacts(callCtx, s, ref.Name, p.queue)
 	cancel()
 	if err != nil {
 		return s.diagnoseError(err)
@@ -271,12 +271,12 @@ func (a *app) downloadArtifact(ctx context.Context, s *session, timeout time.Dur
 		if err := checkOutputReachable(output, list.UnreachableVersions); err != nil {
 			return err
 		}
-		return s.diagnoseError(a.pullArrayOutput(ctx, output, source, p, dest))
+		return s.diagnoseError(pullArrayOutput(ctx, a, output, source, p, dest))
 	}
 	if ref.Tag != "" && arrayoutput.HasSeveralParts(v) {
 		a.eprintf("warning: the tag %s names only the output of job %s, which is one index of a job array\n", sanitizeLine(ref.Tag), sanitizeLine(v.JobId))
 	}
-	return s.diagnoseError(a.pullContent(ctx, v.ManifestSha256, source(v), p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
+	return s.diagnoseError(pullContent(ctx, a, v.ManifestSha256, source(v), p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
 }
 
 // artifactSource returns the source of a version that exists at the given state index.
@@ -301,7 +301,7 @@ type contentSource struct {
 
 // pullContent downloads content to dest/name, and prints that path. alternative completes the hint for an
 // existing destination.
-func (a *app) pullContent(ctx context.Context, digest []byte, source contentSource, p *dataPullFlags, dest, name, alternative string) error {
+func pullContent(ctx context.Context, a *app, digest []byte, source contentSource, p *dataPullFlags, dest, name, alternative string) error {
 	d, err := chunk.DigestFromBytes(digest)
 	if err != nil {
 		return err
@@ -311,7 +311,7 @@ func (a *app) pullContent(ctx context.Context, digest []byte, source contentSour
 	if err == nil && !p.force {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).Hint("add --force to update the local copy, or %s", alternative)
 	}
-	bar := a.newTransferProgressBar()
+	bar := newTransferProgressBar(a)
 	defer bar.clear()
 	compared := int64(0)
 	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, Include: p.include,
@@ -353,7 +353,7 @@ type transferProgressBar struct {
 	visible   bool
 }
 
-func (a *app) newTransferProgressBar() *transferProgressBar { return &transferProgressBar{a: a} }
+func newTransferProgressBar(a *app) *transferProgressBar { return &transferProgressBar{a: a} }
 
 func (b *transferProgressBar) update(p clienttransfer.Progress) {
 	b.mu.Lock()

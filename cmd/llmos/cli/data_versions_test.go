@@ -33,7 +33,7 @@ func TestPagesOfVersionsAreJoined(t *testing.T) {
 		"failover to an earlier release": {0: {5, 4}, 4: want},
 	} {
 		s := &session{Client: &client.Client{ClusterServiceClient: versionPages{pages: pages}}}
-		list, err := s.listArtifacts(t.Context(), "tokens", "")
+		list, err := listArtifacts(t.Context(), s, "tokens", "")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -19,15 +19,15 @@ import (
 const profileTimeout = 2 * time.Minute // longer than the maximum profile duration
 
 // debugCommand returns the `llmos debug` command.
-func (a *app) debugCommand() *cobra.Command {
+func debugCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "debug", Short: "Debug a running server or agent", Args: requireArgCount(0, 0, "the subcommand profile"),
 		Long: "Collect diagnostic data from a running server or agent.", Example: "  llmos debug profile gpu-7",
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
-	cmd.AddCommand(a.debugProfileCommand())
+	cmd.AddCommand(debugProfileCommand(a))
 	return cmd
 }
 
-func (a *app) debugProfileCommand() *cobra.Command {
+func debugProfileCommand(a *app) *cobra.Command {
 	var span time.Duration
 	var out string
 	req := &pb.TakeProfileRequest{}
@@ -51,12 +51,12 @@ The profile contains function names of llmos and no job data.`,
 		if req.SpanMs = span.Milliseconds(); out == "" {
 			out = req.Kind + ".pprof"
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error { return a.saveProfile(ctx, s, req, out) })
+		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error { return saveProfile(ctx, a, s, req, out) })
 	}
 	return cmd
 }
 
-func (a *app) saveProfile(ctx context.Context, s *session, req *pb.TakeProfileRequest, out string) error {
+func saveProfile(ctx context.Context, a *app, s *session, req *pb.TakeProfileRequest, out string) error {
 	stream, err := pb.NewProfileServiceClient(s).TakeProfile(ctx, req)
 	if err != nil {
 		return err

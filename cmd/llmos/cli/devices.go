@@ -14,7 +14,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
-func (a *app) devicesCommand() *cobra.Command {
+func devicesCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -32,7 +32,7 @@ column shows the number of corrected and uncorrected memory errors.`,
 				if err := filterToNode(nodes, cmp.Or(args...)); err != nil {
 					return err
 				}
-				return a.printResult(&f, nodes, func() { a.showDevices(nodes) })
+				return a.printResult(&f, nodes, func() { showDevices(a, nodes) })
 			})
 		},
 	}
@@ -41,7 +41,7 @@ column shows the number of corrected and uncorrected memory errors.`,
 	return cmd
 }
 
-func (a *app) showDevices(nodes *pb.ListNodesResponse) {
+func showDevices(a *app, nodes *pb.ListNodesResponse) {
 	t := &table{header: []string{"NODE", "DEVICE", "MODEL", "STATE", "GRANTED", "BUSY", "MEMORY", "TEMP", "POWER", "ECC", "TASKS"}}
 	for _, n := range nodes.Nodes {
 		samples := map[string]*pb.DeviceSample{}

@@ -12,7 +12,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-func (a *app) drainCommand() *cobra.Command {
+func drainCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var undo, now, yes bool
@@ -51,7 +51,7 @@ Use --undo to return the node to service.`,
 				}
 				req.StopAfterMs = ms
 			}
-			return a.runDrain(cmd, &c, &f, req, yes)
+			return runDrain(a, cmd, &c, &f, req, yes)
 		},
 	}
 	c.addFlags(cmd)
@@ -65,8 +65,8 @@ Use --undo to return the node to service.`,
 }
 
 // runDrain drains a node. If a service would lose replicas, it first prompts or warns the user.
-func (a *app) runDrain(cmd *cobra.Command, c *connectionFlags, f *outputFormat, req *pb.DrainNodeRequest, confirmed bool) error {
-	send := func(ctx context.Context, s *session) error { return a.sendDrain(ctx, s, f, req) }
+func runDrain(a *app, cmd *cobra.Command, c *connectionFlags, f *outputFormat, req *pb.DrainNodeRequest, confirmed bool) error {
+	send := func(ctx context.Context, s *session) error { return sendDrain(ctx, a, s, f, req) }
 	req.ProtectServices = req.StopAfterMs != 0
 	err := a.withSession(cmd, c, send)
 	cost := conflictAt(err, "protect_services")
@@ -83,7 +83,7 @@ func (a *app) runDrain(cmd *cobra.Command, c *connectionFlags, f *outputFormat, 
 	return a.withSession(cmd, c, send)
 }
 
-func (a *app) sendDrain(ctx context.Context, s *session, f *outputFormat, req *pb.DrainNodeRequest) error {
+func sendDrain(ctx context.Context, a *app, s *session, f *outputFormat, req *pb.DrainNodeRequest) error {
 	resp, err := s.DrainNode(ctx, req)
 	if err != nil {
 		return err

@@ -8,7 +8,7 @@ import (
 
 // showEvents prints a blank line and then the events of a node or the cluster, oldest first.
 // Messages are never truncated.
-func (a *app) showEvents(events []*pb.Event) {
+func showEvents(a *app, events []*pb.Event) {
 	if len(events) == 0 {
 		return
 	}

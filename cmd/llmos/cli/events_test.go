@@ -18,11 +18,11 @@ func TestNodeAndClusterOutputListsEvents(t *testing.T) {
 	nodes.Nodes[0].Events = []*pb.Event{
 		{TimeMs: fixedNow.AddDate(0, 0, -3).UnixMilli(), Kind: "node.registered", Message: "node gpu-1 joined with 4 devices"},
 		{TimeMs: fixedNow.UnixMilli(), Kind: "node.silent", Message: "node gpu-1 does not answer"}}
-	a.showNodes(nodes, false)
+	showNodes(a, nodes, false)
 	a.printf("\n")
 	status := exampleClusterStatus()
 	status.Events = []*pb.Event{{TimeMs: fixedNow.UnixMilli(), Kind: "queue.changed", Message: "queue vision was changed by u-1"}}
-	a.showStatus(status)
+	showStatus(a, status)
 	checkGolden(t, "events.golden", out.String())
 
 	const want = `there is no node "gpu-9" (hint: to list the nodes, run: llmos nodes)`

@@ -24,7 +24,7 @@ type execFlags struct {
 	noInput    bool // do not read standard input
 }
 
-func (a *app) execCommand() *cobra.Command {
+func execCommand(a *app) *cobra.Command {
 	e := &execFlags{}
 	cmd := &cobra.Command{
 		Use: "exec JOB[.RANK] [-- COMMAND [ARGUMENT...]]", Short: "Run a command or a shell inside a running task",
@@ -59,7 +59,7 @@ use -n so that the command does not consume the loop's input.`,
 			if e.noInput {
 				a.in = strings.NewReader("")
 			}
-			return a.execInTask(cmd.Context(), s, &pb.ExecStart{JobId: id, Rank: rank, Command: args[1:]}, !e.noTerminal)
+			return execInTask(cmd.Context(), a, s, &pb.ExecStart{JobId: id, Rank: rank, Command: args[1:]}, !e.noTerminal)
 		},
 	}
 	e.conn.addFlags(cmd)
@@ -89,10 +89,10 @@ func parseJobAndRank(text string) (job string, rank int32, err error) {
 }
 
 // execInTask runs a command inside a task, connected to the CLI's standard streams.
-func (a *app) execInTask(ctx context.Context, s *session, start *pb.ExecStart, terminal bool) error {
+func execInTask(ctx context.Context, a *app, s *session, start *pb.ExecStart, terminal bool) error {
 	if terminal && taskattach.InteractiveTTY(a.in, a.outTTY) != nil {
 		start.TerminalId = newRequestID()
-		_, err := a.attachTerminal(ctx, s, start)
+		_, err := attachTerminal(ctx, a, s, start)
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -105,12 +105,12 @@ func (a *app) execInTask(ctx context.Context, s *session, start *pb.ExecStart, t
 		return s.diagnoseError(err)
 	}
 	end, err := (&execClient{a: a, stream: stream}).copyOutputUntilExit()
-	return a.reportExecEnd(ctx, end, err)
+	return reportExecEnd(ctx, a, end, err)
 }
 
 // reportExecEnd prints the reason if the remote command was terminated, and returns a nonzero exit
 // code as an exitStatus.
-func (a *app) reportExecEnd(ctx context.Context, end *pb.ExecEnd, err error) error {
+func reportExecEnd(ctx context.Context, a *app, end *pb.ExecEnd, err error) error {
 	if end.GetReason() != "" {
 		a.eprintf("llmos: %s\n", end.Reason)
 	}
@@ -127,7 +127,7 @@ func (a *app) reportExecEnd(ctx context.Context, end *pb.ExecEnd, err error) err
 
 // attachTerminal connects the local terminal to a remote command until the command exits or the CLI
 // detaches.
-func (a *app) attachTerminal(ctx context.Context, s *session, start *pb.ExecStart) (*taskattach.Terminal, error) {
+func attachTerminal(ctx context.Context, a *app, s *session, start *pb.ExecStart) (*taskattach.Terminal, error) {
 	t := &taskattach.Terminal{OpenStream: func(ctx context.Context) (pb.ClusterService_ExecClient, error) { return s.Exec(ctx) }, TTY: taskattach.InteractiveTTY(a.in, a.outTTY), Out: a.unfilteredOut()}
 	if t.TTY == nil {
 		return t, invalidInputf("an interactive session requires a terminal").Hint("to run a command without a terminal, use: llmos exec JOB -- COMMAND")
@@ -145,7 +145,7 @@ func (a *app) attachTerminal(ctx context.Context, s *session, start *pb.ExecStar
 		}
 		return t, taskattach.InterruptedError{Err: exitStatus(exitInterrupted)}
 	}
-	return t, a.reportExecEnd(ctx, end, err)
+	return t, reportExecEnd(ctx, a, end, err)
 }
 
 // execClient is the client side of a remote command that has no terminal.

@@ -180,7 +180,7 @@ func (r *commandRunner) runCommand(t *testing.T, args []string) (o commandResult
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	o.code = a.run(ctx, args)
+	o.code = run(ctx, a, args)
 	host, _ := os.Hostname()
 	stable := func(text string) string {
 		return randomTextPattern.ReplaceAllString(strings.NewReplacer(host+":"+dir, "DIR", clientDir, "CLIENT", dir, "DIR", ":"+port, ":PORT").Replace(text), "RANDOM")

@@ -44,7 +44,7 @@ type forecastFlags struct {
 	format  outputFormat
 }
 
-func (a *app) forecastCommand() *cobra.Command {
+func forecastCommand(a *app) *cobra.Command {
 	var o forecastFlags
 	var c connectionFlags
 	cmd := &cobra.Command{
@@ -56,17 +56,17 @@ func (a *app) forecastCommand() *cobra.Command {
 			case o.example && (len(args) > 0 || o.samples != ""):
 				return invalidInputf("--example cannot be used with a job or with --samples").Hint("to see the example, run: llmos forecast --example")
 			case o.example:
-				return a.runForecastExample(&o)
+				return runForecastExample(a, &o)
 			case len(args) == 0:
 				return invalidInputf("no job was specified").Hint("%s", "specify a job, or see an example with: llmos forecast --example")
 			case o.ahead < 0:
 				return invalidInputf("invalid --ahead %s: must not be negative", o.ahead).Hint("specify how far past the last sample to predict, such as --ahead 2h")
 			case o.samples == "":
 				return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-					return a.runJobForecast(ctx, args[0], clusterSampleSource(s, args[0]), &o)
+					return runJobForecast(ctx, a, args[0], clusterSampleSource(s, args[0]), &o)
 				})
 			}
-			return a.runJobForecast(cmd.Context(), args[0], a.csvSampleSource(o.samples), &o)
+			return runJobForecast(cmd.Context(), a, args[0], csvSampleSource(a, o.samples), &o)
 		},
 	}
 	f := cmd.Flags()
@@ -134,23 +134,23 @@ func fitResourceForecasts(samples []usageSample, ahead time.Duration) []*resourc
 }
 
 // runJobForecast fits the samples from source, prints the forecast and writes any requested plots.
-func (a *app) runJobForecast(ctx context.Context, job string, source sampleSource, o *forecastFlags) error {
+func runJobForecast(ctx context.Context, a *app, job string, source sampleSource, o *forecastFlags) error {
 	samples, err := source(ctx)
 	if err != nil {
 		return err
 	}
 	all := fitResourceForecasts(samples, o.ahead)
 	if o.format.json {
-		if err := a.printForecastJSON(job, all); err != nil {
+		if err := printForecastJSON(a, job, all); err != nil {
 			return err
 		}
 	} else {
-		a.showForecast(job, all)
+		showForecast(a, job, all)
 	}
-	return a.writeForecastPlots("Forecast for "+job, all, o.out)
+	return writeForecastPlots(a, "Forecast for "+job, all, o.out)
 }
 
-func (a *app) showForecast(job string, all []*resourceForecast) {
+func showForecast(a *app, job string, all []*resourceForecast) {
 	t := a.stdoutColorizer()
 	table := &table{header: []string{"RESOURCE", "SAMPLES", "AT T=0", "PER HOUR", "SURE", "PHASE", "NOW", "AT", "EXPECTED", "AT MOST"},
 		rightAligned: map[int]bool{1: true, 2: true, 3: true, 5: true, 6: true, 7: true, 8: true, 9: true}}
@@ -224,7 +224,7 @@ type resourceForecastJSON struct {
 	AtMost       float64 `json:"at_most"`
 }
 
-func (a *app) printForecastJSON(job string, all []*resourceForecast) error {
+func printForecastJSON(a *app, job string, all []*resourceForecast) error {
 	answer := struct {
 		Job       string                 `json:"job"`
 		Resources []resourceForecastJSON `json:"resources"`
@@ -242,7 +242,7 @@ func (a *app) printForecastJSON(job string, all []*resourceForecast) error {
 
 // writeForecastPlots writes forecast-RESOURCE.svg and forecast-RESOURCE.png to dir. It does nothing
 // if dir is empty.
-func (a *app) writeForecastPlots(title string, all []*resourceForecast, dir string) error {
+func writeForecastPlots(a *app, title string, all []*resourceForecast, dir string) error {
 	if dir == "" {
 		return nil
 	}

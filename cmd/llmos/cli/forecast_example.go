@@ -31,7 +31,7 @@ var exampleDemandCurves = []struct {
 const exampleDigits = 3
 
 // runForecastExample fits the example's samples and prints the result.
-func (a *app) runForecastExample(o *forecastFlags) error {
+func runForecastExample(a *app, o *forecastFlags) error {
 	var samples []usageSample
 	for T := 0.0; T <= exampleSampledHours; T++ {
 		for _, l := range exampleDemandCurves {
@@ -43,10 +43,10 @@ func (a *app) runForecastExample(o *forecastFlags) error {
 		e.horizon = exampleHours * secondsPerHour
 	}
 	if o.format.json {
-		if err := a.printForecastJSON("example", all); err != nil {
+		if err := printForecastJSON(a, "example", all); err != nil {
 			return err
 		}
-		return a.writeForecastPlots("Worked example", all, o.out)
+		return writeForecastPlots(a, "Worked example", all, o.out)
 	}
 	a.printf("Fitted incrementally to %d samples of each resource over %d hours. Prediction for T = %d hours:\n\n", exampleSampledHours+1, exampleSampledHours, exampleHours)
 	for _, l := range exampleDemandCurves {
@@ -59,7 +59,7 @@ func (a *app) runForecastExample(o *forecastFlags) error {
 			}
 		}
 	}
-	return a.writeForecastPlots("Worked example", all, o.out)
+	return writeForecastPlots(a, "Worked example", all, o.out)
 }
 
 // exampleUnitScale returns the factor that converts the example's unit to the unit of the samples.

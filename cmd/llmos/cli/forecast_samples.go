@@ -40,7 +40,7 @@ var sampleColumns = []string{"seconds", "resource", "value"}
 const sampleHint = "write each line as SECONDS,RESOURCE,VALUE, such as 30,memory,8e9; the resources are cpu (cores), memory, gpu_memory, disk (bytes) and scheduling"
 
 // csvSampleSource returns a source that reads a CSV file with an optional header row.
-func (a *app) csvSampleSource(name string) sampleSource {
+func csvSampleSource(a *app, name string) sampleSource {
 	return func(ctx context.Context) ([]usageSample, error) {
 		f, err := a.openInputFile(ctx, inputFile{name: name, description: "samples file", maxBytes: maxSampleFileBytes, consequence: "no forecast was made", notFoundHint: "set --samples to a CSV file; " + sampleHint})
 		if err != nil {

@@ -31,7 +31,7 @@ func exampleUsageSamples(samples int) []usageSample {
 
 func TestUsageForecastOutputMatchesGoldenFile(t *testing.T) {
 	a, out, _ := newTestApp()
-	a.showForecast("train-1", fitResourceForecasts(exampleUsageSamples(361), 0))
+	showForecast(a, "train-1", fitResourceForecasts(exampleUsageSamples(361), 0))
 	checkGolden(t, "forecast.golden", out.String())
 }
 
@@ -63,7 +63,7 @@ func TestForecastChartRendersArbitrarySamples(t *testing.T) {
 			samples = append(samples, usageSample{usageforecast.Disk, at, rapid.OneOf(rapid.Just(0.0), rapid.Float64Range(0, 1e18)).Draw(t, "value")})
 		}
 		a, out, _ := newTestApp()
-		a.showForecast("any", fitResourceForecasts(samples, 0))
+		showForecast(a, "any", fitResourceForecasts(samples, 0))
 		if strings.Contains(out.String(), "NaN") || strings.Count(out.String(), "\n") < display.ChartHeight+6 {
 			t.Fatalf("showForecast() printed\n%s\nwant a complete chart without NaN", out.String())
 		}
@@ -95,7 +95,7 @@ func TestUsageSamplesAreParsedFromCSV(t *testing.T) {
 
 func TestForecastExampleUsesFittedValues(t *testing.T) {
 	a, out, _ := newTestApp()
-	if err := a.runForecastExample(&forecastFlags{}); err != nil {
+	if err := runForecastExample(a, &forecastFlags{}); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{"C = C0 + a*T = 10 + 1*100 = 110 cores", "D = D0 + b*T = 10 + 1*100 = 110 GB", "R = R0 + g*T = 10 + 0.05*100 = 15 units"} {
@@ -107,7 +107,7 @@ func TestForecastExampleUsesFittedValues(t *testing.T) {
 	exampleDemandCurves[0].slope = 2
 	defer func() { exampleDemandCurves[0].slope = before }()
 	out.Reset()
-	if err := a.runForecastExample(&forecastFlags{}); err != nil || !strings.Contains(out.String(), "10 + 2*100 = 210 cores") {
+	if err := runForecastExample(a, &forecastFlags{}); err != nil || !strings.Contains(out.String(), "10 + 2*100 = 210 cores") {
 		t.Errorf("runForecastExample() with slope 2 returned %v and printed\n%s\nwant a forecast of 210 cores", err, out)
 	}
 }

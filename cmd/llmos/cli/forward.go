@@ -13,7 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func (a *app) forwardCommand() *cobra.Command {
+func forwardCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	address := "127.0.0.1"
 	cmd := &cobra.Command{
@@ -33,7 +33,7 @@ code.`,
 		},
 		Example: "  llmos forward notebook-1 8888\n  llmos forward train-1.2 16006:6006",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.forwardPorts(cmd.Context(), &c, address, args)
+			return forwardPorts(cmd.Context(), a, &c, address, args)
 		},
 	}
 	c.addFlags(cmd)
@@ -48,7 +48,7 @@ type portMapping struct {
 	local, remote int
 }
 
-func (a *app) forwardPorts(ctx context.Context, c *connectionFlags, address string, args []string) error {
+func forwardPorts(ctx context.Context, a *app, c *connectionFlags, address string, args []string) error {
 	ports, err := parsePortMappings(args)
 	if err != nil {
 		return err

@@ -9,7 +9,7 @@ import (
 )
 
 // giveCommand returns the `llmos give` command.
-func (a *app) giveCommand() *cobra.Command {
+func giveCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "give JOB USER", Short: "Transfer ownership of a job to another user", Args: requireArgCount(2, 2, "a job and a user name"),
 		Long: `Transfer ownership of a job, a service or a cron job to another user. The ownership change includes
 the jobs of an array, and the current and future runs of a cron job. Running jobs are not

@@ -11,7 +11,7 @@ import (
 func helpText(t *testing.T, args ...string) string {
 	t.Helper()
 	a, out, errOut := newTestApp()
-	if code := a.run(t.Context(), append(args, "--help")); code != exitOK {
+	if code := run(t.Context(), a, append(args, "--help")); code != exitOK {
 		t.Fatalf("llmos %v --help exited with code %d and printed %q, want code 0", args, code, errOut.String())
 	}
 	return out.String()
@@ -39,7 +39,7 @@ func TestGroupedHelpListsEveryVisibleFlagOnce(t *testing.T) {
 		for _, match := range regexp.MustCompile(`(?m)^  (?:-\w,|   ) --([\w-]+)`).FindAllStringSubmatch(usage, -1) {
 			counts[match[1]]++
 		}
-		cmd := newApp().rootCommand(name).Commands()[0]
+		cmd := rootCommand(newApp(), name).Commands()[0]
 		cmd.InitDefaultHelpFlag()
 		cmd.Flags().VisitAll(func(flag *pflag.Flag) {
 			known[flag.Name] = true

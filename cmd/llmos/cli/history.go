@@ -14,18 +14,18 @@ import (
 	"llmos/server/simulate"
 )
 
-func (a *app) historyCommand() *cobra.Command {
+func historyCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "history", Short: "Export the history of finished jobs", Args: requireArgCount(0, 0, "the subcommand export"),
 		Long:    "Export the history of finished jobs. The servers keep finished jobs for up to one year.",
 		Example: "  llmos history export > history.jsonl",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.historyExportCommand())
+	cmd.AddCommand(historyExportCommand(a))
 	return cmd
 }
 
-func (a *app) historyExportCommand() *cobra.Command {
+func historyExportCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	kind := "json"
 	cmd := &cobra.Command{

@@ -110,7 +110,7 @@ func formatJobProgress(v *pb.JobView) string {
 
 // formatProgressCell returns a progress bar if the output is a terminal and the job is unfinished
 // with a known step count. Otherwise it returns text.
-func (a *app) formatProgressCell(v *pb.JobView, text string) string {
+func formatProgressCell(a *app, v *pb.JobView, text string) string {
 	p := lowestRankProgress(v)
 	if !a.outTTY || p == nil || p.Steps <= 0 || client.Finished(v.GetJob().GetState()) {
 		return text
@@ -200,7 +200,7 @@ func jobExitCode(job *pb.Job) int {
 }
 
 // jobProblem returns the job's problem, or nil. Servers of earlier releases report only stalls.
-func (a *app) jobProblem(v *pb.JobView) *pb.Problem {
+func jobProblem(a *app, v *pb.JobView) *pb.Problem {
 	return cmp.Or(v.Problem, jobreport.StallProblem(v.Stalls, a.now().UnixMilli()))
 }
 

@@ -22,13 +22,13 @@ keys.
 
 To manage the cluster's internal CA, gossip and content keys, see "llmos keys".`
 
-func (a *app) keyCommand() *cobra.Command {
+func keyCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong, Args: requireArgCount(0, 0, "the subcommand create, ls or rm"),
 		Example: "  llmos key create --name web\n  llmos key ls\n  llmos key rm web",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.keyCreateCommand(), a.keyListCommand(), a.keyRemoveCommand())
+	cmd.AddCommand(keyCreateCommand(a), keyListCommand(a), keyRemoveCommand(a))
 	return cmd
 }
 
@@ -42,7 +42,7 @@ type keyCreateFlags struct {
 	control, quiet               bool
 }
 
-func (a *app) keyCreateCommand() *cobra.Command {
+func keyCreateCommand(a *app) *cobra.Command {
 	o := &keyCreateFlags{}
 	cmd := &cobra.Command{
 		Use: "create", Short: "Create an API key", Args: requireArgCount(0, 0, "no arguments"),
@@ -67,7 +67,7 @@ when your login ends or when you lose the member role. In a task, the key ends w
 				return a.printResult(&o.output, resp, func() {
 					a.printf("%s\n", resp.Key)
 					if !o.quiet {
-						a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "  save this API key now, because it cannot be shown again; "+a.formatAPIKeyScope(resp.Record)))
+						a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "  save this API key now, because it cannot be shown again; "+formatAPIKeyScope(a, resp.Record)))
 					}
 				})
 			})
@@ -115,7 +115,7 @@ func (f *keyCreateFlags) buildRequest() (*pb.CreateAccessKeyRequest, error) {
 }
 
 // formatAPIKeyScope describes which services an API key can access and when the key expires.
-func (a *app) formatAPIKeyScope(k *pb.AccessKey) string {
+func formatAPIKeyScope(a *app, k *pb.AccessKey) string {
 	text := "the key grants access to all services"
 	if k.GetQueue() != "" {
 		text = "the key grants access to the services in queue " + k.Queue
@@ -147,7 +147,7 @@ func formatKeyCreator(p *pb.PersonalKey, login string) string {
 	return login
 }
 
-func (a *app) keyListCommand() *cobra.Command {
+func keyListCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -166,7 +166,7 @@ func (a *app) keyListCommand() *cobra.Command {
 						return
 					}
 					replaceUserIDs(ctx, s, resp.Keys, func(k *pb.AccessKey) *string { return &k.User })
-					a.printTable(a.apiKeyTable(resp.Keys))
+					a.printTable(apiKeyTable(a, resp.Keys))
 				})
 			})
 		},
@@ -176,7 +176,7 @@ func (a *app) keyListCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) apiKeyTable(keys []*pb.AccessKey) *table {
+func apiKeyTable(a *app, keys []*pb.AccessKey) *table {
 	t := &table{header: []string{"ID", "NAME", "QUEUE", "USER", "AGE", "EXPIRES", "LIMITS"}, optionalColumns: []int{3, 4}}
 	for _, k := range keys {
 		expires := tableCell{text: "never"}
@@ -198,7 +198,7 @@ func (a *app) apiKeyTable(keys []*pb.AccessKey) *table {
 	return t
 }
 
-func (a *app) keyRemoveCommand() *cobra.Command {
+func keyRemoveCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{
 		Use: "rm KEY...", Short: "Revoke API keys", Args: requireArgCount(1, -1, "the IDs or names of one or more keys"),

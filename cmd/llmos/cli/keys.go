@@ -23,7 +23,7 @@ The cluster has three internal keys:
 To manage API keys for clients of the model gateway, see "llmos key".`
 
 // keysCommand returns the `llmos keys` command.
-func (a *app) keysCommand() *cobra.Command {
+func keysCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "keys", Short: "Show or rotate the cluster's CA, gossip and content keys", Long: keysLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos keys\n  llmos keys rotate gossip --dry-run"}
 	var c connectionFlags
@@ -37,7 +37,7 @@ func (a *app) keysCommand() *cobra.Command {
 			return err
 		})
 	}
-	cmd.AddCommand(a.keysRotateCommand())
+	cmd.AddCommand(keysRotateCommand(a))
 	return cmd
 }
 
@@ -65,7 +65,7 @@ const defaultOldCARetention = 7 * 24 * time.Hour
 // keyKindNames maps key kinds to their names on the command line.
 var keyKindNames = map[pb.KeyKind]string{pb.KeyKind_KEY_KIND_GOSSIP: "gossip", pb.KeyKind_KEY_KIND_AUTHORITY: "ca", pb.KeyKind_KEY_KIND_CONTENT: "content"}
 
-func (a *app) keysRotateCommand() *cobra.Command {
+func keysRotateCommand(a *app) *cobra.Command {
 	req, keep := &pb.RotateKeyRequest{}, time.Duration(0)
 	cmd := &cobra.Command{Use: "rotate (ca | gossip | content)", Short: "Rotate the CA, the gossip key or the content key without downtime", Long: keysRotateLong, Args: requireArgCount(1, 1, "the key to rotate: ca, gossip or content"),
 		Example: "  llmos keys rotate ca --dry-run\n  llmos keys rotate ca\n  llmos keys rotate gossip\n  llmos keys rotate content"}
@@ -103,7 +103,7 @@ func (a *app) keysRotateCommand() *cobra.Command {
 		if err != nil || req.DryRun || req.Kind != pb.KeyKind_KEY_KIND_AUTHORITY {
 			return err
 		}
-		if !a.renewCertAfterCARotation(cmd, &c) {
+		if !renewCertAfterCARotation(a, cmd, &c) {
 			a.eprintf("your certificate is not signed by the new CA yet; to renew the certificate once the rotation reaches step 2, run: llmos keys\n")
 		}
 		return nil
@@ -122,7 +122,7 @@ const rotationPollInterval, maxRotationPolls = 250 * time.Millisecond, 40
 // Servers present the new CA from the second rotation step on, and a session that sees a new CA
 // renews the certificate when it closes. The function therefore polls until the second step. A
 // renewal can fail, so polling continues until the saved credentials have the new CA.
-func (a *app) renewCertAfterCARotation(cmd *cobra.Command, c *connectionFlags) bool {
+func renewCertAfterCARotation(a *app, cmd *cobra.Command, c *connectionFlags) bool {
 	shown := false
 	for range maxRotationPolls {
 		renewed := false

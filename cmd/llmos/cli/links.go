@@ -17,7 +17,7 @@ const (
 	maxListedLinks     = 100 // the list starts with the slowest link
 )
 
-func (a *app) linksCommand() *cobra.Command {
+func linksCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -36,7 +36,7 @@ The scheduler prefers placements that download a job's data over fast links.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, nodes, func() { a.showLinks(nodes.Nodes) })
+				return a.printResult(&f, nodes, func() { showLinks(a, nodes.Nodes) })
 			})
 		},
 	}
@@ -45,7 +45,7 @@ The scheduler prefers placements that download a job's data over fast links.`,
 	return cmd
 }
 
-func (a *app) showLinks(nodes []*pb.NodeView) {
+func showLinks(a *app, nodes []*pb.NodeView) {
 	slices.SortFunc(nodes, func(x, y *pb.NodeView) int { return strings.Compare(x.GetNode().GetName(), y.GetNode().GetName()) })
 	known := 0
 	for _, n := range nodes {
@@ -59,7 +59,7 @@ func (a *app) showLinks(nodes []*pb.NodeView) {
 	case len(nodes) <= maxLinkMatrixNodes:
 		a.printTable(linkBandwidthMatrix(nodes))
 	default:
-		a.printTable(a.slowestLinksTable(nodes))
+		a.printTable(slowestLinksTable(a, nodes))
 	}
 }
 
@@ -110,7 +110,7 @@ func linkBandwidthCell(from, to *pb.NodeView, median int64) tableCell {
 }
 
 // slowestLinksTable returns a table of up to maxListedLinks links, slowest first.
-func (a *app) slowestLinksTable(nodes []*pb.NodeView) *table {
+func slowestLinksTable(a *app, nodes []*pb.NodeView) *table {
 	names := map[string]string{}
 	for _, n := range nodes {
 		names[n.GetNode().GetId()] = n.GetNode().GetName()

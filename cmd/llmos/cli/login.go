@@ -35,7 +35,7 @@ Your logins to other clusters stay available; see "llmos context". To choose the
 two logins to one cluster, use --context.`
 
 // loginCommand returns the `llmos login` command.
-func (a *app) loginCommand() *cobra.Command {
+func loginCommand(a *app) *cobra.Command {
 	var dir string
 	e := &loginFlow{a: a}
 	cmd := &cobra.Command{

@@ -10,7 +10,7 @@ import (
 )
 
 // logoutCommand returns the `llmos logout` command.
-func (a *app) logoutCommand() *cobra.Command {
+func logoutCommand(a *app) *cobra.Command {
 	var local bool
 	cmd := &cobra.Command{Use: "logout", Short: "Log out of a cluster", Args: requireArgCount(0, 0, "no arguments"),
 		Long: `Revoke the login that is stored on this machine, and delete its credentials. Your jobs keep running,

@@ -40,7 +40,7 @@ with --raw. Output to a pipe or file is not filtered.
 With -o json, each log line is a JSON object. Some JSON log lines contain a cursor, which marks a
 position in the log. Pass a cursor to --cursor to continue reading from that position.`
 
-func (a *app) logsCommand() *cobra.Command {
+func logsCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var cursor string
@@ -66,7 +66,7 @@ func (a *app) logsCommand() *cobra.Command {
 				return err
 			}
 			req.SinceMs = b.logTimes.SinceMS
-			return b.runLogs(cmd, &c, req, f.json, raw, failed)
+			return runLogs(&b, cmd, &c, req, f.json, raw, failed)
 		},
 	}
 	c.addFlags(cmd)
@@ -83,7 +83,7 @@ func (a *app) logsCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) runLogs(cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRequest, asJSON, raw, failed bool) error {
+func runLogs(a *app, cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRequest, asJSON, raw, failed bool) error {
 	s, err := a.openSession(cmd.Context(), c)
 	if err != nil {
 		return err
@@ -99,7 +99,7 @@ func (a *app) runLogs(cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRe
 	if err != nil {
 		return s.diagnoseError(err)
 	}
-	if view, err = a.resolveLatestCronRun(ctx, s, view, req.Follow); err != nil || view == nil {
+	if view, err = resolveLatestCronRun(ctx, a, s, view, req.Follow); err != nil || view == nil {
 		return err
 	}
 	_, tasks := countJobTasks(view)
@@ -108,7 +108,7 @@ func (a *app) runLogs(cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRe
 	case failed && array == nil:
 		return invalidInputf("--failed applies only to job arrays, and %s is not a job array", view.GetJob().GetId()).Hint("omit --failed")
 	case isService(view.GetJob()):
-		return a.printServiceLogs(ctx, s, view, req, asJSON)
+		return printServiceLogs(ctx, a, s, view, req, asJSON)
 	case asJSON && array != nil:
 		id := view.GetJob().GetId()
 		return invalidInputf("-o json prints the logs of a single job, but %s is a job array", id).Hint("to print the logs of one array job, run: llmos logs -o json %s_%d", id, indices.Of(array).Min())
@@ -121,14 +121,14 @@ func (a *app) runLogs(cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRe
 	}
 	req.JobId = view.GetJob().GetId()
 	if view.Job.Epoch == 0 && !asJSON && !raw { // after the start, only the job's own output is of interest
-		a.printBuildLogs(ctx, s, view.Job.Spec, req)
+		printBuildLogs(ctx, a, s, view.Job.Spec, req)
 	}
 	if array != nil {
-		err = a.printArrayLogs(ctx, s, view.Job, req, failed)
+		err = printArrayLogs(ctx, a, s, view.Job, req, failed)
 	} else if len(view.ServiceIds) > 0 && req.Rank == allRanks && req.Epoch == 0 && len(req.Offsets) == 0 && !asJSON && !raw {
-		err = a.printRunLogs(ctx, s, view, req)
+		err = printRunLogs(ctx, a, s, view, req)
 	} else {
-		err = a.printLogsOrExplainEmpty(ctx, s, view.Job, req, req.Rank == allRanks && tasks > 1, asJSON, raw)
+		err = printLogsOrExplainEmpty(ctx, a, s, view.Job, req, req.Rank == allRanks && tasks > 1, asJSON, raw)
 	}
 	switch {
 	case err != nil && ctx.Err() != nil && req.Follow:
@@ -151,23 +151,23 @@ func (a *app) runLogs(cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRe
 }
 
 // printLogsOrExplainEmpty prints a job's logs, or explains why the logs are empty.
-func (a *app) printLogsOrExplainEmpty(ctx context.Context, s *session, job *pb.Job, req *pb.ReadLogsRequest, labels, asJSON, raw bool) error {
+func printLogsOrExplainEmpty(ctx context.Context, a *app, s *session, job *pb.Job, req *pb.ReadLogsRequest, labels, asJSON, raw bool) error {
 	first := req.Epoch == 0 && len(req.Offsets) == 0 && job.GetEpoch() == 0
 	if req.Follow && first && job.GetState() == pb.JobState_JOB_STATE_PENDING {
-		a.explainEmptyLog(ctx, s, job, allRanks)
+		explainEmptyLog(ctx, a, s, job, allRanks)
 	}
-	nothing, err := a.printJobLogs(ctx, s, req, labels, asJSON, raw)
+	nothing, err := printJobLogs(ctx, a, s, req, labels, asJSON, raw)
 	if err == nil && nothing && !req.Follow && len(req.Offsets) == 0 {
-		a.explainEmptyLog(ctx, s, job, req.Rank)
+		explainEmptyLog(ctx, a, s, job, req.Rank)
 	}
 	return err
 }
 
 // printJobLogs prints a job's logs and reports whether the logs were empty.
-func (a *app) printJobLogs(ctx context.Context, s *session, req *pb.ReadLogsRequest, labels, asJSON, raw bool) (nothing bool, err error) {
+func printJobLogs(ctx context.Context, a *app, s *session, req *pb.ReadLogsRequest, labels, asJSON, raw bool) (nothing bool, err error) {
 	var p logPrinter = logview.NewJSONPrinter(a.out, a.now, req)
 	if !asJSON {
-		v := a.newLogView(labels, req.Follow, raw)
+		v := newLogView(a, labels, req.Follow, raw)
 		if req.Follow {
 			defer v.StartAutoRefresh()()
 		}
@@ -192,7 +192,7 @@ type logPrinter interface {
 
 // newLogView returns a text printer that writes the tasks' standard output and standard error to
 // the corresponding streams of the CLI.
-func (a *app) newLogView(labels, live, raw bool) *logview.TextPrinter {
+func newLogView(a *app, labels, live, raw bool) *logview.TextPrinter {
 	return logview.NewTextPrinter(logview.Options{Out: a.out, Err: a.errOut, OutTTY: a.outTTY, ErrTTY: a.errTTY, Columns: a.terminalWidth,
 		Color: a.getenv("NO_COLOR") == "" && a.getenv("TERM") != "dumb", Labels: labels, Live: live, Raw: raw, Times: a.logTimes, EditMessage: a.addClusterFlags})
 }
@@ -212,7 +212,7 @@ func areTasksUnstarted(ctx context.Context, s *session, job *pb.Job, rank int32)
 }
 
 // explainEmptyLog prints why a job has no output.
-func (a *app) explainEmptyLog(ctx context.Context, s *session, job *pb.Job, rank int32) {
+func explainEmptyLog(ctx context.Context, a *app, s *session, job *pb.Job, rank int32) {
 	who := job.GetId()
 	if rank != allRanks {
 		who = fmt.Sprintf("rank %d of %s", rank, who)

@@ -12,7 +12,7 @@ import (
 
 // printArrayLogs prints the logs of an array's jobs, prefixing each line with the array index. If
 // failed is true, it includes only jobs that finished without success.
-func (a *app) printArrayLogs(ctx context.Context, s *session, job *pb.Job, req *pb.ReadLogsRequest, failed bool) error {
+func printArrayLogs(ctx context.Context, a *app, s *session, job *pb.Job, req *pb.ReadLogsRequest, failed bool) error {
 	which := indices.Of(job.GetSpec().GetArray())
 	if failed {
 		why, err := s.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: job.GetId()})
@@ -24,15 +24,15 @@ func (a *app) printArrayLogs(ctx context.Context, s *session, job *pb.Job, req *
 			return nil
 		}
 	}
-	v := a.newLogView(true, req.Follow, false)
+	v := newLogView(a, true, req.Follow, false)
 	if req.Follow {
 		defer v.StartAutoRefresh()()
 	}
-	return errors.Join(s.readArrayLogs(ctx, job, which, req, v), v.Close())
+	return errors.Join(readArrayLogs(ctx, s, job, which, req, v), v.Close())
 }
 
 // readArrayLogs streams the logs of the selected array indices to v.
-func (s *session) readArrayLogs(ctx context.Context, job *pb.Job, which indices.Set, req *pb.ReadLogsRequest, v *logview.TextPrinter) error {
+func readArrayLogs(ctx context.Context, s *session, job *pb.Job, which indices.Set, req *pb.ReadLogsRequest, v *logview.TextPrinter) error {
 	return s.ReadCopies(ctx, job.GetId(), which, req, func(n int32, c *pb.LogChunk) error {
 		of := fmt.Sprintf("%d.", n)
 		if c == nil {
@@ -43,12 +43,12 @@ func (s *session) readArrayLogs(ctx context.Context, job *pb.Job, which indices.
 }
 
 // followJobLogs streams a job's logs to v until the job finishes.
-func (a *app) followJobLogs(ctx context.Context, s *session, id string, v *logview.TextPrinter) error {
+func followJobLogs(ctx context.Context, a *app, s *session, id string, v *logview.TextPrinter) error {
 	stopFollowing := v.StartAutoRefresh()
 	req := &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true}
 	view, err := s.FindJob(ctx, id)
 	if array := view.GetJob().GetSpec().GetArray(); err == nil && array != nil {
-		err = s.readArrayLogs(ctx, view.Job, indices.Of(array), req, v)
+		err = readArrayLogs(ctx, s, view.Job, indices.Of(array), req, v)
 	} else {
 		err = s.ReadLogs(ctx, req, func(c *pb.LogChunk) error { return v.Print("", c) })
 	}

@@ -16,7 +16,7 @@ var errCronRunStarted = errors.New("a run of the cron job has started")
 // resolveLatestCronRun returns the latest run of a cron job, or view unchanged for any other job.
 // If the cron job has not run yet, the function prints the time of the first run. It then waits for
 // that run if follow is true, and otherwise returns nil.
-func (a *app) resolveLatestCronRun(ctx context.Context, s *session, view *pb.JobView, follow bool) (*pb.JobView, error) {
+func resolveLatestCronRun(ctx context.Context, a *app, s *session, view *pb.JobView, follow bool) (*pb.JobView, error) {
 	job := view.GetJob()
 	if job.GetSpec().GetCron() == nil {
 		return view, nil

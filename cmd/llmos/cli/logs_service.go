@@ -26,7 +26,7 @@ type replicaLogReader struct {
 
 // printServiceLogs prints the logs of a service's replicas. With req.Follow, it also follows
 // new replicas until the service ends.
-func (a *app) printServiceLogs(ctx context.Context, s *session, view *pb.JobView, req *pb.ReadLogsRequest, asJSON bool) error {
+func printServiceLogs(ctx context.Context, a *app, s *session, view *pb.JobView, req *pb.ReadLogsRequest, asJSON bool) error {
 	id := view.GetJob().GetId()
 	switch {
 	case asJSON:
@@ -35,13 +35,13 @@ func (a *app) printServiceLogs(ctx context.Context, s *session, view *pb.JobView
 		a.eprintf("service %s currently has no replicas; to see the reason, run: llmos why %s\n", id, id)
 		return nil
 	}
-	l := &replicaLogReader{session: s, req: req, view: a.newLogView(true, req.Follow, false), started: map[string]bool{}}
+	l := &replicaLogReader{session: s, req: req, view: newLogView(a, true, req.Follow, false), started: map[string]bool{}}
 	if req.Follow {
 		defer l.view.StartAutoRefresh()()
 	}
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
-	a.noteOmittedReplicas(view)
+	noteOmittedReplicas(a, view)
 	first := firstFinishedReplica(view)
 	l.startNewReaders(reading, view, first)
 	var err error
@@ -68,11 +68,11 @@ func (a *app) printServiceLogs(ctx context.Context, s *session, view *pb.JobView
 }
 
 // printRunLogs prints the logs of a job and of the replicas of the job's services.
-func (a *app) printRunLogs(ctx context.Context, s *session, job *pb.JobView, req *pb.ReadLogsRequest) error {
+func printRunLogs(ctx context.Context, a *app, s *session, job *pb.JobView, req *pb.ReadLogsRequest) error {
 	if job.Job.State == pb.JobState_JOB_STATE_PENDING && job.Job.Epoch == 0 {
-		a.explainEmptyLog(ctx, s, job.Job, allRanks)
+		explainEmptyLog(ctx, a, s, job.Job, allRanks)
 	}
-	l := &replicaLogReader{session: s, req: req, named: true, view: a.newLogView(true, req.Follow, false), started: map[string]bool{}}
+	l := &replicaLogReader{session: s, req: req, named: true, view: newLogView(a, true, req.Follow, false), started: map[string]bool{}}
 	if req.Follow {
 		defer l.view.StartAutoRefresh()()
 	}
@@ -83,7 +83,7 @@ func (a *app) printRunLogs(ctx context.Context, s *session, job *pb.JobView, req
 			l.recordError(ctx, err)
 			continue
 		}
-		a.noteOmittedReplicas(service)
+		noteOmittedReplicas(a, service)
 		services = append(services, service)
 	}
 	for _, service := range services {
@@ -143,7 +143,7 @@ func firstFinishedReplica(v *pb.JobView) int32 {
 	return max(v.Job.Copies-maxFinishedReplicasRead, 0)
 }
 
-func (a *app) noteOmittedReplicas(v *pb.JobView) {
+func noteOmittedReplicas(a *app, v *pb.JobView) {
 	if showsFinishedReplicas(v) && v.Job.Copies > maxFinishedReplicasRead {
 		a.eprintf("note: showing the last %d of %d replicas; to see an earlier replica, run: llmos logs %s_0\n", maxFinishedReplicasRead, v.Job.Copies, v.Job.Id)
 	}

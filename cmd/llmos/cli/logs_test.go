@@ -17,7 +17,7 @@ func TestLogsPrintsJSONLinesAndCursor(t *testing.T) {
 		{TaskId: zero, Data: []byte("a\nb"), TimeMs: 1000}, {TaskId: one, Rank: 1, Data: []byte("\"x\"\n"), Stderr: true, TimeMs: 2000},
 		{Rank: allRanks, Note: "attempt 2 was preempted"}, {TaskId: zero, Data: []byte("c\n"), Offset: 3, TimeMs: 3000}}}
 	a, out, errOut, _ := startFakeServer(t, s)
-	if code := a.run(t.Context(), strings.Fields("logs -o json train-1")); code != 0 || errOut.Len() > 0 {
+	if code := run(t.Context(), a, strings.Fields("logs -o json train-1")); code != 0 || errOut.Len() > 0 {
 		t.Fatalf("llmos logs -o json exited with code %d and stderr %q, want code 0 and no stderr", code, errOut)
 	}
 	want := `{"time":"1970-01-01T00:00:01.000Z","attempt":2,"rank":0,"stream":"stdout","text":"a"}
@@ -29,7 +29,7 @@ func TestLogsPrintsJSONLinesAndCursor(t *testing.T) {
 	if out.String() != want {
 		t.Errorf("llmos logs -o json printed\n%s\nwant\n%s", out, want)
 	}
-	if code := a.run(t.Context(), strings.Fields("logs --cursor 2.5.4 train-1")); code != 0 || s.read.Epoch != 2 || !slices.Equal(s.read.Offsets, []int64{5, 4}) {
+	if code := run(t.Context(), a, strings.Fields("logs --cursor 2.5.4 train-1")); code != 0 || s.read.Epoch != 2 || !slices.Equal(s.read.Offsets, []int64{5, 4}) {
 		t.Errorf("llmos logs --cursor 2.5.4 exited with code %d and requested %v, want code 0, attempt 2 and offsets [5 4]", code, s.read)
 	}
 	for _, c := range []struct{ line, want string }{
@@ -38,7 +38,7 @@ func TestLogsPrintsJSONLinesAndCursor(t *testing.T) {
 		{"logs --since 1h train-1", ""},
 	} {
 		out.Reset()
-		if a.run(t.Context(), strings.Fields(c.line)); out.String() != c.want {
+		if run(t.Context(), a, strings.Fields(c.line)); out.String() != c.want {
 			t.Errorf("llmos %s printed\n%s\nwant\n%s", c.line, out, c.want)
 		}
 	}
@@ -47,7 +47,7 @@ func TestLogsPrintsJSONLinesAndCursor(t *testing.T) {
 	}
 	for _, bad := range []string{"x", "0.1", "1.x", "1.-2", "1..2"} {
 		errOut.Reset()
-		if code := a.run(t.Context(), []string{"logs", "--cursor", bad, "train-1"}); code == 0 || !strings.Contains(errOut.String(), "invalid log cursor") {
+		if code := run(t.Context(), a, []string{"logs", "--cursor", bad, "train-1"}); code == 0 || !strings.Contains(errOut.String(), "invalid log cursor") {
 			t.Errorf("llmos logs --cursor %q exited with code %d and printed %q, want the error \"invalid log cursor\"", bad, code, errOut)
 		}
 	}
@@ -63,7 +63,7 @@ func TestLogsFollowReturnsJobExitCode(t *testing.T) {
 		}
 		s := &fakeServer{job: job, logs: []*pb.LogChunk{{Rank: allRanks, Note: "attempt 1 lost a node"}, {TaskId: "train-1.e2.r1", Rank: 1, Data: []byte("hello\n"), End: true}}}
 		a, out, errOut, _ := startFakeServer(t, s)
-		if code := a.run(t.Context(), strings.Fields("logs -f train-1")); code != want || out.String() != "[1] hello\n" || !strings.Contains(errOut.String(), "llmos: attempt 1 lost a node\n") {
+		if code := run(t.Context(), a, strings.Fields("logs -f train-1")); code != want || out.String() != "[1] hello\n" || !strings.Contains(errOut.String(), "llmos: attempt 1 lost a node\n") {
 			t.Errorf("llmos logs -f in state %v: exit code %d, want %d with the log line and the server's note\nstdout: %s\nstderr: %s",
 				state, code, want, out, errOut)
 		}

@@ -20,5 +20,5 @@ func Main(releaseVersion string) {
 	prepareProcess()
 	daemonutil.DelayFirstGC()
 	ctx := newInterruptContext()
-	exitProcess(ctx, newApp().run(ctx, os.Args[1:]))
+	exitProcess(ctx, run(ctx, newApp(), os.Args[1:]))
 }

@@ -43,7 +43,7 @@ type maintainFlags struct {
 	parallel                     int
 }
 
-func (a *app) maintainCommand() *cobra.Command {
+func maintainCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var m maintainFlags
 	cmd := &cobra.Command{

@@ -15,7 +15,7 @@ import (
 // migTimeout limits a MIG reconfiguration. The driver takes several seconds per slice.
 const migTimeout = 150 * time.Second
 
-func (a *app) migCommand() *cobra.Command {
+func migCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{

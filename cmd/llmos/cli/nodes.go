@@ -16,7 +16,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
-func (a *app) nodesCommand() *cobra.Command {
+func nodesCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var stale bool
@@ -45,7 +45,7 @@ users, the SANDBOX column then shows the reason for each node.`,
 					if !stale { // the lookup needs a leader
 						replaceUserIDs(ctx, s, nodes.Nodes, drainUserField)
 					}
-					a.showNodes(nodes, name != "")
+					showNodes(a, nodes, name != "")
 				})
 			})
 		},
@@ -53,18 +53,18 @@ users, the SANDBOX column then shows the reason for each node.`,
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	cmd.Flags().BoolVar(&stale, "stale", false, "read from the contacted server instead of the leader; the result may be out of date")
-	cmd.AddCommand(a.nodesRemoveCommand())
+	cmd.AddCommand(nodesRemoveCommand(a))
 	return cmd
 }
 
 // showNodes prints the nodes. isNamed is true if the user has selected one node.
-func (a *app) showNodes(nodes *pb.ListNodesResponse, isNamed bool) {
+func showNodes(a *app, nodes *pb.ListNodesResponse, isNamed bool) {
 	if len(nodes.Nodes) == 0 {
 		a.eprintf("no nodes found; to add a node:\n  llmos token create --role agent              # create a join token, and save it in a file\n  llmos agent --join SERVER --token-file FILE  # run this on the new host\n")
 		return
 	}
 	a.printTable(nodeTable(nodes))
-	if summary := a.sandboxSummary(countSandboxProblems(nodes.Nodes), nodes.MultiUser); summary != "" {
+	if summary := sandboxSummary(a, countSandboxProblems(nodes.Nodes), nodes.MultiUser); summary != "" {
 		a.printf("%s\n", summary)
 	}
 	var groups map[string][]string
@@ -73,7 +73,7 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse, isNamed bool) {
 	}
 	for _, n := range nodes.Nodes {
 		if d := n.GetNode().GetDrain(); d != nil {
-			a.printf("%s\n", a.formatNodeDrain(n))
+			a.printf("%s\n", formatNodeDrain(a, n))
 		}
 		if f := n.GetNode().GetHookFailure(); f != nil && !n.Node.Drain.GetForHook() {
 			a.printf("%s\n", formatHookFailure(n.Node.Name, n.Node.Drain != nil, f))
@@ -112,7 +112,7 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse, isNamed bool) {
 		} else if staying := formatStayingData(n.Node.GetName(), n.RemovalLoss); staying != "" {
 			a.printf("%s\n", staying)
 		}
-		a.showEvents(n.Events)
+		showEvents(a, n.Events)
 	}
 }
 
@@ -193,7 +193,7 @@ func drainUserField(n *pb.NodeView) *string {
 
 // formatNodeDrain describes a drained node: who drained it, why, and what happens to the remaining
 // tasks and content.
-func (a *app) formatNodeDrain(n *pb.NodeView) string {
+func formatNodeDrain(a *app, n *pb.NodeView) string {
 	d := n.GetNode().GetDrain()
 	text := fmt.Sprintf("%s: drained since %s", n.Node.Name, a.formatLocalTime(d.SinceMs))
 	if d.User != "" {
@@ -252,7 +252,7 @@ func nodeNotFoundError(name string) error {
 }
 
 // nodesRemoveCommand returns the `llmos nodes rm` command.
-func (a *app) nodesRemoveCommand() *cobra.Command {
+func nodesRemoveCommand(a *app) *cobra.Command {
 	var revoke, force bool
 	cmd := &cobra.Command{Use: "rm NODE", Short: "Remove a node from the cluster", Args: requireArgCount(1, 1, "the name or ID of one node"),
 		Long: `Remove a node from the cluster, and release the resources that are still allocated to its lost

@@ -58,7 +58,7 @@ type notebookSession struct {
 }
 
 // notebookCommand returns the `llmos notebook` command.
-func (a *app) notebookCommand() *cobra.Command {
+func notebookCommand(a *app) *cobra.Command {
 	v := &notebookSession{a: a}
 	cmd := &cobra.Command{Use: "notebook [JOB]", Short: "Start JupyterLab on a cluster node", Long: notebookLong,
 		Example: "  llmos notebook --gpus 1 --memory 32Gi\n  llmos notebook notebook-1",
@@ -106,13 +106,13 @@ func (s *notebookSession) logf(format string, args ...any) { s.a.eprintf(format+
 // submitAndConnect submits a notebook job and connects to it. If the wait for Jupyter fails or is
 // interrupted, the job is stopped.
 func (s *notebookSession) submitAndConnect(cmd *cobra.Command, cluster *session) error {
-	spec, err := s.a.specForInteractiveJob(cmd.Flags(), &s.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
+	spec, err := specForInteractiveJob(s.a, cmd.Flags(), &s.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
 	if err != nil {
 		return err
 	}
 	spec.Roles[0].Ports, spec.Roles[0].IdleAfterMs = []string{notebookPortName}, s.idleTimeout.Milliseconds()
 	ctx := cmd.Context()
-	if spec, err = s.a.prepareInteractiveJob(cmd, cluster, &s.flags, spec); err != nil {
+	if spec, err = prepareInteractiveJob(s.a, cmd, cluster, &s.flags, spec); err != nil {
 		return err
 	}
 	submitted, err := s.cluster.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: spec})
@@ -156,7 +156,7 @@ func (s *notebookSession) forwardJupyterPort(ctx context.Context, port int, toke
 		defer close(shown)
 		s.printAndOpenURL(joined, "http://"+net.JoinHostPort("127.0.0.1", strconv.Itoa(local)), token)
 	}()
-	err = s.a.forwardPorts(joined, &s.flags.conn, "127.0.0.1", []string{s.job, fmt.Sprintf("%d:%d", local, port)})
+	err = forwardPorts(joined, s.a, &s.flags.conn, "127.0.0.1", []string{s.job, fmt.Sprintf("%d:%d", local, port)})
 	why := context.Cause(joined)
 	leave(nil)
 	<-shown

@@ -26,18 +26,18 @@ const notifyExample = "  llmos notify add team --format slack --events failed,st
 	"  llmos run --notify mail -- python train.py"
 
 // notifyCommand returns the `llmos notify` command.
-func (a *app) notifyCommand() *cobra.Command {
+func notifyCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "notify", Short: "Send notifications about jobs and nodes to webhooks, Slack or email", Args: requireArgCount(0, 0, "a subcommand"), Example: notifyExample,
 		Long: `Send notifications when jobs finish, fail, are preempted, stall or diverge, and when nodes become
 unhealthy. A destination is a webhook or an email address that belongs to you.
 
 An administrator must first allow the destination's host with "llmos notify allow".`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
-	cmd.AddCommand(a.notifyAddCommand(), a.notifyListCommand(), a.notifyRemoveCommand(), a.notifyTestCommand(), a.notifyAllowCommand(), a.notifySMTPCommand())
+	cmd.AddCommand(notifyAddCommand(a), notifyListCommand(a), notifyRemoveCommand(a), notifyTestCommand(a), notifyAllowCommand(a), notifySMTPCommand(a))
 	return cmd
 }
 
-func (a *app) notifyAddCommand() *cobra.Command {
+func notifyAddCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "add NAME [URL|EMAIL]", Short: "Add a webhook or an email address as a destination", Args: requireArgCount(1, 2, "a name, and optionally a URL or an email address"), Example: notifyExample,
 		Long: `Add a destination. Without a second argument, llmos reads the URL from standard input, which keeps the
 URL out of your shell's history. The servers store the URL encrypted, and no command displays it.
@@ -62,7 +62,7 @@ For a webhook, the command prints the key that verifies the signatures. The key 
 		if err != nil {
 			return err
 		}
-		req.Address, err = a.readDestinationAddress(cmd.Context(), args[1:], file)
+		req.Address, err = readDestinationAddress(cmd.Context(), a, args[1:], file)
 		if err != nil {
 			return err
 		}
@@ -86,20 +86,20 @@ For a webhook, the command prints the key that verifies the signatures. The key 
 	return cmd
 }
 
-func (a *app) readDestinationAddress(ctx context.Context, args []string, file string) (string, error) {
+func readDestinationAddress(ctx context.Context, a *app, args []string, file string) (string, error) {
 	switch {
 	case len(args) > 0 && file != "":
 		return "", invalidInputf("--url-file cannot be used with an address as an argument").Hint("omit one of the two")
 	case len(args) > 0 && args[0] != "-":
 		return args[0], nil
 	}
-	address, err := a.readConfidentialLine(ctx, cmp.Or(file, "-"), "URL")
+	address, err := readConfidentialLine(ctx, a, cmp.Or(file, "-"), "URL")
 	return strings.TrimSpace(address), err
 }
 
 // readConfidentialLine reads one line from a file, or from standard input if path is "-". what names
 // the value in messages.
-func (a *app) readConfidentialLine(ctx context.Context, path, what string) (string, error) {
+func readConfidentialLine(ctx context.Context, a *app, path, what string) (string, error) {
 	const limit = limits.DestinationAddressBytes + int64(len("\r\n"))
 	var text []byte
 	var err error
@@ -141,7 +141,7 @@ func destinationKind(address, format string, formatSet bool) (pb.DestinationKind
 	return 0, invalidInputf("unknown --format %.40q", format).Hint("use json or slack")
 }
 
-func (a *app) notifyListCommand() *cobra.Command {
+func notifyListCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List destinations with their pending and dropped notifications", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos notify ls"}
 	var c connectionFlags
 	var output outputFormat
@@ -155,13 +155,13 @@ func (a *app) notifyListCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.showDestinations(resp.Destinations, req.All) })
+			return a.printResult(&output, resp, func() { showDestinations(a, resp.Destinations, req.All) })
 		})
 	}
 	return cmd
 }
 
-func (a *app) showDestinations(all []*pb.Destination, withUser bool) {
+func showDestinations(a *app, all []*pb.Destination, withUser bool) {
 	if len(all) == 0 {
 		a.eprintf("no destinations found; to add a destination, run: llmos notify add NAME < FILE\n")
 		return
@@ -186,7 +186,7 @@ func (a *app) showDestinations(all []*pb.Destination, withUser bool) {
 	}
 }
 
-func (a *app) notifyRemoveCommand() *cobra.Command {
+func notifyRemoveCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "rm NAME", Short: "Remove a destination and its pending notifications", Args: requireArgCount(1, 1, "one destination"), Example: "  llmos notify rm team"}
 	var c connectionFlags
 	var output outputFormat
@@ -206,7 +206,7 @@ func (a *app) notifyRemoveCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) notifyTestCommand() *cobra.Command {
+func notifyTestCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "test NAME", Short: "Send a test message to a destination", Args: requireArgCount(1, 1, "one destination"), Example: "  llmos notify test team"}
 	var c connectionFlags
 	var output outputFormat

@@ -10,7 +10,7 @@ import (
 
 // This file implements the subcommands of `llmos notify` that change the cluster's settings.
 
-func (a *app) notifyAllowCommand() *cobra.Command {
+func notifyAllowCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "allow [ENTRY...]", Short: "Show or change the allowlist of destinations", Args: cobra.ArbitraryArgs,
 		Example: "  llmos notify allow https://hooks.slack.com @example.com\n  llmos notify allow --remove @example.com",
 		Long: `Add entries to the allowlist, and print the allowlist. Only administrators can change the allowlist.
@@ -38,12 +38,12 @@ Removing an entry stops the deliveries to the destinations that depend on the en
 		case len(args) > 0:
 			req = &pb.SetNotifySettingsRequest{Allow: args}
 		}
-		return a.changeNotifySettings(cmd, &c, &output, req, a.showAllowlist)
+		return changeNotifySettings(a, cmd, &c, &output, req, func(s *pb.NotifySettings) { showAllowlist(a, s) })
 	}
 	return cmd
 }
 
-func (a *app) showAllowlist(s *pb.NotifySettings) {
+func showAllowlist(a *app, s *pb.NotifySettings) {
 	if len(s.GetAllowlist()) == 0 {
 		a.eprintf("the allowlist is empty, so no destination is allowed\n")
 	}
@@ -52,7 +52,7 @@ func (a *app) showAllowlist(s *pb.NotifySettings) {
 	}
 }
 
-func (a *app) notifySMTPCommand() *cobra.Command {
+func notifySMTPCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "smtp [HOST:PORT]", Short: "Show or set the SMTP server for email notifications", Args: requireArgCount(0, 1, "at most one server, such as smtp.example.com:587"),
 		Example: "  llmos notify smtp smtp.example.com:587 --from llmos@example.com --username llmos --password-file password.txt",
 		Long: `Show or set the SMTP server. This command requires the administrator role.
@@ -82,17 +82,17 @@ server's certificate, and sends the password without TLS only to a loopback addr
 			req = &pb.SetNotifySettingsRequest{RemoveSmtp: true}
 		}
 		if passwordFile != "" {
-			req.SmtpPassword, err = a.readConfidentialLine(cmd.Context(), passwordFile, "password")
+			req.SmtpPassword, err = readConfidentialLine(cmd.Context(), a, passwordFile, "password")
 			if err != nil {
 				return err
 			}
 		}
-		return a.changeNotifySettings(cmd, &c, &output, req, a.showSMTPServer)
+		return changeNotifySettings(a, cmd, &c, &output, req, func(s *pb.NotifySettings) { showSMTPServer(a, s) })
 	}
 	return cmd
 }
 
-func (a *app) showSMTPServer(s *pb.NotifySettings) {
+func showSMTPServer(a *app, s *pb.NotifySettings) {
 	smtp := s.GetSmtp()
 	if smtp == nil {
 		a.eprintf("no SMTP server is set, or you are not an administrator\n")
@@ -105,7 +105,7 @@ func (a *app) showSMTPServer(s *pb.NotifySettings) {
 }
 
 // changeNotifySettings sends req unless it is nil, and then prints the current settings with show.
-func (a *app) changeNotifySettings(cmd *cobra.Command, c *connectionFlags, output *outputFormat, req *pb.SetNotifySettingsRequest, show func(*pb.NotifySettings)) error {
+func changeNotifySettings(a *app, cmd *cobra.Command, c *connectionFlags, output *outputFormat, req *pb.SetNotifySettingsRequest, show func(*pb.NotifySettings)) error {
 	return a.withSession(cmd, c, func(ctx context.Context, s *session) error {
 		service := pb.NewNotifyServiceClient(s)
 		if req != nil {

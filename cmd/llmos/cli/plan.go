@@ -16,7 +16,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-func (a *app) planCommand() *cobra.Command {
+func planCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var spec specFlags
@@ -35,15 +35,15 @@ The command accepts the same job file and job flags as "llmos run".`,
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
 				return invalidInputf("llmos plan takes one job file, but got %d arguments", len(args)).Hint("plan one file at a time, as in: llmos plan %s", args[0])
 			}
-			return a.validateRunArgs(cmd, args)
+			return validateRunArgs(a, cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			b, err := a.loadSubmission(cmd, &spec, args)
+			b, err := loadSubmission(a, cmd, &spec, args)
 			if err != nil {
 				return err
 			}
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-				p := a.newJobPreparer(s, &spec, c.timeout)
+				p := newJobPreparer(a, s, &spec, c.timeout)
 				p.DryRun = true
 				p.ListsAllFiles = listFiles
 				if err := p.PrepareJobs(ctx, b.specs[0]); err != nil {
@@ -53,7 +53,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 				if err != nil {
 					return b.addErrorLocation(err, 0)
 				}
-				return a.printResult(&f, resp, func() { a.showPlan(b.specs[0], resp, p.Notes...) })
+				return a.printResult(&f, resp, func() { showPlan(a, b.specs[0], resp, p.Notes...) })
 			})
 		},
 	}
@@ -66,7 +66,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 	return cmd
 }
 
-func (a *app) showPlan(spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string) {
+func showPlan(a *app, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string) {
 	t := a.stdoutColorizer()
 	name := t.colorize(styleBold, cmp.Or(spec.GetName(), spec.GetGenerateName()))
 	if which := indices.Of(spec.GetArray()); spec.GetArray().GetIndices() != "" {
@@ -84,8 +84,8 @@ func (a *app) showPlan(spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string)
 			a.printf(": %s", reason)
 		}
 		a.printf("\n")
-		a.showStartEstimate(p.GetExplanation())
-		a.showExplanationDetails(p.GetExplanation())
+		showStartEstimate(a, p.GetExplanation())
+		showExplanationDetails(a, p.GetExplanation())
 	} else {
 		a.printf("%s would %s: %s\n", name, t.colorize(colorGreen, "start now"), formatPlanSummary(p.Tasks))
 		a.printTable(planTable(p.Tasks))

@@ -18,7 +18,7 @@ import (
 
 // The default and the help of the flag --pool-commands.
 
-func (a *app) poolCommand() *cobra.Command {
+func poolCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pool", Short: "Create and delete hosts as jobs need them",
 		Long: `Manage node pools. A pool creates hosts for pending jobs and deletes idle hosts, with two commands
@@ -27,11 +27,11 @@ that you install on the servers.`,
 		Example: "  llmos pool ls",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.poolSetCommand(), a.poolListCommand(), a.poolRemoveCommand())
+	cmd.AddCommand(poolSetCommand(a), poolListCommand(a), poolRemoveCommand(a))
 	return cmd
 }
 
-func (a *app) poolListCommand() *cobra.Command {
+func poolListCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -46,12 +46,12 @@ status of each host.`,
 					return err
 				}
 				if len(args) == 0 {
-					return a.printResult(&f, resp, func() { a.showPools(resp.Pools) })
+					return a.printResult(&f, resp, func() { showPools(a, resp.Pools) })
 				}
 				if resp.Pools = slices.DeleteFunc(resp.Pools, func(p *pb.PoolView) bool { return p.Spec.Name != args[0] }); len(resp.Pools) == 0 {
 					return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no pool %s", fault.Quoted(args[0])).Hint("to list the pools, run: llmos pool ls")
 				}
-				return a.printResult(&f, resp, func() { a.showPools(resp.Pools); a.showPoolDetails(resp.Pools[0]) })
+				return a.printResult(&f, resp, func() { showPools(a, resp.Pools); showPoolDetails(a, resp.Pools[0]) })
 			})
 		},
 	}
@@ -60,7 +60,7 @@ status of each host.`,
 	return cmd
 }
 
-func (a *app) showPools(pools []*pb.PoolView) {
+func showPools(a *app, pools []*pb.PoolView) {
 	if len(pools) == 0 {
 		a.eprintf("no pools found; for examples, run: llmos pool set --help\n")
 		return
@@ -82,7 +82,7 @@ func (a *app) showPools(pools []*pb.PoolView) {
 	}
 }
 
-func (a *app) showPoolDetails(p *pb.PoolView) {
+func showPoolDetails(a *app, p *pb.PoolView) {
 	a.printf("\nidle timeout %s, start timeout %s\n", jobspec.FormatDuration(p.Spec.IdleTimeoutMs), jobspec.FormatDuration(p.Spec.StartTimeoutMs))
 	for _, name := range slices.Sorted(maps.Keys(p.Spec.Labels)) {
 		a.printData("label:  %s\n", sanitizeLine(name+"="+p.Spec.Labels[name]))
@@ -99,11 +99,11 @@ func (a *app) showPoolDetails(p *pb.PoolView) {
 	}
 	a.printf("\n")
 	a.printTable(t)
-	a.showEarlierDeleteCommands(p)
+	showEarlierDeleteCommands(a, p)
 }
 
 // showEarlierDeleteCommands lists the hosts whose delete command differs from the pool's.
-func (a *app) showEarlierDeleteCommands(p *pb.PoolView) {
+func showEarlierDeleteCommands(a *app, p *pb.PoolView) {
 	t := &table{header: []string{"HOST", "EARLIER DELETE COMMAND"}}
 	found := false
 	for _, h := range p.Hosts {
@@ -137,7 +137,7 @@ func formatPoolHosts(p *pb.PoolView) string {
 	return text
 }
 
-func (a *app) poolRemoveCommand() *cobra.Command {
+func poolRemoveCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete the hosts of a node pool, and then remove the pool", Args: requireArgCount(1, 1, "the name of one pool"),

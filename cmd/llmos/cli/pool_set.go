@@ -41,7 +41,7 @@ together.
 This command also ends the pool's retry delay. Without flags, the command does nothing else. The removal of
 a pool continues unless you specify --max.`
 
-func (a *app) poolSetCommand() *cobra.Command {
+func poolSetCommand(a *app) *cobra.Command {
 	o := &poolSetFlags{}
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or change a node pool", Long: poolSetLong, Args: requireArgCount(1, 1, "the name of one pool"),
@@ -78,7 +78,7 @@ func (a *app) poolSetCommand() *cobra.Command {
 					return err
 				}
 				if verb == "updated" && req.ReplaceDelete == nil {
-					a.explainPoolCommandChange(old, spec)
+					explainPoolCommandChange(a, old, spec)
 				}
 				if req.Removing {
 					a.printf("pool %s is still being removed; to cancel the removal, run: llmos pool set %s --max %d\n", spec.Name, spec.Name, spec.MaxHosts)
@@ -110,7 +110,7 @@ func (a *app) poolSetCommand() *cobra.Command {
 }
 
 // explainPoolCommandChange prints the consequences of changing only one of a pool's two commands.
-func (a *app) explainPoolCommandChange(old, spec *pb.PoolSpec) {
+func explainPoolCommandChange(a *app, old, spec *pb.PoolSpec) {
 	keepsCreate := slices.Equal(old.CreateCommand, spec.CreateCommand)
 	keepsDelete := slices.Equal(old.DeleteCommand, spec.DeleteCommand)
 	if keepsCreate == keepsDelete {

@@ -11,14 +11,14 @@ import (
 )
 
 // newJobPreparer returns the preparer for the jobs that flags has built. timeout limits one call.
-func (a *app) newJobPreparer(s *session, flags *specFlags, timeout time.Duration) *submit.Preparer {
+func newJobPreparer(a *app, s *session, flags *specFlags, timeout time.Duration) *submit.Preparer {
 	return &submit.Preparer{
 		Sources: &flags.sources,
 		Timeout: timeout,
 		Cluster: submit.Cluster{
 			Client:          s.Client,
 			InTask:          s.taskSocket != "",
-			DescribeWorkdir: a.workdirDescriber(timeout),
+			DescribeWorkdir: workdirDescriber(a, timeout),
 			ContextQueue:    s.contextQueue,
 			DefaultQueue:    s.defaultQueue,
 			Diagnose:        s.diagnoseError,
@@ -28,18 +28,18 @@ func (a *app) newJobPreparer(s *session, flags *specFlags, timeout time.Duration
 			LookupEnv:     a.lookupEnv,
 			PrintNotice:   func(text string) { a.eprintf("%s\n", text) },
 			PrintWarnings: a.printWarnings,
-			FollowBuild:   func(ctx context.Context, id string) (*pb.Job, error) { return a.followBuild(ctx, s, id) },
-			NewUpload:     func() submit.Upload { return a.newUpload(s) },
+			FollowBuild:   func(ctx context.Context, id string) (*pb.Job, error) { return followBuild(ctx, a, s, id) },
+			NewUpload:     func() submit.Upload { return newUpload(a, s) },
 			NewImportReporter: func(printLine func(string)) (jobinput.Reporter, func()) {
-				bar := a.newTransferProgressBar()
+				bar := newTransferProgressBar(a)
 				return &importReporter{bar: bar, print: printLine}, bar.clear
 			},
 		},
 	}
 }
 
-func (a *app) newUpload(s *session) submit.Upload {
-	bar := a.newTransferProgressBar()
+func newUpload(a *app, s *session) submit.Upload {
+	bar := newTransferProgressBar(a)
 	return submit.Upload{
 		CountRead:     bar.readCounter(),
 		ClearProgress: bar.clear,

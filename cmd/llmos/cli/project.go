@@ -14,7 +14,7 @@ import (
 
 // prepareProjectCommand returns the command with which the Python SDK sends its working directory with a
 // function. The SDK submits the function itself, through the HTTP API.
-func (a *app) prepareProjectCommand() *cobra.Command {
+func prepareProjectCommand(a *app) *cobra.Command {
 	r := &runFlags{}
 	var queue string
 	var gpus int32
@@ -32,7 +32,7 @@ func (a *app) prepareProjectCommand() *cobra.Command {
 			defer s.close()
 			role := &pb.RoleSpec{Workdir: dir, Resources: &pb.Resources{Gpus: gpus}}
 			spec := &pb.JobSpec{Queue: queue, Priority: jobspec.DefaultPriority, Roles: []*pb.RoleSpec{role}}
-			p := a.newJobPreparer(s, &r.spec, r.conn.timeout)
+			p := newJobPreparer(a, s, &r.spec, r.conn.timeout)
 			if p.Cluster.InTask {
 				dir = p.PlaceFunction(cmd.Context(), role, dir)
 			} else {

@@ -35,7 +35,7 @@ func newStubPreparer(t *testing.T, responses map[string]string, failures map[str
 		t.Fatal(err)
 	}
 	t.Cleanup(s.close)
-	return a.newJobPreparer(s, &specFlags{}, time.Minute)
+	return newJobPreparer(a, s, &specFlags{}, time.Minute)
 }
 
 // TestResolveInputFallsBackOnOlderServer checks what an input means for user u-1 in queue red if the

@@ -39,7 +39,7 @@ func (f *psFlags) hasFilters() bool {
 	return f.user != "" || f.queue != "" || len(f.states) > 0 || len(f.labels) > 0
 }
 
-func (a *app) psCommand() *cobra.Command {
+func psCommand(a *app) *cobra.Command {
 	o := &psFlags{output: outputFormat{hasWide: true}}
 	cmd := &cobra.Command{
 		Use: "ps [JOB...]", Short: "List jobs and services", Args: cobra.ArbitraryArgs,
@@ -83,10 +83,10 @@ add each job's owner and priority, and to prevent truncation.`,
 					}
 					if o.output.wide && len(jobs.Jobs) > 0 {
 						replaceUserIDs(ctx, s, jobs.Jobs, func(v *pb.JobView) *string { return &v.Job.User })
-						a.showWideJobs(jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.copies)
+						showWideJobs(a, jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.copies)
 						return
 					}
-					a.showJobs(jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.all, o.copies)
+					showJobs(a, jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.all, o.copies)
 				})
 			})
 		},
@@ -167,7 +167,7 @@ func fetchNodeNamesIfRunning(ctx context.Context, s *session, jobs *pb.ListJobsR
 	return map[string]string{}
 }
 
-func (a *app) showJobs(jobs *pb.ListJobsResponse, nodes map[string]string, all, copies bool) {
+func showJobs(a *app, jobs *pb.ListJobsResponse, nodes map[string]string, all, copies bool) {
 	if len(jobs.Jobs) == 0 {
 		if all {
 			a.eprintf("no jobs found; to submit a job, run: llmos run -- echo hello\n")
@@ -176,30 +176,30 @@ func (a *app) showJobs(jobs *pb.ListJobsResponse, nodes map[string]string, all, 
 		}
 		return
 	}
-	a.printTable(a.jobTable(jobs, nodes, copies))
-	a.warnOfMoreJobs(jobs)
+	a.printTable(jobTable(a, jobs, nodes, copies))
+	warnOfMoreJobs(a, jobs)
 }
 
 // showWideJobs prints the job table with the columns USER and PRIORITY, and does not truncate rows.
-func (a *app) showWideJobs(jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) {
+func showWideJobs(a *app, jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) {
 	const afterQueue = 3
-	t := a.jobTable(jobs, nodes, copies)
+	t := jobTable(a, jobs, nodes, copies)
 	t.header, t.optionalColumns = slices.Insert(t.header, afterQueue, "USER", "PRIORITY"), nil
 	for i, row := range groupJobsIntoRows(jobs.Jobs, copies) {
 		job := row.view.GetJob()
 		t.rows[i] = slices.Insert(t.rows[i], afterQueue, plainCell(cmp.Or(job.GetUser(), "-")), plainCell(fmt.Sprint(job.GetSpec().GetPriority())))
 	}
 	a.printData("%s", a.renderTable(t, 0))
-	a.warnOfMoreJobs(jobs)
+	warnOfMoreJobs(a, jobs)
 }
 
-func (a *app) warnOfMoreJobs(jobs *pb.ListJobsResponse) {
+func warnOfMoreJobs(a *app, jobs *pb.ListJobsResponse) {
 	if jobs.More {
 		a.eprintf("more jobs exist than are shown; to list more, raise --limit\n")
 	}
 }
 
-func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) *table {
+func jobTable(a *app, jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) *table {
 	t := &table{header: []string{"ID", "STATE", "QUEUE", "TASKS", "GPUS", "PROGRESS", "AGE", "WHY/NODE"}, optionalColumns: []int{2, 6, 3, 4, 5}, truncateNames: true}
 	run := "" // ID of the last job that is not a part of another
 	for _, l := range groupJobsIntoRows(jobs.Jobs, copies) {
@@ -224,13 +224,13 @@ func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copie
 		case job.GetSpec().GetArray() != nil:
 			progress, where = formatArrayProgress(job), l.formatArrayStates()
 		case job.GetSpec().GetCron() != nil:
-			progress, where = humanize.Plural(int(job.Copies), "run"), a.formatCronStatus(v)
+			progress, where = humanize.Plural(int(job.Copies), "run"), formatCronStatus(a, v)
 		default:
 			running, all := countJobTasks(v)
 			tasks = fmt.Sprintf("%d/%d", running, all)
-			progress = a.formatProgressCell(v, progress)
-			where += a.formatExpectedTime(v)
-			if problem := a.jobProblem(v); problem != nil && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED {
+			progress = formatProgressCell(a, v, progress)
+			where += formatExpectedTime(a, v)
+			if problem := jobProblem(a, v); problem != nil && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED {
 				where += "; " + problem.Text
 			}
 		}
@@ -243,7 +243,7 @@ func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copie
 func jobQueueName(job *pb.Job) string { return cmp.Or(job.GetSpec().GetQueue(), defaultQueueName) }
 
 // formatCronStatus formats a cron job's schedule and the time of the next run.
-func (a *app) formatCronStatus(v *pb.JobView) string {
+func formatCronStatus(a *app, v *pb.JobView) string {
 	job := v.GetJob()
 	if client.Finished(job.GetState()) {
 		return formatJobOutcome(job)
@@ -263,7 +263,7 @@ func (a *app) formatCronStatus(v *pb.JobView) string {
 
 // formatExpectedTime returns a suffix with the expected start of a pending job or the time left for
 // a running job. It returns "" if there is no estimate.
-func (a *app) formatExpectedTime(v *pb.JobView) string {
+func formatExpectedTime(a *app, v *pb.JobView) string {
 	switch {
 	case v.GetJob().GetState() == pb.JobState_JOB_STATE_PENDING && v.ExpectedStartMs > a.now().UnixMilli():
 		return "; expected to start at " + a.formatLocalTime(v.ExpectedStartMs)

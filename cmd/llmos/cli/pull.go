@@ -12,7 +12,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func (a *app) pullCommand() *cobra.Command {
+func pullCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var format outputFormat
 	var rank int32
@@ -44,7 +44,7 @@ To keep a result permanently, declare it as an output of the job, and download i
 				return err
 			}
 			if array := findArray(ctx, s, c.timeout, args[0]); array != nil {
-				dest, err := a.createPullDir(array.Id, args[1:], force)
+				dest, err := createPullDir(a, array.Id, args[1:], force)
 				if err != nil {
 					return err
 				}
@@ -59,11 +59,11 @@ To keep a result permanently, declare it as an output of the job, and download i
 				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the cluster has no files that rank %d of %s wrote into its working directory", rank, files.JobId).
 					Hint("to see the job's output, run: llmos logs %s", files.JobId)
 			}
-			dest, err := a.createPullDir(files.JobId, args[1:], force)
+			dest, err := createPullDir(a, files.JobId, args[1:], force)
 			if err != nil {
 				return err
 			}
-			return a.downloadWrittenFiles(ctx, s, c.timeout, files, dest)
+			return downloadWrittenFiles(ctx, a, s, c.timeout, files, dest)
 		},
 	}
 	c.addFlags(cmd)
@@ -87,7 +87,7 @@ func findArray(ctx context.Context, s *session, timeout time.Duration, name stri
 }
 
 // createPullDir creates the directory in dirArg, or else a directory that is named after the job.
-func (a *app) createPullDir(jobID string, dirArg []string, force bool) (string, error) {
+func createPullDir(a *app, jobID string, dirArg []string, force bool) (string, error) {
 	dest := jobID
 	if len(dirArg) > 0 {
 		dest = dirArg[0]

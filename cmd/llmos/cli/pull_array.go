@@ -38,7 +38,7 @@ func (p *arrayPull) run(ctx context.Context, array *pb.Job) error {
 		return invalidInputf("cannot write the list of runs: %w", err).Hint("choose a directory that you can write to")
 	}
 	p.a.reportDownload(path)
-	p.a.notePartialReruns(callCtx, p.s, []*pb.Job{array})
+	notePartialReruns(callCtx, p.a, p.s, []*pb.Job{array})
 	if dir := workdirWithoutUpload(array.Spec); dir != "" {
 		p.a.eprintf("note: the files of %s are in the shared directory %s, so llmos wrote only %s\n", array.Id, sanitizeLine(dir), runsFileName)
 		return nil
@@ -91,5 +91,5 @@ func (p *arrayPull) pullRun(ctx context.Context, run *pb.Run) error {
 	if err := os.MkdirAll(filepath.Join(p.dest, run.JobId), 0o755); err != nil {
 		return err
 	}
-	return p.a.downloadWrittenFiles(ctx, p.s, p.timeout, files, filepath.Join(p.dest, run.JobId))
+	return downloadWrittenFiles(ctx, p.a, p.s, p.timeout, files, filepath.Join(p.dest, run.JobId))
 }

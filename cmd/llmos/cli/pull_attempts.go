@@ -14,7 +14,7 @@ import (
 )
 
 // downloadWrittenFiles downloads the files of all attempts into the existing directory dest.
-func (a *app) downloadWrittenFiles(ctx context.Context, s *session, timeout time.Duration, files *pb.CollectFilesResponse, dest string) error {
+func downloadWrittenFiles(ctx context.Context, a *app, s *session, timeout time.Duration, files *pb.CollectFilesResponse, dest string) error {
 	quiet := *a
 	quiet.out = io.Discard
 	download := func(ref *pb.ArtifactRef, to string) error {
@@ -23,7 +23,7 @@ func (a *app) downloadWrittenFiles(ctx context.Context, s *session, timeout time
 		}
 		flags := dataPullFlags{force: true, name: filepath.Base(to)}
 		flags.queue = files.Queue
-		return quiet.downloadArtifact(ctx, s, timeout, &flags, ref, filepath.Dir(to))
+		return downloadArtifact(ctx, &quiet, s, timeout, &flags, ref, filepath.Dir(to))
 	}
 	if err := mergeAttempts(ctx, files, dest, download); err != nil {
 		return err

@@ -37,17 +37,17 @@ Example queue file for "llmos queue apply":
       held: true                       # running jobs continue, but no new job starts
       requests: {per_min: 600, tokens_per_min: 1M}   # rate limits for the queue's services`
 
-func (a *app) queueCommand() *cobra.Command {
+func queueCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "queue", Short: "Manage queues and quotas", Long: queueLong, Args: requireArgCount(0, 0, "the subcommand apply, ls, rm, set or usage"),
 		Example: "  llmos queue apply queues.yaml\n  llmos queue ls\n  llmos queue usage",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.queueApplyCommand(), a.queueListCommand(), a.queueRemoveCommand(), a.queueSetCommand(), a.queueUsageCommand())
+	cmd.AddCommand(queueApplyCommand(a), queueListCommand(a), queueRemoveCommand(a), queueSetCommand(a), queueUsageCommand(a))
 	return cmd
 }
 
-func (a *app) queueApplyCommand() *cobra.Command {
+func queueApplyCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var prune bool
@@ -60,7 +60,7 @@ Existing queues that are not in the file are kept, unless you set --prune. A que
 unfinished jobs cannot be pruned.`,
 		Example: "  llmos queue apply queues.yaml\n  llmos queue apply --prune queues.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			queues, err := a.readQueueFile(cmd.Context(), args[0])
+			queues, err := readQueueFile(cmd.Context(), a, args[0])
 			if err != nil {
 				return err
 			}
@@ -71,7 +71,7 @@ unfinished jobs cannot be pruned.`,
 						return err
 					}
 				}
-				resp, err := a.setQueuesAndWarn(ctx, s, req)
+				resp, err := setQueuesAndWarn(ctx, a, s, req)
 				if err != nil {
 					return err
 				}
@@ -93,7 +93,7 @@ unfinished jobs cannot be pruned.`,
 }
 
 // readQueueFile reads and parses a queue file. The name "-" means standard input.
-func (a *app) readQueueFile(ctx context.Context, name string) ([]*pb.Queue, error) {
+func readQueueFile(ctx context.Context, a *app, name string) ([]*pb.Queue, error) {
 	from := inputFile{name: name, description: "queue file", maxBytes: jobspec.MaxFileBytes, notFoundHint: relativePathHint, consequence: "no queue was changed"}
 	src, err := a.readInputFile(ctx, from)
 	if err != nil {
@@ -127,7 +127,7 @@ func listQueuesToPrune(ctx context.Context, s *session, queues []*pb.Queue) ([]s
 	return gone, nil
 }
 
-func (a *app) queueListCommand() *cobra.Command {
+func queueListCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var stale bool
@@ -149,7 +149,7 @@ effect, including those from parent queues. A * marks a value from the setting s
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() { a.showQueues(resp.Queues, stale) })
+				return a.printResult(&f, resp, func() { showQueues(a, resp.Queues, stale) })
 			})
 		},
 	}
@@ -159,7 +159,7 @@ effect, including those from parent queues. A * marks a value from the setting s
 	return cmd
 }
 
-func (a *app) queueRemoveCommand() *cobra.Command {
+func queueRemoveCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{
 		Use: "rm NAME...", Short: "Delete queues", Args: requireArgCount(1, -1, "the names of one or more queues"),

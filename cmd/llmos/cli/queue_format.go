@@ -12,7 +12,7 @@ import (
 // multiTeamMark follows a value that comes from the setting security.multi_team.
 const multiTeamMark = "*"
 
-func (a *app) showQueues(views []*pb.QueueView, omitShares bool) {
+func showQueues(a *app, views []*pb.QueueView, omitShares bool) {
 	a.printTable(queueTable(views, omitShares))
 	if slices.ContainsFunc(views, func(v *pb.QueueView) bool {
 		return isPriorityMaxByDefault(v.Effective) || isIsolatedByDefault(v.Effective)

@@ -38,7 +38,7 @@ func (t queueTree) restrictions(name string) *pb.Queue {
 
 // setQueuesAndWarn sends req, and prints a warning for each restriction that req loosens. A failure
 // to compare the restrictions does not fail the change.
-func (a *app) setQueuesAndWarn(ctx context.Context, s *session, req *pb.SetQueuesRequest) (*pb.SetQueuesResponse, error) {
+func setQueuesAndWarn(ctx context.Context, a *app, s *session, req *pb.SetQueuesRequest) (*pb.SetQueuesResponse, error) {
 	before, errBefore := fetchQueueTree(ctx, s)
 	resp, err := s.SetQueues(ctx, req)
 	if err != nil {

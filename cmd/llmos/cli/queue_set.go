@@ -40,7 +40,7 @@ func (o queueSetFlags) buildChange() (func(*pb.Queue), error) {
 	}, nil
 }
 
-func (a *app) queueSetCommand() *cobra.Command {
+func queueSetCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var o queueSetFlags

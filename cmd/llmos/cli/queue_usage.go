@@ -19,7 +19,7 @@ type usagePeriodFlags struct {
 	from, to, month string
 }
 
-func (a *app) queueUsageCommand() *cobra.Command {
+func queueUsageCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var period usagePeriodFlags
 	var by, prices []string
@@ -63,7 +63,7 @@ updated every 5 minutes. Dates are in UTC. JSON output contains the daily record
 					if f.csv {
 						a.printData("%s", usagereport.CSV(resp.Days, layout))
 					} else {
-						a.showQueueUsage(resp.Days, layout)
+						showQueueUsage(a, resp.Days, layout)
 					}
 					for _, model := range layout.Prices.UnusedModels(resp.Days) {
 						a.eprintf("note: the price for %s was not used, because the report has no GPU of that model\n", fault.Quoted(model))

@@ -10,7 +10,7 @@ import (
 	"llmos/server/usagereport"
 )
 
-func (a *app) showQueueUsage(days []*pb.UsageDay, l usagereport.Layout) {
+func showQueueUsage(a *app, days []*pb.UsageDay, l usagereport.Layout) {
 	if len(days) == 0 {
 		a.eprintf("no usage has been recorded in this period\n")
 		return

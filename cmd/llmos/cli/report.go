@@ -39,7 +39,7 @@ var reportPartDescriptions = []struct{ part, means string }{
 }
 
 // reportCommand returns the `llmos report` command.
-func (a *app) reportCommand() *cobra.Command {
+func reportCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "report JOB", Short: "Break down a job's run time into training and overhead", Args: requireArgCount(1, 1, "the ID or name of one job"), Long: reportLong,
 		Example: "  llmos report train-1\n  llmos report -o json train"}
 	var c connectionFlags

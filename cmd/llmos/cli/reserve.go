@@ -39,7 +39,7 @@ capacity.
 
 Times without a time zone use your local time zone.`
 
-func (a *app) reserveCommand() *cobra.Command {
+func reserveCommand(a *app) *cobra.Command {
 	o := &reserveFlags{}
 	cmd := &cobra.Command{
 		Use: "reserve NAME", Short: "Reserve nodes or GPUs for a period of time", Long: reserveLong, Args: requireArgCount(1, 1, "the name of one reservation"),
@@ -50,7 +50,7 @@ func (a *app) reserveCommand() *cobra.Command {
 			if o.dryRun && o.output.json {
 				return invalidInputf("--output json cannot be used with --dry-run, which prints only text").Hint("omit one of the flags")
 			}
-			r, err := a.reservationFromFlags(o, args[0])
+			r, err := reservationFromFlags(a, o, args[0])
 			if err != nil {
 				return err
 			}
@@ -60,7 +60,7 @@ func (a *app) reserveCommand() *cobra.Command {
 				if err != nil && o.dryRun {
 					return mapReservationErrorToFlag(err)
 				}
-				stops := a.describeReservationConflicts(plan)
+				stops := describeReservationConflicts(a, plan)
 				if o.dryRun {
 					a.printf("%s\n", cmp.Or(stops, "no running job is expected to overlap the reservation"))
 					a.eprintf("dry run: the reservation was not created\n")
@@ -95,12 +95,12 @@ func (a *app) reserveCommand() *cobra.Command {
 	f.BoolVar(&o.maintenance, "maintenance", false, "create a maintenance reservation, in which no job can run")
 	f.StringVar(&o.reason, "reason", "", "record `TEXT` as the reason for the reservation, shown by \"llmos reserve ls\"")
 	f.BoolVar(&o.dryRun, "dry-run", false, "print the jobs that the reservation would stop, without creating the reservation")
-	cmd.AddCommand(a.reserveListCommand(), a.reserveRemoveCommand())
+	cmd.AddCommand(reserveListCommand(a), reserveRemoveCommand(a))
 	return cmd
 }
 
 // reservationFromFlags builds and validates a reservation from the flags.
-func (a *app) reservationFromFlags(o *reserveFlags, name string) (*pb.Reservation, error) {
+func reservationFromFlags(a *app, o *reserveFlags, name string) (*pb.Reservation, error) {
 	r := &pb.Reservation{Name: name, Kind: pb.ReservationKind_RESERVATION_KIND_USE, NodeIds: o.nodeNames, Nodes: o.nodeCount, Gpus: o.gpus, Queue: o.queue, Reason: o.reason}
 	if o.maintenance {
 		r.Kind = pb.ReservationKind_RESERVATION_KIND_MAINTENANCE
@@ -137,7 +137,7 @@ var flagByReservationField = map[string]string{"name": "", "start": "--start", "
 
 // describeReservationConflicts describes the jobs that would overlap a reservation. It returns "" if
 // there are none or plan is nil.
-func (a *app) describeReservationConflicts(plan *pb.PlanReservationResponse) string {
+func describeReservationConflicts(a *app, plan *pb.PlanReservationResponse) string {
 	var lines []string
 	if len(plan.GetStoppedJobIds()) > 0 {
 		at := "now"
@@ -163,7 +163,7 @@ func mapReservationErrorToFlag(err error) error {
 	return f
 }
 
-func (a *app) reserveListCommand() *cobra.Command {
+func reserveListCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -177,7 +177,7 @@ zone.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() { a.showReservations(resp.Reservations, fetchNodeNames(ctx, s)) })
+				return a.printResult(&f, resp, func() { showReservations(a, resp.Reservations, fetchNodeNames(ctx, s)) })
 			})
 		},
 	}
@@ -186,14 +186,14 @@ zone.`,
 	return cmd
 }
 
-func (a *app) showReservations(all []*pb.Reservation, nodes map[string]string) {
+func showReservations(a *app, all []*pb.Reservation, nodes map[string]string) {
 	if len(all) == 0 {
 		a.eprintf("no reservations found; for examples, run: llmos reserve --help\n")
 		return
 	}
 	t := &table{header: []string{"NAME", "STATE", "START", "END", "ROOM", "FOR", "REASON"}}
 	for _, r := range all {
-		state := tableCell{a.formatReservationState(r), ""}
+		state := tableCell{formatReservationState(a, r), ""}
 		if state.text == "now" {
 			state.color = colorGreen
 		}
@@ -209,7 +209,7 @@ func (a *app) showReservations(all []*pb.Reservation, nodes map[string]string) {
 	a.printTable(t)
 }
 
-func (a *app) formatReservationState(r *pb.Reservation) string {
+func formatReservationState(a *app, r *pb.Reservation) string {
 	now := a.now().UnixMilli()
 	switch {
 	case now < r.StartMs:
@@ -246,7 +246,7 @@ func formatReservedCapacity(r *pb.Reservation, names map[string]string) string {
 
 const maxNamedReservationNodes = 4 // a reservation with more nodes shows only the node count
 
-func (a *app) reserveRemoveCommand() *cobra.Command {
+func reserveRemoveCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete a reservation and release its capacity", Args: requireArgCount(1, 1, "the name of one reservation"),

@@ -25,7 +25,7 @@ Tasks that started after the backup keep running, and their GPUs stay allocated.
 that are not in the backup, run "llmos stop --stray".`
 
 // resumeCommand returns the `llmos resume` command.
-func (a *app) resumeCommand() *cobra.Command {
+func resumeCommand(a *app) *cobra.Command {
 	var dryRun bool
 	cmd := &cobra.Command{Use: "resume", Short: "Resume scheduling after restoring from a backup", Long: resumeLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos resume --look\n  llmos resume"}

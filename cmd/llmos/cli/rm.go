@@ -27,7 +27,7 @@ type removeFlags struct {
 	yes       bool
 }
 
-func (a *app) removeCommand() *cobra.Command {
+func removeCommand(a *app) *cobra.Command {
 	o := &removeFlags{}
 	cmd := &cobra.Command{
 		Use:   "rm JOB...",
@@ -53,7 +53,7 @@ user's jobs instead, add --user. On a terminal, the command asks before it delet
 				return err
 			}
 			return a.withUntimedSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
-				return a.removeJobs(ctx, s, o, args)
+				return removeJobs(ctx, a, s, o, args)
 			})
 		},
 	}
@@ -86,9 +86,9 @@ func (f *removeFlags) validate(cmd *cobra.Command) error {
 	return joblabels.Validate(f.labels, "--label")
 }
 
-func (a *app) removeJobs(ctx context.Context, s *session, f *removeFlags, names []string) (err error) {
+func removeJobs(ctx context.Context, a *app, s *session, f *removeFlags, names []string) (err error) {
 	if f.selects() {
-		if names, err = a.selectJobsToRemove(ctx, s, f); err != nil {
+		if names, err = selectJobsToRemove(ctx, a, s, f); err != nil {
 			return err
 		}
 		if len(names) == 0 {
@@ -123,7 +123,7 @@ func (a *app) removeJobs(ctx context.Context, s *session, f *removeFlags, names 
 		results, err = f.deleteJobs(ctx, s, ids, false)
 		results = append(results, rejected...)
 	}
-	reportErr := a.reportJobDeletions(f, results)
+	reportErr := reportJobDeletions(a, f, results)
 	if err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func (f *removeFlags) deleteJobs(ctx context.Context, s *session, names []string
 }
 
 // reportJobDeletions prints the results, and returns an error if any job was rejected.
-func (a *app) reportJobDeletions(f *removeFlags, results []*pb.JobDeletion) error {
+func reportJobDeletions(a *app, f *removeFlags, results []*pb.JobDeletion) error {
 	var faults []*pb.Fault
 	for _, result := range results {
 		if result.Fault != nil {
@@ -176,7 +176,7 @@ func (a *app) reportJobDeletions(f *removeFlags, results []*pb.JobDeletion) erro
 
 // selectJobsToRemove returns the IDs of the finished jobs that the flags select. It omits the jobs that
 // are deleted with their parent.
-func (a *app) selectJobsToRemove(ctx context.Context, s *session, f *removeFlags) (ids []string, err error) {
+func selectJobsToRemove(ctx context.Context, a *app, s *session, f *removeFlags) (ids []string, err error) {
 	owner := f.user
 	if owner == "" {
 		ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)

@@ -10,7 +10,7 @@ import (
 	"llmos/server/serviceupdate"
 )
 
-func (a *app) rollbackCommand() *cobra.Command {
+func rollbackCommand(a *app) *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{
 		Use: "rollback SERVICE", Short: "Roll back a service to its previous revision", Args: requireArgCount(1, 1, "one service"), Example: "  llmos rollback chat",
@@ -31,7 +31,7 @@ before a replica stops.`,
 			if err != nil {
 				return s.diagnoseError(err)
 			}
-			return a.deployServiceRevision(cmd.Context(), s, o, &submission{specs: []*pb.JobSpec{spec}}, proto.CloneOf(spec))
+			return deployServiceRevision(cmd.Context(), a, s, o, &submission{specs: []*pb.JobSpec{spec}}, proto.CloneOf(spec))
 		},
 	}
 	o.addFlags(cmd)

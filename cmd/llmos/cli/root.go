@@ -6,6 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	pb "llmos/proto/llmos/v1"
+
 	"llmos/cmd/llmos/daemon/daemonconfig"
 )
 
@@ -13,7 +15,7 @@ import (
 // startup time.
 type commandFactory struct {
 	name  string
-	build func() *cobra.Command
+	build func(*app) *cobra.Command
 }
 
 // commandGroups lists the sections of the top-level help, in display order.
@@ -28,59 +30,59 @@ var commandGroups = []cobra.Group{
 }
 
 // commandsByGroup returns the top-level commands by the ID of their help group.
-func (a *app) commandsByGroup() map[string][]commandFactory {
+func commandsByGroup() map[string][]commandFactory {
 	return map[string][]commandFactory{
 		"run": {
-			{"run", a.runCommand}, {"plan", a.planCommand}, {"stop", a.stopCommand}, {"rm", a.removeCommand}, {"update", a.updateCommand},
-			{"wait", a.waitCommand}, {"signal", a.signalCommand}, {"give", a.giveCommand}, {"shell", a.shellCommand},
-			{"workspace", a.workspaceCommand}, {"notebook", a.notebookCommand},
-			{"exec", a.execCommand}, {"attach", a.attachCommand}, {"forward", a.forwardCommand},
-			{"ssh-config", a.sshConfigCommand}, {"ssh-proxy", a.sshProxyCommand}, {"sftp-server", a.sftpServerCommand},
-			{"build-env", a.buildEnvCommand}, {"prepare-project", a.prepareProjectCommand},
+			{"run", runCommand}, {"plan", planCommand}, {"stop", stopCommand}, {"rm", removeCommand}, {"update", updateCommand},
+			{"wait", waitCommand}, {"signal", signalCommand}, {"give", giveCommand}, {"shell", shellCommand},
+			{"workspace", workspaceCommand}, {"notebook", notebookCommand},
+			{"exec", execCommand}, {"attach", attachCommand}, {"forward", forwardCommand},
+			{"ssh-config", sshConfigCommand}, {"ssh-proxy", sshProxyCommand}, {"sftp-server", sftpServerCommand},
+			{"build-env", buildEnvCommand}, {"prepare-project", prepareProjectCommand},
 		},
 		"inspect": {
-			{"ps", a.psCommand}, {"logs", a.logsCommand}, {"why", a.whyCommand}, {"pull", a.pullCommand}, {"top", a.topCommand},
-			{"report", a.reportCommand}, {"forecast", a.forecastCommand}, {"history", a.historyCommand}, {"console", a.consoleCommand},
-			{"runs", a.runsCommand}, {"tensorboard", a.tensorboardCommand},
-			{"notify", a.notifyCommand},
+			{"ps", psCommand}, {"logs", logsCommand}, {"why", whyCommand}, {"pull", pullCommand}, {"top", topCommand},
+			{"report", reportCommand}, {"forecast", forecastCommand}, {"history", historyCommand}, {"console", consoleCommand},
+			{"runs", runsCommand}, {"tensorboard", tensorboardCommand},
+			{"notify", notifyCommand},
 		},
 		"serve": {
-			{"serve", a.serveCommand}, {"scale", a.scaleCommand}, {"rollback", a.rollbackCommand}, {"batch", a.batchCommand},
-			{"key", a.keyCommand},
+			{"serve", serveCommand}, {"scale", scaleCommand}, {"rollback", rollbackCommand}, {"batch", batchCommand},
+			{"key", keyCommand},
 		},
 		"data": {
-			{"data", a.dataCommand}, {"volume", a.volumeCommand},
-			{"checkpoints", a.checkpointsCommand}, {"secret", a.secretCommand}, {"transfers", a.transfersCommand},
+			{"data", dataCommand}, {"volume", volumeCommand},
+			{"checkpoints", checkpointsCommand}, {"secret", secretCommand}, {"transfers", transfersCommand},
 		},
 		"admin": {
-			{"status", a.statusCommand}, {"nodes", a.nodesCommand}, {"devices", a.devicesCommand}, {"links", a.linksCommand},
-			{"drain", a.drainCommand}, {"maintain", a.maintainCommand}, {"repair", a.repairCommand}, {"test", a.testCommand}, {"mig", a.migCommand},
-			{"xid", a.xidCommand}, {"queue", a.queueCommand}, {"pool", a.poolCommand}, {"reserve", a.reserveCommand}, {"config", a.configCommand},
-			{"simulate", a.simulateCommand}, {"user", a.userCommand}, {"access", a.accessCommand}, {"token", a.tokenCommand},
-			{"keys", a.keysCommand}, {"audit", a.auditCommand}, {"upgrade", a.upgradeCommand}, {"backup", a.backupCommand},
-			{"resume", a.resumeCommand}, {"security", a.securityCommand}, {"setup", a.setupCommand},
+			{"status", statusCommand}, {"nodes", nodesCommand}, {"devices", devicesCommand}, {"links", linksCommand},
+			{"drain", drainCommand}, {"maintain", maintainCommand}, {"repair", repairCommand}, {"test", testCommand}, {"mig", migCommand},
+			{"xid", xidCommand}, {"queue", queueCommand}, {"pool", poolCommand}, {"reserve", reserveCommand}, {"config", configCommand},
+			{"simulate", simulateCommand}, {"user", userCommand}, {"access", accessCommand}, {"token", tokenCommand},
+			{"keys", keysCommand}, {"audit", auditCommand}, {"upgrade", upgradeCommand}, {"backup", backupCommand},
+			{"resume", resumeCommand}, {"security", securityCommand}, {"setup", setupCommand},
 		},
 		"daemons": {
-			{"dev", a.devCommand}, {"server", a.serverCommand}, {"agent", a.agentCommand}, {"gateway", a.gatewayCommand},
-			{"service", a.serviceCommand}, {"slurm", a.slurmCommand}, {"debug", a.debugCommand},
+			{"dev", devCommand}, {"server", serverCommand}, {"agent", agentCommand}, {"gateway", gatewayCommand},
+			{"service", serviceCommand}, {"slurm", slurmCommand}, {"debug", debugCommand},
 		},
 		"": {
-			{"login", a.loginCommand}, {"logout", a.logoutCommand}, {"context", a.contextCommand}, {"whoami", a.whoamiCommand}, {"version", a.versionCommand},
+			{"login", loginCommand}, {"logout", logoutCommand}, {"context", contextCommand}, {"whoami", whoamiCommand}, {"version", versionCommand},
 		},
 	}
 }
 
 // addSubcommands adds only the command that args names. If args names no known command, it adds all
 // commands, for help and suggestions.
-func (a *app) addSubcommands(root *cobra.Command, args []string) {
-	commands := a.commandsByGroup()
+func addSubcommands(a *app, root *cobra.Command, args []string) {
+	commands := commandsByGroup()
 	for _, only := range []bool{true, false} {
 		for _, group := range commandGroups {
 			for _, v := range commands[group.ID] {
 				if only && (len(args) == 0 || args[0] != v.name) {
 					continue
 				}
-				c := v.build()
+				c := v.build(a)
 				c.GroupID = group.ID
 				root.AddCommand(c)
 			}
@@ -92,11 +94,11 @@ func (a *app) addSubcommands(root *cobra.Command, args []string) {
 }
 
 // run executes one command line and returns the exit code.
-func (a *app) run(ctx context.Context, args []string) int {
-	a.buildCommand = func(name string) *cobra.Command { return a.buildNamedCommand(name) }
+func run(ctx context.Context, a *app, args []string) int {
+	a.buildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
 	var err error
 	code := a.runGuarded(ctx, func(ctx context.Context, a *app) error {
-		err = a.execute(ctx, args)
+		err = execute(ctx, a, args)
 		return err
 	})
 	if isServerRemoved(err) {
@@ -106,28 +108,29 @@ func (a *app) run(ctx context.Context, args []string) int {
 }
 
 // buildNamedCommand returns the top-level command with the given name, or nil.
-func (a *app) buildNamedCommand(name string) *cobra.Command {
-	for _, factories := range a.commandsByGroup() {
+func buildNamedCommand(a *app, name string) *cobra.Command {
+	for _, factories := range commandsByGroup() {
 		for _, factory := range factories {
 			if factory.name == name {
-				return factory.build()
+				return factory.build(a)
 			}
 		}
 	}
 	return nil
 }
 
-func (a *app) execute(ctx context.Context, args []string) error {
-	root := a.rootCommand(args...)
+func execute(ctx context.Context, a *app, args []string) error {
+	root := rootCommand(a, args...)
 	if len(args) > 0 && (args[0] == cobra.ShellCompRequestCmd || args[0] == cobra.ShellCompNoDescRequestCmd) { // registering always would take 20% of the startup time
-		registerCompletions(root, a.dialForCompletion)
+		dial := func(cmd *cobra.Command) (pb.ClusterServiceClient, func(), error) { return dialForCompletion(a, cmd) }
+		registerCompletions(root, dial)
 	}
 	root.SetArgs(args)
 	started := false
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		started = true
 		a.recordClusterFlags(cmd)
-		return a.applyEnvToFlags(cmd)
+		return applyEnvToFlags(a, cmd)
 	}
 	cmd, err := root.ExecuteContextC(ctx)
 	if !started { // an error in the arguments suggests an example
@@ -154,7 +157,7 @@ var commandsOfOtherTools = map[string]string{
 }
 
 // rootCommand returns the root command, with the subcommands that args requires.
-func (a *app) rootCommand(args ...string) *cobra.Command {
+func rootCommand(a *app, args ...string) *cobra.Command {
 	var showVersion bool
 	root := &cobra.Command{
 		Use: "llmos", Short: "Run training jobs and serve models on a GPU cluster", Long: rootLong,
@@ -175,7 +178,7 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if showVersion {
-				a.printVersion()
+				printVersion(a)
 				return nil
 			}
 			return cmd.Help()
@@ -194,11 +197,11 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 			root.AddGroup(&group)
 		}
 	}
-	a.addSubcommands(root, args)
+	addSubcommands(a, root, args)
 	return root
 }
 
 // applyEnvToFlags fills in unset flags from their environment variables.
-func (a *app) applyEnvToFlags(cmd *cobra.Command) error {
+func applyEnvToFlags(a *app, cmd *cobra.Command) error {
 	return daemonconfig.ApplyEnv(cmd.Flags(), cmd.CommandPath(), a.lookupEnv)
 }

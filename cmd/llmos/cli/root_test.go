@@ -10,18 +10,18 @@ import (
 // named in the arguments, and that each subcommand is registered under its own name.
 func TestRootCommandBuildsOnlyInvokedSubcommand(t *testing.T) {
 	a := newApp()
-	all := a.rootCommand().Commands()
+	all := rootCommand(a).Commands()
 	if len(all) < 50 {
 		t.Errorf("rootCommand() has %d subcommands, want at least 50", len(all))
 	}
 	for _, want := range all {
-		got := a.rootCommand(want.Name(), "--help").Commands()
+		got := rootCommand(a, want.Name(), "--help").Commands()
 		if len(got) != 1 || got[0].Name() != want.Name() || got[0].GroupID != want.GroupID {
 			t.Errorf("rootCommand(%s) built %d subcommands, want only that command, in its usual group", want.Name(), len(got))
 		}
 	}
 	for _, args := range [][]string{{"--help"}, {"help", "ps"}, {"pss"}} {
-		if got := a.rootCommand(args...).Commands(); len(got) != len(all) {
+		if got := rootCommand(a, args...).Commands(); len(got) != len(all) {
 			t.Errorf("rootCommand(%q) built %d subcommands, want all %d", args, len(got), len(all))
 		}
 	}

@@ -69,7 +69,7 @@ If the nodes do not share your working directory, llmos uploads the directory, e
 .gitignore and .llmosignore. llmos then installs the dependencies from uv.lock, pyproject.toml or
 requirements.txt. To download the files that the job wrote, use "llmos pull".`
 
-func (a *app) runCommand() *cobra.Command {
+func runCommand(a *app) *cobra.Command {
 	r := &runFlags{}
 	cmd := &cobra.Command{
 		Use: "run (FILE... | --again JOB | --continue JOB | -- COMMAND [ARGUMENT...])", Short: "Submit a job", Long: runLong,
@@ -95,9 +95,9 @@ func (a *app) runCommand() *cobra.Command {
 			} else if job != "" {
 				return nil
 			}
-			return a.validateRunArgs(cmd, args)
+			return validateRunArgs(a, cmd, args)
 		},
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runJobs(cmd, r, args) },
+		RunE: func(cmd *cobra.Command, args []string) error { return runJobs(a, cmd, r, args) },
 	}
 	r.conn.addFlags(cmd)
 	r.output.addFlag(cmd)
@@ -114,14 +114,14 @@ func (a *app) runCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
+func runJobs(a *app, cmd *cobra.Command, r *runFlags, args []string) error {
 	if a.stopsOnInterrupt && !r.wait && !r.follow {
 		return invalidInputf("--stop-on-interrupt needs --wait or --follow").Hint("add one of those flags")
 	}
 	if _, job := r.earlierJob(); job != "" {
-		return a.resubmitJob(cmd, r)
+		return resubmitJob(a, cmd, r)
 	}
-	b, err := a.loadSubmission(cmd, &r.spec, args)
+	b, err := loadSubmission(a, cmd, &r.spec, args)
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 		return err
 	}
 	defer s.close()
-	p := a.newJobPreparer(s, &r.spec, r.conn.timeout)
+	p := newJobPreparer(a, s, &r.spec, r.conn.timeout)
 	p.HasRequestID = r.requestID != ""
 	p.WaitsForJobs = r.wait || r.follow
 	p.LocateError = b.addErrorLocation
@@ -149,7 +149,7 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 			Digests: b.digests, Wait: r.wait, JSON: r.output.json, Timeout: r.conn.timeout, Out: a.out, Warn: a.printWarnings})
 		return cmp.Or(err, error(exitStatus(code)))
 	}
-	return a.submitAll(cmd.Context(), s, r, b)
+	return submitAll(cmd.Context(), a, s, r, b)
 }
 
 // validateWaitFlags rejects --wait and --follow for jobs that never finish, and --follow for more
@@ -172,7 +172,7 @@ func (r *runFlags) validateWaitFlags(b *submission) error {
 	return nil
 }
 
-func (a *app) submitJob(ctx context.Context, s *session, r *runFlags, requestID string, spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
+func submitJob(ctx context.Context, a *app, s *session, r *runFlags, requestID string, spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.conn.timeout)
 	defer cancel()
 	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: requestID, Spec: spec})

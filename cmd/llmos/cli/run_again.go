@@ -28,7 +28,7 @@ func (r *runFlags) earlierJob() (flag, job string) {
 
 // resubmitJob implements `llmos run --again` and `llmos run --continue`. It submits the spec of an
 // earlier job, modified by the flags.
-func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
+func resubmitJob(a *app, cmd *cobra.Command, r *runFlags) error {
 	if err := r.rejectFlagsForRerun(cmd); err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 		return err
 	}
 	defer s.close()
-	spec, id, err := a.specForRerun(cmd, s, r)
+	spec, id, err := specForRerun(a, cmd, s, r)
 	if err != nil {
 		return err
 	}
@@ -48,7 +48,7 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	if err := r.validateWaitFlags(b); err != nil {
 		return err
 	}
-	return a.submitAll(cmd.Context(), s, r, b)
+	return submitAll(cmd.Context(), a, s, r, b)
 }
 
 // rejectFlagsForRerun returns an error for a flag that cannot change an earlier job.
@@ -70,10 +70,10 @@ func (r *runFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
 }
 
 // specForRerun returns the spec of the earlier job, modified by the flags, and that job's ID.
-func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.JobSpec, string, error) {
+func specForRerun(a *app, cmd *cobra.Command, s *session, r *runFlags) (*pb.JobSpec, string, error) {
 	id, err := resolveRerunJob(cmd.Context(), s, r)
 	if err == nil && r.continued != "" {
-		err = a.waitUntilFilesAreStored(cmd.Context(), s, r, id)
+		err = waitUntilFilesAreStored(cmd.Context(), a, s, r, id)
 	}
 	if err != nil {
 		return nil, "", s.diagnoseError(err)
@@ -86,7 +86,7 @@ func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.Job
 		return nil, "", s.diagnoseError(err)
 	}
 	if r.continued != "" {
-		if err := a.continueFrom(ctx, s, id, spec); err != nil {
+		if err := continueFrom(ctx, a, s, id, spec); err != nil {
 			return nil, "", s.diagnoseError(err)
 		}
 	} else {
@@ -101,7 +101,7 @@ func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.Job
 			return nil, "", s.diagnoseError(err)
 		}
 	}
-	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
+	if err := applyFlagsToRerunSpec(a, cmd.Flags(), &r.spec, spec); err != nil {
 		return nil, "", err
 	}
 	if err := linkRerunOutputs(ctx, s, id, cmd.Flags().Lookup("array").Value.String(), spec); err != nil {
@@ -115,7 +115,7 @@ func (a *app) specForRerun(cmd *cobra.Command, s *session, r *runFlags) (*pb.Job
 	if cmd.Flags().Changed("env") || cmd.Flags().Changed("env-file") {
 		a.printWarnings(submit.LiteralReferenceWarnings(spec))
 	}
-	a.warnIfCodeChanged(cmd.Context(), s, id, spec)
+	warnIfCodeChanged(cmd.Context(), a, s, id, spec)
 	return spec, id, nil
 }
 
@@ -161,7 +161,7 @@ func resolveRerunJob(ctx context.Context, s *session, r *runFlags) (string, erro
 }
 
 // applyFlagsToRerunSpec applies the flags that the user set to the spec of an earlier job.
-func (a *app) applyFlagsToRerunSpec(set changedFlags, flags *specFlags, spec *pb.JobSpec) error {
+func applyFlagsToRerunSpec(a *app, set changedFlags, flags *specFlags, spec *pb.JobSpec) error {
 	roles, err := flags.selectRoles(set, spec, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	if err != nil {
 		return err

@@ -16,7 +16,7 @@ import (
 
 // warnIfCodeChanged prints a warning if an earlier job's code was uploaded from this machine, and the
 // local files no longer match the snapshot that a rerun uses.
-func (a *app) warnIfCodeChanged(ctx context.Context, s *session, jobID string, spec *pb.JobSpec) {
+func warnIfCodeChanged(ctx context.Context, a *app, s *session, jobID string, spec *pb.JobSpec) {
 	var checked []string
 	for _, role := range subjobs.Roles(spec) {
 		for _, in := range role.Inputs {

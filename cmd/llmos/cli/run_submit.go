@@ -14,7 +14,7 @@ import (
 
 // submitAll submits the jobs in order. It then prints their IDs, or waits for the jobs if --wait or
 // --follow is set.
-func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submission) error {
+func submitAll(ctx context.Context, a *app, s *session, r *runFlags, b *submission) error {
 	if slices.ContainsFunc(b.specs, isSweep) {
 		if err := checkServerSupportsSweeps(ctx, s, r); err != nil {
 			return err
@@ -23,7 +23,7 @@ func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submiss
 	r.requestID = cmp.Or(r.requestID, newRequestID())
 	jobs := &submit.Batcher{Specs: b.specs, Dependencies: b.dependencies, RequestID: r.requestID, InTask: s.taskSocket != "", Digests: b.digests}
 	var ids []string // "" for a rejected job
-	defer func() { a.stopIfInterrupted(ctx, s, ids) }()
+	defer func() { stopIfInterrupted(ctx, a, s, ids) }()
 	submitCtx := ctx
 	if a.stopsOnInterrupt { // a canceled request could create a job whose ID stays unknown
 		submitCtx = context.WithoutCancel(ctx)
@@ -41,7 +41,7 @@ func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submiss
 				a.printWarnings(answer.Job.GetWarnings())
 				continue
 			}
-			if err := a.printSubmitResult(r, b.specs[len(ids)-1], answer.Job, len(ids) == len(b.specs)); err != nil {
+			if err := printSubmitResult(a, r, b.specs[len(ids)-1], answer.Job, len(ids) == len(b.specs)); err != nil {
 				return err
 			}
 		}
@@ -52,12 +52,12 @@ func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submiss
 	if !r.wait && !r.follow {
 		return nil
 	}
-	return a.waitForSubmittedJobs(ctx, s, r, b, ids)
+	return waitForSubmittedJobs(ctx, a, s, r, b, ids)
 }
 
 // printSubmitResult prints the ID and warnings of a submitted job. After the last job it also
 // suggests follow-up commands.
-func (a *app) printSubmitResult(r *runFlags, spec *pb.JobSpec, resp *pb.SubmitJobResponse, last bool) error {
+func printSubmitResult(a *app, r *runFlags, spec *pb.JobSpec, resp *pb.SubmitJobResponse, last bool) error {
 	if r.output.json {
 		if resp.RepeatedRequest { // callers such as the Python SDK read only the job ID
 			a.printWarnings(resp.Warnings)
@@ -88,7 +88,7 @@ func (a *app) printSubmitResult(r *runFlags, spec *pb.JobSpec, resp *pb.SubmitJo
 }
 
 // waitForSubmittedJobs waits for all jobs to finish and returns the first nonzero exit status.
-func (a *app) waitForSubmittedJobs(ctx context.Context, s *session, r *runFlags, b *submission, ids []string) error {
+func waitForSubmittedJobs(ctx context.Context, a *app, s *session, r *runFlags, b *submission, ids []string) error {
 	if r.follow || r.output.json {
 		a.followOutput(ctx, r.follow)
 	}
@@ -99,9 +99,9 @@ func (a *app) waitForSubmittedJobs(ctx context.Context, s *session, r *runFlags,
 			tasks += int(role.Count)
 		}
 		if r.follow {
-			a.printBuildLogs(ctx, s, spec, &pb.ReadLogsRequest{Follow: true})
+			printBuildLogs(ctx, a, s, spec, &pb.ReadLogsRequest{Follow: true})
 		}
-		err := a.waitForJob(ctx, s, ids[i], tasks > 1 || spec.Array != nil, r.follow, r.output.json)
+		err := waitForJob(ctx, a, s, ids[i], tasks > 1 || spec.Array != nil, r.follow, r.output.json)
 		if first == nil {
 			first = err
 		}

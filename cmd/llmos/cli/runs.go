@@ -22,7 +22,7 @@ const (
 	maxParameterColumns = 24  // width of a parameter value on a terminal
 )
 
-func (a *app) runsCommand() *cobra.Command {
+func runsCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "runs JOB...", Short: "Compare the runs of a sweep, or other jobs, by their metrics", Args: requireArgCount(1, maxComparedJobs, "1 to 100 jobs"),
 		Long: `List runs with their parameters and metrics, best run first. A sweep or job array stands for all of
 its jobs. A job reports metrics with llmos.report() or with "@llmos" lines.
@@ -61,7 +61,7 @@ original sweep and the rerun.`,
 				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "no run has reported the metric %s", fault.Quoted(req.Metric)).Hint("the reported metrics are %s", strings.Join(resp.MetricNames, ", "))
 			}
 			jobs := findNamedJobs(ctx, s, args)
-			defer a.notePartialReruns(ctx, s, jobs) // the note follows the table
+			defer notePartialReruns(ctx, a, s, jobs) // the note follows the table
 			storedModel := sanitizeLine(describeBestStoredModel(resp, jobs))
 			if storedModel != "" && (output.csv || output.json) {
 				defer a.eprintf("%s\n", storedModel)
@@ -71,7 +71,7 @@ original sweep and the rerun.`,
 				return nil
 			}
 			return a.printResult(&output, resp, func() {
-				a.showRuns(resp)
+				showRuns(a, resp)
 				if storedModel != "" {
 					a.printData("%s\n", storedModel)
 				}
@@ -81,7 +81,7 @@ original sweep and the rerun.`,
 	return cmd
 }
 
-func (a *app) showRuns(resp *pb.ListRunsResponse) {
+func showRuns(a *app, resp *pb.ListRunsResponse) {
 	t := &table{header: slices.Concat([]string{"ID", "STATE"}, resp.ParameterNames)}
 	if resp.Metric != "" {
 		t.header = append(t.header, "BEST "+resp.Metric, "LAST "+resp.Metric)
@@ -94,13 +94,13 @@ func (a *app) showRuns(resp *pb.ListRunsResponse) {
 	}
 	t.header = append(t.header, "NOTE")
 	for _, run := range resp.Runs {
-		t.addRow(a.runCells(resp, run, extra)...)
+		t.addRow(runCells(a, resp, run, extra)...)
 	}
 	a.printTable(t)
 	a.printData("%s\n", sanitizeLine(describeBestRun(resp)))
 }
 
-func (a *app) runCells(resp *pb.ListRunsResponse, run *pb.Run, extraMetrics []string) []tableCell {
+func runCells(a *app, resp *pb.ListRunsResponse, run *pb.Run, extraMetrics []string) []tableCell {
 	state := runStateName(run)
 	cells := []tableCell{plainCell(run.JobId), {state, stateColor(state)}}
 	for _, name := range resp.ParameterNames {

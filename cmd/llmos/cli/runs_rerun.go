@@ -63,7 +63,7 @@ func findEarlierSweeps(ctx context.Context, s *session, job *pb.Job) (ids []stri
 
 // notePartialReruns prints a note for each job that reruns only some indices of an array, unless jobs
 // includes the original array.
-func (a *app) notePartialReruns(ctx context.Context, s *session, jobs []*pb.Job) {
+func notePartialReruns(ctx context.Context, a *app, s *session, jobs []*pb.Job) {
 	var listed []string
 	for _, job := range jobs {
 		listed = append(listed, job.Id)

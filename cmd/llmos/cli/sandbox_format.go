@@ -36,7 +36,7 @@ func formatSandboxProblems(counts map[string]int32, multiUser bool) string {
 
 // sandboxSummary returns the colored line about nodes without a sandbox, or "". The line is faint on a
 // single-user cluster, where a sandbox matters little.
-func (a *app) sandboxSummary(counts map[string]int32, multiUser bool) string {
+func sandboxSummary(a *app, counts map[string]int32, multiUser bool) string {
 	text := formatSandboxProblems(counts, multiUser)
 	switch {
 	case text == "":

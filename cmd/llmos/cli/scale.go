@@ -10,7 +10,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-func (a *app) scaleCommand() *cobra.Command {
+func scaleCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{

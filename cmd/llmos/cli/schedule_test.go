@@ -145,25 +145,25 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 	}
 	part("queue ls", func() { a.printTable(queueTable(exampleQueues(), false)) })
 	part("queue ls --stale", func() { a.printTable(queueTable(exampleQueues(), true)) })
-	part("queue usage", func() { a.showQueueUsage(exampleUsageDays(), usagereport.Layout{By: []string{"queue", "user"}}) })
-	part("reserve ls", func() { a.showReservations(exampleReservations(), map[string]string{"n-a": "gpu-1"}) })
+	part("queue usage", func() { showQueueUsage(a, exampleUsageDays(), usagereport.Layout{By: []string{"queue", "user"}}) })
+	part("reserve ls", func() { showReservations(a, exampleReservations(), map[string]string{"n-a": "gpu-1"}) })
 	part("config get", func() {
-		a.showSchedulerSettings(&pb.SchedulerConfig{Backfill: "none", HoldAfterMs: 90_000, ElasticEveryMs: -1, NoPreempt: true}, nil)
+		showSchedulerSettings(a, &pb.SchedulerConfig{Backfill: "none", HoldAfterMs: 90_000, ElasticEveryMs: -1, NoPreempt: true}, nil)
 	})
 	part("plan", func() {
-		a.showPlan(&pb.JobSpec{Name: "train"}, examplePlan(), "the virtual environment /home/me/venv, active here, goes along")
+		showPlan(a, &pb.JobSpec{Name: "train"}, examplePlan(), "the virtual environment /home/me/venv, active here, goes along")
 	})
 	part("plan, waits", func() {
-		a.showPlan(&pb.JobSpec{GenerateName: "train", Array: &pb.ArraySpec{Count: 3}}, &pb.PlanJobResponse{Explanation: &pb.Explanation{Reason: "needs 8 GPUs at once; 6 are free",
+		showPlan(a, &pb.JobSpec{GenerateName: "train", Array: &pb.ArraySpec{Count: 3}}, &pb.PlanJobResponse{Explanation: &pb.Explanation{Reason: "needs 8 GPUs at once; 6 are free",
 			Remedy: "it starts when first-1 ends", WouldStart: []string{"with 6 GPUs"}, ExpectedStartMs: fixedNow.Add(140 * time.Minute).UnixMilli(), Details: []string{"gpu-1: 6 of 8 free"}}}, "")
 	})
-	part("ps", func() { a.showJobs(exampleJobsOfAllKinds(), nil, false, false) })
-	part("ps --copies", func() { a.showJobs(exampleJobsOfAllKinds(), nil, false, true) })
+	part("ps", func() { showJobs(a, exampleJobsOfAllKinds(), nil, false, false) })
+	part("ps --copies", func() { showJobs(a, exampleJobsOfAllKinds(), nil, false, true) })
 	nodes := exampleNodes()
 	nodes.Nodes[0].Node.Drain = &pb.Drain{SinceMs: fixedNow.UnixMilli(), StopAtMs: fixedNow.Add(time.Hour).UnixMilli(), Reason: "new fan", User: "ann"}
 	nodes.Nodes[1].Node.Drain = &pb.Drain{SinceMs: fixedNow.Add(-48 * time.Hour).UnixMilli()}
 	nodes.Nodes[0].Node.Labels = map[string]string{"zone": "a", "rack": "r7"}
-	part("nodes", func() { a.showNodes(nodes, false) })
+	part("nodes", func() { showNodes(a, nodes, false) })
 	checkGolden(t, "schedule.golden", out.String())
 }
 
@@ -201,7 +201,7 @@ func TestSchedulingCommandsSendExpectedRequests(t *testing.T) {
 		out.Reset()
 		errOut.Reset()
 		strip := strings.NewReplacer(": ", ":", " ,", ",")
-		code := a.run(t.Context(), strings.Fields(c.line))
+		code := run(t.Context(), a, strings.Fields(c.line))
 		if code != c.code || !strings.Contains(strip.Replace(out.String()), strip.Replace(c.out)) || !strings.Contains(errOut.String(), c.err) || c.err == "" && errOut.Len() > 0 {
 			t.Errorf("llmos %s: exit code %d, stdout %q, stderr %q; want code %d, stdout with %q and stderr with %q",
 				c.line, code, out, errOut, c.code, c.out, c.err)

@@ -29,7 +29,7 @@ import (
 const secretExample = "  llmos secret set vision/hf-token < ~/.cache/huggingface/token\n  llmos run --secret HF_TOKEN=hf-token:env --queue vision -- python train.py"
 
 // secretCommand returns the `llmos secret` command.
-func (a *app) secretCommand() *cobra.Command {
+func secretCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "secret", Short: "Manage secrets, such as access tokens, for jobs", Args: requireArgCount(0, 0, "a subcommand"), Example: secretExample,
 		Long: `Manage secrets, such as access tokens and passwords. A secret belongs to a queue, and jobs in that
 queue and its child queues can use the secret. A personal secret belongs to you, and only your own
@@ -37,11 +37,11 @@ jobs receive it. The servers store secrets encrypted.
 
 To pass a secret to a job, use "llmos run --secret" or the "secrets" field of the job file.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
-	cmd.AddCommand(a.secretSetCommand(), a.secretListCommand(), a.secretRemoveCommand())
+	cmd.AddCommand(secretSetCommand(a), secretListCommand(a), secretRemoveCommand(a))
 	return cmd
 }
 
-func (a *app) secretSetCommand() *cobra.Command {
+func secretSetCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "set QUEUE/NAME", Short: "Create or update a secret from standard input", Args: requireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: secretExample,
 		Long: `Create or update a secret with the value from standard input. If the value is a single line, llmos
 removes the trailing newline.
@@ -67,7 +67,7 @@ you update a secret, running tasks keep the previous value.`}
 		if err != nil {
 			return err
 		}
-		value, err := a.readSecretValue(cmd.Context())
+		value, err := readSecretValue(cmd.Context(), a)
 		if err != nil {
 			return err
 		}
@@ -121,7 +121,7 @@ func splitSecretPath(path string) (queue, name string) {
 
 // readSecretValue reads a secret from standard input. It stops reading once the size limit is
 // exceeded.
-func (a *app) readSecretValue(ctx context.Context) ([]byte, error) {
+func readSecretValue(ctx context.Context, a *app) ([]byte, error) {
 	if f, is := a.in.(*os.File); is && term.IsTerminal(int(f.Fd())) {
 		a.eprintf("enter the secret, and then press Ctrl-D on an empty line (to read the secret from a file, use < FILE)\n")
 	}
@@ -150,7 +150,7 @@ func trimSingleLineNewline(value []byte) []byte {
 	return line
 }
 
-func (a *app) secretListCommand() *cobra.Command {
+func secretListCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List secrets and the jobs that use them", Args: requireArgCount(0, 1, "at most one queue"), Example: "  llmos secret ls"}
 	var c connectionFlags
 	var output outputFormat
@@ -164,14 +164,14 @@ func (a *app) secretListCommand() *cobra.Command {
 			}
 			return a.printResult(&output, resp, func() {
 				replaceUserIDs(ctx, s, resp.Secrets, func(v *pb.SecretView) *string { return &v.User })
-				a.showSecrets(resp.Secrets)
+				showSecrets(a, resp.Secrets)
 			})
 		})
 	}
 	return cmd
 }
 
-func (a *app) showSecrets(all []*pb.SecretView) {
+func showSecrets(a *app, all []*pb.SecretView) {
 	if len(all) == 0 {
 		a.eprintf("no secrets found; to create a secret, run: llmos secret set QUEUE/NAME < FILE\n")
 		return
@@ -193,7 +193,7 @@ func (a *app) showSecrets(all []*pb.SecretView) {
 	}
 }
 
-func (a *app) secretRemoveCommand() *cobra.Command {
+func secretRemoveCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "rm QUEUE/NAME", Short: "Delete a secret", Args: requireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: "  llmos secret rm vision/hf-token",
 		Long: `Delete a secret. Running tasks keep their copy of the value. New tasks that require the secret fail
 to start.

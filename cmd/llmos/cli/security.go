@@ -14,17 +14,17 @@ import (
 // maxObjectsShown is the number of affected objects that the text output lists for one finding.
 const maxObjectsShown = 10
 
-func (a *app) securityCommand() *cobra.Command {
+func securityCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "security", Short: "Check whether the cluster is safe for several teams", Args: requireArgCount(0, 0, "the subcommand check"),
 		Example: "  llmos security check",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.securityCheckCommand())
+	cmd.AddCommand(securityCheckCommand(a))
 	return cmd
 }
 
-func (a *app) securityCheckCommand() *cobra.Command {
+func securityCheckCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -43,7 +43,7 @@ The exit code is 1 if the cluster has a gap. Notes do not affect the exit code.`
 				if err != nil {
 					return err
 				}
-				if err := a.printResult(&f, report, func() { a.showSecurityReport(report) }); err != nil {
+				if err := a.printResult(&f, report, func() { showSecurityReport(a, report) }); err != nil {
 					return err
 				}
 				if report.Gaps > 0 {
@@ -58,7 +58,7 @@ The exit code is 1 if the cluster has a gap. Notes do not affect the exit code.`
 	return cmd
 }
 
-func (a *app) showSecurityReport(report *pb.SecurityReport) {
+func showSecurityReport(a *app, report *pb.SecurityReport) {
 	t := a.stdoutColorizer()
 	for _, f := range report.Findings {
 		label := t.colorize(colorRed, "GAP ")

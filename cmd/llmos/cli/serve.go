@@ -73,7 +73,7 @@ Example service file:
 
 To install the llmos server or agent as a systemd unit, see "llmos service".`
 
-func (a *app) serveCommand() *cobra.Command {
+func serveCommand(a *app) *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{
 		Use: "serve (FILE | URL | -- COMMAND [ARGUMENT...])", Short: "Deploy or update a model service", Long: serveLong,
@@ -90,9 +90,9 @@ func (a *app) serveCommand() *cobra.Command {
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
 				return invalidInputf("llmos serve takes one job file, but got %d arguments", len(args)).Hint("to serve a command, put the command after --")
 			}
-			return a.validateRunArgs(cmd, args)
+			return validateRunArgs(a, cmd, args)
 		},
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runServe(cmd, o, args) },
+		RunE: func(cmd *cobra.Command, args []string) error { return runServe(a, cmd, o, args) },
 	}
 	flags := o.addFlags(cmd)
 	o.spec.service = addServiceSpecFlags(flags)
@@ -125,11 +125,11 @@ func (f *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
 	return flags
 }
 
-func (a *app) runServe(cmd *cobra.Command, o *serveFlags, args []string) error {
+func runServe(a *app, cmd *cobra.Command, o *serveFlags, args []string) error {
 	if namesModel(cmd, args) {
-		return a.serveModel(cmd, o, args[0], args[1:])
+		return serveModel(a, cmd, o, args[0], args[1:])
 	}
-	b, err := a.loadSubmission(cmd, &o.spec, args)
+	b, err := loadSubmission(a, cmd, &o.spec, args)
 	if err != nil {
 		return err
 	}
@@ -146,20 +146,20 @@ func (a *app) runServe(cmd *cobra.Command, o *serveFlags, args []string) error {
 		return err
 	}
 	defer s.close()
-	p := a.newJobPreparer(s, &o.spec, o.conn.timeout)
+	p := newJobPreparer(a, s, &o.spec, o.conn.timeout)
 	p.HasRequestID = o.requestID != ""
 	p.LocateError = b.addErrorLocation
 	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 		return err
 	}
 	b.digests = p.Digests
-	return a.deployServiceRevision(cmd.Context(), s, o, b, shown)
+	return deployServiceRevision(cmd.Context(), a, s, o, b, shown)
 }
 
 // deployServiceRevision submits a new revision, waits for the rollout and prints the service's
 // endpoints. shown is the spec to display, which keeps the default replica count that the submitted
 // spec omits.
-func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFlags, b *submission, shown *pb.JobSpec) error {
+func deployServiceRevision(ctx context.Context, a *app, s *session, o *serveFlags, b *submission, shown *pb.JobSpec) error {
 	callCtx, cancel := context.WithTimeout(ctx, o.conn.timeout)
 	defer cancel()
 	gap, err := serviceupdate.PredictDowntime(callCtx, s, b.specs[0].Name, b.specs[0])
@@ -169,14 +169,14 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	if err != nil {
 		return s.diagnoseError(err)
 	}
-	resp, err := a.submitService(ctx, s, o, b)
+	resp, err := submitService(ctx, a, s, o, b)
 	if cost := conflictAt(err, serviceupdate.AllowFewerField); cost != "" {
 		if !canPrompt(a.in, a.errTTY) || !promptToContinue(a.in, a.messageErrOut(), cost) {
 			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", cost).
 				Hint("no changes were made; free more capacity, or to accept the loss, add --allow-fewer-replicas")
 		}
 		o.allowFewer = true
-		resp, err = a.submitService(ctx, s, o, b)
+		resp, err = submitService(ctx, a, s, o, b)
 	}
 	if err != nil {
 		return b.addErrorLocation(err, 0)
@@ -187,7 +187,7 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	a.printWarnings(resp.Warnings)
 	out := serviceEndpoints{JobID: resp.JobId, Revision: resp.Revision}
 	if err == nil && !o.noWait {
-		err = a.waitForServiceReady(ctx, s, shown, resp, &out)
+		err = waitForServiceReady(ctx, a, s, shown, resp, &out)
 	}
 	if err != nil {
 		return err
@@ -195,10 +195,10 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	if metric := shown.GetService().GetScale().GetMetric(); metric != "" && !o.noWait && isScaleMetricMissing(ctx, s, resp.JobId) {
 		a.printWarnings([]string{"no replica exports the metric " + metric + ", so the service cannot scale on it; check service.scale.metric against the names on the replicas' /metrics page"})
 	}
-	return a.showServiceEndpoints(ctx, s, o, shown, out)
+	return showServiceEndpoints(ctx, a, s, o, shown, out)
 }
 
-func (a *app) submitService(ctx context.Context, s *session, o *serveFlags, b *submission) (*pb.SubmitJobResponse, error) {
+func submitService(ctx context.Context, a *app, s *session, o *serveFlags, b *submission) (*pb.SubmitJobResponse, error) {
 	spec := b.specs[0]
 	if o.requestID == "" {
 		o.requestID = newRequestID()
@@ -223,7 +223,7 @@ var errServiceReady = errors.New("the service is ready")
 
 // waitForServiceReady waits for the rollout to complete and copies the actual replica range into
 // shown and the replica counts into out. An interrupt ends the wait, but not the rollout.
-func (a *app) waitForServiceReady(ctx context.Context, s *session, shown *pb.JobSpec, resp *pb.SubmitJobResponse, out *serviceEndpoints) error {
+func waitForServiceReady(ctx context.Context, a *app, s *session, shown *pb.JobSpec, resp *pb.SubmitJobResponse, out *serviceEndpoints) error {
 	u := &rolloutStatusFormatter{tty: a.errTTY, colors: a.stderrColorizer(), revision: resp.Revision, blocked: resp.UpdateBlocked}
 	w := &statusPrinter{a: a, formatter: u, useStatusLine: a.errTTY}
 	stopDrawing := w.startRedrawLoop()
@@ -284,7 +284,7 @@ type serviceEndpoints struct {
 }
 
 // showServiceEndpoints prints the URLs at which clients reach the service.
-func (a *app) showServiceEndpoints(ctx context.Context, s *session, o *serveFlags, spec *pb.JobSpec, out serviceEndpoints) error {
+func showServiceEndpoints(ctx context.Context, a *app, s *session, o *serveFlags, spec *pb.JobSpec, out serviceEndpoints) error {
 	ctx, cancel := context.WithTimeout(ctx, o.conn.timeout)
 	defer cancel()
 	out.Models = spec.GetService().GetModels()

@@ -79,7 +79,7 @@ func parseHubModelSource(url string) (*modelSource, error) {
 }
 
 // serveModel deploys a service that runs an installed inference engine on the model at url.
-func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineArgs []string) error {
+func serveModel(a *app, cmd *cobra.Command, o *serveFlags, url string, engineArgs []string) error {
 	ctx, flags := cmd.Context(), &o.spec
 	source, err := parseModelSource(url)
 	if err != nil {
@@ -88,7 +88,7 @@ func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineAr
 	flags.inputs = append([]string{servedModelDir + "=" + source.input}, flags.inputs...)
 	cmd.Flags().Lookup("input").Changed = true
 	// The command is a placeholder until the engine is known.
-	spec, err := a.specFromCommandLine(cmd.Flags(), flags, []string{"true"})
+	spec, err := specFromCommandLine(a, cmd.Flags(), flags, []string{"true"})
 	if err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineAr
 		return err
 	}
 	defer s.close()
-	p := &modelPreparer{Preparer: a.newJobPreparer(s, flags, o.conn.timeout), s: s}
+	p := &modelPreparer{Preparer: newJobPreparer(a, s, flags, o.conn.timeout), s: s}
 	p.WaitForBuilds = true
 	p.HasRequestID = o.requestID != ""
 	p.ResolveQueue(ctx, spec)
@@ -132,7 +132,7 @@ func (a *app) serveModel(cmd *cobra.Command, o *serveFlags, url string, engineAr
 		return err
 	}
 	b.digests = p.Digests
-	return a.deployServiceRevision(ctx, s, o, b, shown)
+	return deployServiceRevision(ctx, a, s, o, b, shown)
 }
 
 // modelPreparer prepares the service for a model URL.

@@ -84,7 +84,7 @@ func TestServiceCommandsSendExpectedRequests(t *testing.T) {
 	} {
 		out.Reset()
 		errOut.Reset()
-		code := a.run(t.Context(), strings.Fields(line))
+		code := run(t.Context(), a, strings.Fields(line))
 		fmt.Fprintf(&b, "$ llmos %s\n%s", line, out)
 		for _, text := range strings.SplitAfter(errOut.String(), "\n") {
 			if text != "" {
@@ -129,9 +129,9 @@ func TestPSShowsServicesAndReplicas(t *testing.T) {
 		newServiceView("embed-2", 1, &pb.ServiceStatus{Revision: 1}), copyOf("embed-2", 0, jobRunning, &pb.ReplicaStatus{Ready: true}),
 	}}
 	a, out, _ := newTestApp()
-	a.showJobs(jobs, map[string]string{"n-a": "gpu-1"}, false, false)
+	showJobs(a, jobs, map[string]string{"n-a": "gpu-1"}, false, false)
 	out.WriteString("\n")
-	a.showJobs(jobs, map[string]string{"n-a": "gpu-1"}, false, true)
+	showJobs(a, jobs, map[string]string{"n-a": "gpu-1"}, false, true)
 	out.WriteString("\n")
 	for _, v := range jobs.Jobs {
 		if v.Job.Replica != nil && len(v.Tasks) > 0 {

@@ -16,7 +16,7 @@ import (
 
 const replacePollInterval = time.Second // between checks of whether the new server is a voter
 
-func (a *app) serverRemoveCommand() *cobra.Command {
+func serverRemoveCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	compromised := false
 	cmd := &cobra.Command{
@@ -47,7 +47,7 @@ servers would not have quorum.`,
 	return cmd
 }
 
-func (a *app) serverReplaceCommand() *cobra.Command {
+func serverReplaceCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{
 		Use: "replace SERVER", Short: "Remove a server after its replacement has joined", Args: requireArgCount(1, 1, "the ID, name or address of one server"),
@@ -59,7 +59,7 @@ server's join token with "llmos token create --role server".`,
 		Example: "  llmos server replace rack3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(_ context.Context, s *session) error {
-				return a.awaitReplacement(cmd.Context(), s, c.timeout, args[0])
+				return awaitReplacement(cmd.Context(), a, s, c.timeout, args[0])
 			})
 		},
 	}
@@ -68,7 +68,7 @@ server's join token with "llmos token create --role server".`,
 }
 
 // awaitReplacement polls until the leader has removed the server. The timeout applies to each request.
-func (a *app) awaitReplacement(ctx context.Context, s *session, timeout time.Duration, server string) error {
+func awaitReplacement(ctx context.Context, a *app, s *session, timeout time.Duration, server string) error {
 	req, reported := &pb.RemoveServerRequest{Server: server, Replace: true}, ""
 	for {
 		callCtx, cancel := context.WithTimeout(ctx, timeout)

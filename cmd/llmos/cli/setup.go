@@ -49,11 +49,11 @@ type setupFlags struct {
 }
 
 // setupCommand returns the `llmos setup` command.
-func (a *app) setupCommand() *cobra.Command {
+func setupCommand(a *app) *cobra.Command {
 	o, r := &setupFlags{}, &setup.Runner{SSH: &setup.SSH{}}
 	cmd := &cobra.Command{Use: "setup [HOST...]", Short: "Create, extend or upgrade a cluster over SSH", Long: setupLong, Args: cobra.ArbitraryArgs,
 		Example: "  llmos setup gpu-1 gpu-2 gpu-3\n  llmos setup --hosts-file hosts.txt --network 10.0.0.0/24 --dry-run\n  llmos setup --server-host ctl-1 ubuntu@gpu-1 ubuntu@gpu-2:2222",
-		RunE:    func(cmd *cobra.Command, args []string) error { return a.runSetup(cmd.Context(), o, r, args) }}
+		RunE:    func(cmd *cobra.Command, args []string) error { return runSetup(cmd.Context(), a, o, r, args) }}
 	f := cmd.Flags()
 	f.StringVarP(&o.hostsFile, "hosts-file", "f", "", "also read hosts from `FILE`, one on each line")
 	f.StringArrayVar(&o.serverHosts, "server-host", nil, "run a server on `HOST`, and no agent unless HOST is also an argument (repeatable)")
@@ -76,7 +76,7 @@ func (a *app) setupCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) runSetup(ctx context.Context, o *setupFlags, r *setup.Runner, args []string) error {
+func runSetup(ctx context.Context, a *app, o *setupFlags, r *setup.Runner, args []string) error {
 	targets, err := o.targets(ctx, args)
 	if err != nil {
 		return err
@@ -94,14 +94,14 @@ func (a *app) runSetup(ctx context.Context, o *setupFlags, r *setup.Runner, args
 		}
 	}
 	if o.askSudoPassword {
-		if r.SSH.SudoPassword, err = a.readSudoPassword(ctx); err != nil {
+		if r.SSH.SudoPassword, err = readSudoPassword(ctx, a); err != nil {
 			return err
 		}
 	}
 	r.Print = func(line string) { a.printData("%s\n", line) }
 	r.Warn = func(line string) { a.eprintData("warning: %s\n", line) }
 	r.LogIn = func(ctx context.Context, c setup.Cluster) error {
-		_, err := a.loginAfterSetup(ctx, r, c, o.clientDir)
+		_, err := loginAfterSetup(ctx, a, r, c, o.clientDir)
 		return err
 	}
 	cluster, err := r.Run(ctx, targets)
@@ -119,9 +119,9 @@ func (a *app) runSetup(ctx context.Context, o *setupFlags, r *setup.Runner, args
 	}
 	s := cluster.Status
 	a.printf("cluster %s has %s, and %d of %d nodes are ready\n", s.ClusterId, humanize.Plural(len(s.Servers), "server"), s.NodesReady, s.NodesTotal)
-	reachable, err := a.loginAfterSetup(ctx, r, cluster, o.clientDir)
+	reachable, err := loginAfterSetup(ctx, a, r, cluster, o.clientDir)
 	if err == nil && !reachable {
-		a.showTunnelHint(r.SSH, cluster)
+		showTunnelHint(a, r.SSH, cluster)
 	}
 	return err
 }
@@ -192,7 +192,7 @@ func (o *setupFlags) configure(r *setup.Runner) (err error) {
 }
 
 // readSudoPassword reads one line from standard input. A terminal does not show the line.
-func (a *app) readSudoPassword(ctx context.Context) (password string, err error) {
+func readSudoPassword(ctx context.Context, a *app) (password string, err error) {
 	in := open.CancelableReader(ctx, a.in)
 	defer in.Close()
 	if f, ok := a.in.(*os.File); ok && term.IsTerminal(int(f.Fd())) {

@@ -28,7 +28,7 @@ const (
 //
 // The login goes through SSH if necessary. A user therefore always has a context, which keeps a
 // later setup from creating a second cluster by accident.
-func (a *app) loginAfterSetup(ctx context.Context, r *setup.Runner, c setup.Cluster, clientDir string) (reachable bool, err error) {
+func loginAfterSetup(ctx context.Context, a *app, r *setup.Runner, c setup.Cluster, clientDir string) (reachable bool, err error) {
 	contexts, err := a.listContexts(clientDir)
 	if err != nil {
 		return false, err
@@ -123,7 +123,7 @@ func reachableServerAddrs(ctx context.Context, ssh *setup.SSH, c setup.Cluster) 
 }
 
 // showTunnelHint explains how to use a cluster whose servers this machine cannot reach.
-func (a *app) showTunnelHint(ssh *setup.SSH, c setup.Cluster) {
+func showTunnelHint(a *app, ssh *setup.SSH, c setup.Cluster) {
 	forwards, local := []string{"-N"}, []string{}
 	for i, s := range c.Status.Servers {
 		local = append(local, fmt.Sprintf("127.0.0.1:%d", firstTunnelPort+i))

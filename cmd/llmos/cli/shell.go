@@ -23,7 +23,7 @@ type shellFlags struct {
 	keep bool
 }
 
-func (a *app) shellCommand() *cobra.Command {
+func shellCommand(a *app) *cobra.Command {
 	f := &shellFlags{}
 	cmd := &cobra.Command{
 		Use: "shell [-- COMMAND [ARGUMENT...]]", Short: "Start an interactive shell on a cluster node",
@@ -42,7 +42,7 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 			}
 			return nil
 		},
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runShell(cmd, f, args) },
+		RunE: func(cmd *cobra.Command, args []string) error { return runShell(a, cmd, f, args) },
 	}
 	f.addFlags(cmd)
 	f.run.addContinueFlag(cmd)
@@ -67,8 +67,8 @@ func (f *shellFlags) checkIdleTimeout() error {
 	return nil
 }
 
-func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
-	spec, err := a.specForInteractiveJob(cmd.Flags(), &f.run.spec, "shell", taskconventions.ShellCommand())
+func runShell(a *app, cmd *cobra.Command, f *shellFlags, args []string) error {
+	spec, err := specForInteractiveJob(a, cmd.Flags(), &f.run.spec, "shell", taskconventions.ShellCommand())
 	if err != nil {
 		return err
 	}
@@ -82,28 +82,28 @@ func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
 		return err
 	}
 	defer s.close()
-	if spec, err = a.prepareInteractiveJob(cmd, s, &f.run, spec); err != nil {
+	if spec, err = prepareInteractiveJob(a, cmd, s, &f.run, spec); err != nil {
 		return err
 	}
-	return a.startShell(ctx, s, f, spec, args)
+	return startShell(ctx, a, s, f, spec, args)
 }
 
 // startShell submits a shell job, and runs a shell or the command args in the job.
-func (a *app) startShell(ctx context.Context, s *session, f *shellFlags, spec *pb.JobSpec, args []string) error {
+func startShell(ctx context.Context, a *app, s *session, f *shellFlags, spec *pb.JobSpec, args []string) error {
 	f.run.requestID = newRequestID()
-	resp, err := a.submitJob(ctx, s, &f.run, f.run.requestID, spec)
+	resp, err := submitJob(ctx, a, s, &f.run, f.run.requestID, spec)
 	if err != nil {
 		return err
 	}
 	job := resp.JobId
-	if err := a.waitForShellJobStart(ctx, s, job); err != nil {
-		a.stopOrDetachShellJob(s, job, true)
+	if err := waitForShellJobStart(ctx, a, s, job); err != nil {
+		stopOrDetachShellJob(a, s, job, true)
 		return err
 	}
 	a.eprintf("%s is running; exit the shell to stop the job\n", job)
-	err = a.execInTask(ctx, s, &pb.ExecStart{JobId: job, Command: args, EndsJob: !f.keep}, true)
+	err = execInTask(ctx, a, s, &pb.ExecStart{JobId: job, Command: args, EndsJob: !f.keep}, true)
 	if !taskattach.IsJobEnding(err) {
-		a.stopOrDetachShellJob(s, job, execExitedOnItsOwn(ctx, err) && !f.keep)
+		stopOrDetachShellJob(a, s, job, execExitedOnItsOwn(ctx, err) && !f.keep)
 	}
 	return err
 }
@@ -112,7 +112,7 @@ func (a *app) startShell(ctx context.Context, s *session, f *shellFlags, spec *p
 var errJobStarted = errors.New("the shell job has started")
 
 // waitForShellJobStart waits until the job is running, and prints the pending reason meanwhile.
-func (a *app) waitForShellJobStart(ctx context.Context, s *session, job string) error {
+func waitForShellJobStart(ctx context.Context, a *app, s *session, job string) error {
 	reported := ""
 	err := s.WatchJob(ctx, job, func(v *pb.JobView) error {
 		if v.GetJob().GetState() == pb.JobState_JOB_STATE_RUNNING && v.GetJob().GetStartedMs() > 0 {

@@ -17,7 +17,7 @@ import (
 // trigger a checkpoint. The agents select the processes that receive the signal.
 
 // signalCommand returns the `llmos signal` command.
-func (a *app) signalCommand() *cobra.Command {
+func signalCommand(a *app) *cobra.Command {
 	req, name := &pb.SignalJobRequest{}, ""
 	cmd := &cobra.Command{Use: "signal JOB[.RANK] SIGNAL", Short: "Send a signal to a running job", Args: requireArgCount(1, 2, "a job and a signal"),
 		Long: `Send a Unix signal to a running job, for example to trigger a checkpoint. JOB signals all ranks, and
@@ -45,7 +45,7 @@ torchrun started the process. If no process handles the signal, llmos sends noth
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.showSignalResult(resp, taskconventions.CanonicalSignalName(req.Signal)) })
+			return a.printResult(&output, resp, func() { showSignalResult(a, resp, taskconventions.CanonicalSignalName(req.Signal)) })
 		})
 	}
 	return cmd
@@ -85,7 +85,7 @@ func parseSignalArgs(req *pb.SignalJobRequest, name string, args []string) (job 
 
 // showSignalResult prints how many processes received the signal, and the reason for each rank that
 // did not.
-func (a *app) showSignalResult(resp *pb.SignalJobResponse, name string) {
+func showSignalResult(a *app, resp *pb.SignalJobResponse, name string) {
 	processes, ranks := int32(0), 0
 	for _, r := range resp.Ranks {
 		processes += r.Processes

@@ -29,7 +29,7 @@ type simulateFlags struct {
 	format            outputFormat
 }
 
-func (a *app) simulateCommand() *cobra.Command {
+func simulateCommand(a *app) *cobra.Command {
 	var s simulateFlags
 	var names []string
 	for _, p := range simulate.Policies() {
@@ -51,7 +51,7 @@ Policies:
 ` + strings.Join(names, "\n"),
 		Example: "  llmos simulate --nodes 64x8xH100-80GB --trace history.jsonl --policy fifo+easy,fair\n" +
 			"  llmos simulate --nodes nodes.csv --trace pods.csv --scale-nodes 1.2 --out plots",
-		RunE: func(cmd *cobra.Command, _ []string) error { return a.runSimulation(cmd.Context(), &s) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return runSimulation(cmd.Context(), a, &s) },
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&s.nodes, "nodes", "", "simulate these `NODES`, given as a CSV file or a cluster size; for example, 64x8xH100-80GB is 64 nodes with 8 H100-80GB GPUs each")
@@ -70,8 +70,8 @@ Policies:
 // simulationGCPercent is the GOGC value during a simulation.
 const simulationGCPercent = 400
 
-func (a *app) runSimulation(ctx context.Context, s *simulateFlags) error {
-	nodes, jobs, err := a.loadSimulationInputs(ctx, s)
+func runSimulation(ctx context.Context, a *app, s *simulateFlags) error {
+	nodes, jobs, err := loadSimulationInputs(ctx, a, s)
 	if err != nil {
 		return err
 	}
@@ -85,7 +85,7 @@ func (a *app) runSimulation(ctx context.Context, s *simulateFlags) error {
 	// simulation 20% faster.
 	daemonutil.SetGCPercent(simulationGCPercent)
 	for _, policy := range s.policies {
-		bar := a.newProgressBar("simulating " + policy)
+		bar := newProgressBar(a, "simulating "+policy)
 		r, err := simulate.Run(ctx, simulate.Options{Nodes: nodes, Jobs: jobs, Policy: policy, Seed: s.seed,
 			Checkpoint: s.checkpoint, Restart: s.restart, Progress: bar.update})
 		bar.clear()
@@ -94,7 +94,7 @@ func (a *app) runSimulation(ctx context.Context, s *simulateFlags) error {
 		}
 		results = append(results, r)
 	}
-	if err := a.showSimulation(s, results); err != nil {
+	if err := showSimulation(a, s, results); err != nil {
 		return err
 	}
 	if s.out == "" {
@@ -110,7 +110,7 @@ func (a *app) runSimulation(ctx context.Context, s *simulateFlags) error {
 }
 
 // loadSimulationInputs validates the flags and loads the nodes and the trace.
-func (a *app) loadSimulationInputs(ctx context.Context, s *simulateFlags) ([]simulate.Node, []simulate.TraceJob, error) {
+func loadSimulationInputs(ctx context.Context, a *app, s *simulateFlags) ([]simulate.Node, []simulate.TraceJob, error) {
 	switch {
 	case s.nodes == "":
 		return nil, nil, invalidInputf("no simulated nodes were specified").Hint("set --nodes to a CSV file or a cluster size such as 64x8xH100-80GB").At("--nodes", 0)
@@ -128,14 +128,14 @@ func (a *app) loadSimulationInputs(ctx context.Context, s *simulateFlags) ([]sim
 			return nil, nil, err
 		}
 	}
-	nodes, err := a.loadSimulatedNodes(ctx, s.nodes)
+	nodes, err := loadSimulatedNodes(ctx, a, s.nodes)
 	if err != nil {
 		return nil, nil, err
 	}
 	if err := simulate.CheckClusterSize(nodes, s.scale); err != nil {
 		return nil, nil, err
 	}
-	t, err := a.readTrace(ctx, s.trace)
+	t, err := readTrace(ctx, a, s.trace)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -145,7 +145,7 @@ func (a *app) loadSimulationInputs(ctx context.Context, s *simulateFlags) ([]sim
 	return simulate.ScaleCluster(nodes, s.scale), t.Jobs, nil
 }
 
-func (a *app) loadSimulatedNodes(ctx context.Context, text string) ([]simulate.Node, error) {
+func loadSimulatedNodes(ctx context.Context, a *app, text string) ([]simulate.Node, error) {
 	if simulate.IsClusterShape(text) {
 		return simulate.ParseClusterShape(text)
 	}
@@ -157,7 +157,7 @@ func (a *app) loadSimulatedNodes(ctx context.Context, text string) ([]simulate.N
 	return simulate.ReadNodes(text, f)
 }
 
-func (a *app) readTrace(ctx context.Context, name string) (*simulate.Trace, error) {
+func readTrace(ctx context.Context, a *app, name string) (*simulate.Trace, error) {
 	f, err := a.openInputFile(ctx, inputFile{name: name, description: "file", maxBytes: open.Unlimited, notFoundHint: "to create a trace, run: llmos history export > FILE"})
 	if err != nil {
 		return nil, errorAtField(err, "--trace")
@@ -178,7 +178,7 @@ func (a *app) readTrace(ctx context.Context, name string) (*simulate.Trace, erro
 }
 
 // showSimulation prints the results, with one table column or one JSON object per policy.
-func (a *app) showSimulation(s *simulateFlags, results []*simulate.Result) error {
+func showSimulation(a *app, s *simulateFlags, results []*simulate.Result) error {
 	if s.format.json {
 		out := json.NewEncoder(a.out)
 		for _, r := range results {
@@ -219,7 +219,7 @@ type progressBar struct {
 	lastDraw  time.Time
 }
 
-func (a *app) newProgressBar(what string) *progressBar {
+func newProgressBar(a *app, what string) *progressBar {
 	return &progressBar{a: a, label: what, startTime: a.now()}
 }
 

@@ -13,18 +13,18 @@ import (
 	"llmos/transport"
 )
 
-func (a *app) slurmCommand() *cobra.Command {
+func slurmCommand(a *app) *cobra.Command {
 	cluster := &slurmcluster.Commands{
-		Process:        a.process(),
+		Process:        process(a),
 		Submitter:      &jobFileSubmitter{a: a},
-		RunAgent:       a.daemons().RunGuestAgent,
+		RunAgent:       daemons(a).RunGuestAgent,
 		IsUnavailable:  func(err error) bool { return exitCodeByKind[fault.Kind(err)] == exitUnavailable },
 		ExitFailed:     exitFailed,
 		ExitConflict:   exitConflict,
 		ExitUnfinished: exitUnfinished,
 	}
 	cmd := newParentCommand("slurm", "Run Slurm scripts on llmos, or llmos on a Slurm cluster",
-		a.slurmCheckCommand(), a.slurmInstallCommand(), cluster.Cluster(), cluster.Node())
+		slurmCheckCommand(a), slurmInstallCommand(a), cluster.Cluster(), cluster.Node())
 	cmd.Long = `Run Slurm scripts on llmos, or run llmos inside a Slurm allocation.
 
 llmos provides sbatch, srun, salloc, squeue, scancel, sacct, scontrol and sinfo. Run them as
@@ -48,7 +48,7 @@ func (j *jobFileSubmitter) Load(ctx context.Context, names []string) (ordered []
 	defaults.SetContext(ctx)
 	j.flags.conn.addFlags(defaults)
 	j.flags.spec.addFlags(defaults.Flags())
-	j.jobs, err = j.a.loadSubmission(defaults, &j.flags.spec, names)
+	j.jobs, err = loadSubmission(j.a, defaults, &j.flags.spec, names)
 	if err != nil {
 		return nil, err
 	}
@@ -74,11 +74,11 @@ func (j *jobFileSubmitter) Submit(ctx context.Context, i int, requestID string, 
 			spec.After[k].Job = earlierIDs[need]
 		}
 	}
-	if err := j.a.newJobPreparer(j.session, &j.flags.spec, j.flags.conn.timeout).PrepareJobs(ctx, spec); err != nil {
+	if err := newJobPreparer(j.a, j.session, &j.flags.spec, j.flags.conn.timeout).PrepareJobs(ctx, spec); err != nil {
 		return "", err
 	}
 	j.flags.requestID = requestID
-	resp, err := j.a.submitJob(ctx, j.session, &j.flags, requestID, spec)
+	resp, err := submitJob(ctx, j.a, j.session, &j.flags, requestID, spec)
 	if err != nil {
 		return "", j.jobs.addErrorLocation(err, i)
 	}

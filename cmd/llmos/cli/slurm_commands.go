@@ -22,7 +22,8 @@ import (
 
 func runSlurmCommand(command slurm.Command, args []string) int {
 	daemonutil.DelayFirstGC()
-	return slurmcli.Main(command, args, newApp().connectForSlurm)
+	connect := func(ctx context.Context) (*slurmcli.Cluster, error) { return connectForSlurm(ctx, newApp()) }
+	return slurmcli.Main(command, args, connect)
 }
 
 func connectThroughAgent() pb.ClusterServiceClient {
@@ -31,7 +32,7 @@ func connectThroughAgent() pb.ClusterServiceClient {
 
 // connectForSlurm opens a session for a Slurm command. Inside a Slurm job, the session uses the login
 // that submitted the job if that login is available and valid, and otherwise the job's own rights.
-func (a *app) connectForSlurm(ctx context.Context) (*slurmcli.Cluster, error) {
+func connectForSlurm(ctx context.Context, a *app) (*slurmcli.Cluster, error) {
 	flags := &connectionFlags{clientDir: a.getenv("LLMOS_CLIENT_DIR"), context: a.getenv(contextEnvVar), servers: slurm.Values{"": a.getenv("LLMOS_SERVER")}.List("")}
 	s, err := a.openSession(ctx, flags)
 	login, inJob := a.getenv(slurmnode.EnvLogin), a.getenv(slurmnode.EnvJob) != "" && a.getenv("LLMOS_API") != ""
@@ -57,7 +58,7 @@ func (a *app) connectForSlurm(ctx context.Context) (*slurmcli.Cluster, error) {
 		}}, nil
 }
 
-func (a *app) slurmInstallCommand() *cobra.Command {
+func slurmInstallCommand(a *app) *cobra.Command {
 	return &cobra.Command{Use: "install DIR", Short: "Create links named sbatch, srun and so on", Args: requireArgCount(1, 1, "a directory"),
 		Long: `Create a link to llmos in DIR for each Slurm command. Existing files are never replaced.
 
@@ -91,7 +92,7 @@ func stableProgramPath() string {
 	return self
 }
 
-func (a *app) slurmCheckCommand() *cobra.Command {
+func slurmCheckCommand(a *app) *cobra.Command {
 	return &cobra.Command{Use: "check SCRIPT...", Short: "Report how llmos treats the options of Slurm scripts", Args: requireArgCount(1, -1, "one or more scripts"),
 		Long: `Report each option in the #SBATCH lines and Slurm commands of the scripts as supported, without effect,
 or rejected. The check follows variables, arrays, functions and all branches. It also reports calls of

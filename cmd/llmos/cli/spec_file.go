@@ -18,7 +18,7 @@ import (
 
 // parseJobFileWithFlags parses src, the content of the job file at path, with the flags as
 // overrides. name is the file's name in errors.
-func (a *app) parseJobFileWithFlags(ctx context.Context, set changedFlags, flags *specFlags, name, path string, src []byte) (*jobspec.File, error) {
+func parseJobFileWithFlags(ctx context.Context, a *app, set changedFlags, flags *specFlags, name, path string, src []byte) (*jobspec.File, error) {
 	dir := filepath.Dir(path)
 	readFile := parameterFileReader(ctx)
 	f, err := jobspec.ParseWithOverride(name, path, src, readFile, func(f *jobspec.File) error {

@@ -140,7 +140,7 @@ func TestEveryRunFlagHasOverrideCase(t *testing.T) {
 		name, _, _ := strings.Cut(strings.TrimPrefix(c.flags, "--"), "=")
 		covered = append(covered, name)
 	}
-	new(app).runCommand().Flags().VisitAll(func(f *pflag.Flag) {
+	runCommand(new(app)).Flags().VisitAll(func(f *pflag.Flag) {
 		if !slices.Contains(covered, f.Name) {
 			t.Errorf("add --%s to overrideCases or runFlagsWithoutField", f.Name)
 		}
@@ -167,7 +167,7 @@ func loadFileWithFlags(t *testing.T, text, args string) (spec *pb.JobSpec, local
 		t.Fatal(err)
 	}
 	a := &app{getwd: os.Getwd, lookupEnv: os.LookupEnv, location: time.UTC, errOut: &bytes.Buffer{}}
-	b, err := a.loadSubmission(cmd, &flags, []string{"job.yaml"})
+	b, err := loadSubmission(a, cmd, &flags, []string{"job.yaml"})
 	if err != nil {
 		return nil, "", err
 	}

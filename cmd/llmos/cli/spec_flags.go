@@ -109,11 +109,11 @@ func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
 
 // specForInteractiveJob builds the spec of a shell or notebook job. The job may submit other jobs
 // unless --may is set, because its owner types the commands.
-func (a *app) specForInteractiveJob(flags *pflag.FlagSet, s *specFlags, kind string, command []string) (*pb.JobSpec, error) {
+func specForInteractiveJob(a *app, flags *pflag.FlagSet, s *specFlags, kind string, command []string) (*pb.JobSpec, error) {
 	if err := cmdutil.RejectFlags(flags, "with llmos "+kind+", which starts a single job", "to submit a job array or a cron job, use: llmos run", multiJobFlags...); err != nil {
 		return nil, err
 	}
-	spec, err := a.specFromCommandLine(flags, s, command)
+	spec, err := specFromCommandLine(a, flags, s, command)
 	if err != nil {
 		return nil, err
 	}
@@ -199,7 +199,7 @@ func (s *specFlags) mergeLabels(spec *pb.JobSpec) error {
 }
 
 // specFromCommandLine builds a job spec from the flags and the command after "--".
-func (a *app) specFromCommandLine(set changedFlags, s *specFlags, command []string) (*pb.JobSpec, error) {
+func specFromCommandLine(a *app, set changedFlags, s *specFlags, command []string) (*pb.JobSpec, error) {
 	role := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1, Command: command, Resources: &pb.Resources{}, Env: map[string]string{}}
 	spec := &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Priority: jobspec.DefaultPriority, Roles: []*pb.RoleSpec{role}}
 	named := jobspec.CommandOrImageName(s.image, command)

@@ -16,7 +16,7 @@ import (
 )
 
 // sshConfigCommand returns the `llmos ssh-config` command.
-func (a *app) sshConfigCommand() *cobra.Command {
+func sshConfigCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	write := false
 	cmd := &cobra.Command{Use: "ssh-config [JOB[.RANK]...]", Short: "Set up SSH access to running jobs", Args: requireArgCount(0, -1, "zero or more jobs"),
@@ -40,10 +40,10 @@ If you pass job names as arguments, you can connect to the named jobs without th
 			if err != nil {
 				return err
 			}
-			if err := a.pinCluster(&c); err != nil {
+			if err := pinCluster(a, &c); err != nil {
 				return err
 			}
-			text, err := taskattach.SSHConfigEntry(self, c.toArgs(), args)
+			text, err := taskattach.SSHConfigEntry(self, toArgs(&c), args)
 			if err != nil {
 				return err
 			}
@@ -68,7 +68,7 @@ If you pass job names as arguments, you can connect to the named jobs without th
 
 // sshProxyCommand returns the hidden `llmos ssh-proxy` command, which an SSH client runs as
 // ProxyCommand.
-func (a *app) sshProxyCommand() *cobra.Command {
+func sshProxyCommand(a *app) *cobra.Command {
 	// A configuration without --context was written for the top-level login.
 	c := connectionFlags{ignoreCurrentContext: true}
 	cmd := &cobra.Command{Use: "ssh-proxy HOST", Short: "Connect an SSH client to a running task (used internally as ProxyCommand)", Hidden: true, Example: "  llmos ssh-proxy train-1.llmos", Args: requireArgCount(1, 1, "one hostname"),
@@ -96,7 +96,7 @@ func (a *app) sshProxyCommand() *cobra.Command {
 
 // sftpServerCommand returns the hidden `llmos sftp-server` command, which runs inside a task and
 // serves the task's files to scp and sftp.
-func (a *app) sftpServerCommand() *cobra.Command {
+func sftpServerCommand(a *app) *cobra.Command {
 	return &cobra.Command{Use: "sftp-server", Short: "Serve SFTP on standard input and output (used internally by scp and sftp)", Hidden: true, Example: "  llmos sftp-server", Args: requireArgCount(0, 0, "no arguments"),
 		RunE: func(*cobra.Command, []string) error {
 			return taskattach.ServeSFTP(a.in, a.out)
@@ -105,7 +105,7 @@ func (a *app) sftpServerCommand() *cobra.Command {
 
 // pinCluster changes the flags so that they select the same cluster from any working directory, and
 // after a context is selected or renamed. Without a login, there is no cluster to pin.
-func (a *app) pinCluster(c *connectionFlags) (err error) {
+func pinCluster(a *app, c *connectionFlags) (err error) {
 	if c.clientDir, err = a.absPath(c.clientDir); err != nil || a.getenv(tokenEnvVar) != "" {
 		return err
 	}
@@ -125,7 +125,7 @@ func (a *app) pinCluster(c *connectionFlags) (err error) {
 }
 
 // toArgs returns the connection flags that were given, as arguments for another llmos command.
-func (c *connectionFlags) toArgs() (args []string) {
+func toArgs(c *connectionFlags) (args []string) {
 	if c.clientDir != "" {
 		args = append(args, "--client-dir="+c.clientDir)
 	}

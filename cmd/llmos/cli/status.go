@@ -14,7 +14,7 @@ import (
 	"llmos/transport"
 )
 
-func (a *app) statusCommand() *cobra.Command {
+func statusCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var local, events bool
@@ -33,8 +33,8 @@ The exit code is 1 if the cluster state fails an internal consistency check.`,
 					return err
 				}
 				if err := a.printResult(&f, status, func() {
-					if a.showStatus(status); s.taskSocket == "" {
-						a.printData("\nif the cluster uses single sign-on, log in with: llmos login %s\n", s.loginAddress())
+					if showStatus(a, status); s.taskSocket == "" {
+						a.printData("\nif the cluster uses single sign-on, log in with: llmos login %s\n", loginAddress(s))
 					}
 				}); err != nil {
 					return err
@@ -54,12 +54,12 @@ The exit code is 1 if the cluster state fails an internal consistency check.`,
 }
 
 // loginAddress returns the HOST:PORT#FINGERPRINT address for SSO logins.
-func (s *session) loginAddress() string {
+func loginAddress(s *session) string {
 	known := s.creds.TrustedCAs()
 	return s.Servers()[0] + "#" + transport.Pin(transport.ComputeCAPin(known[len(known)-1])).String()
 }
 
-func (a *app) showStatus(s *pb.ClusterStatus) {
+func showStatus(a *app, s *pb.ClusterStatus) {
 	t := a.stdoutColorizer()
 	line := func(name, text string) { a.printf("%s %s\n", t.colorize(styleFaint, fmt.Sprintf("%-9s", name)), text) }
 	cluster := s.ClusterId
@@ -73,7 +73,7 @@ func (a *app) showStatus(s *pb.ClusterStatus) {
 		line("leader", fmt.Sprintf("%s at %s, term %d", s.LeaderId, s.LeaderAddr, s.Term))
 	}
 	line("nodes", fmt.Sprintf("%d of %d ready", s.NodesReady, s.NodesTotal))
-	if summary := a.sandboxSummary(s.SandboxProblems, s.MultiUser); summary != "" {
+	if summary := sandboxSummary(a, s.SandboxProblems, s.MultiUser); summary != "" {
 		line("sandbox", summary)
 	}
 	for _, text := range formatHookStatus(s.Hooks) {
@@ -118,7 +118,7 @@ func (a *app) showStatus(s *pb.ClusterStatus) {
 		a.printTable(serverTable(s))
 		a.printf("%s", formatServerWarnings(s.Servers))
 	}
-	a.showEvents(s.Events)
+	showEvents(a, s.Events)
 }
 
 func serverTable(s *pb.ClusterStatus) *table {

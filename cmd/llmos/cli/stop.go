@@ -25,7 +25,7 @@ type stopFlags struct {
 	all           bool
 }
 
-func (a *app) stopCommand() *cobra.Command {
+func stopCommand(a *app) *cobra.Command {
 	o := &stopFlags{}
 	cmd := &cobra.Command{
 		Use: "stop JOB...", Short: "Stop jobs or services", Args: func(cmd *cobra.Command, args []string) error {
@@ -58,13 +58,13 @@ Stopping a finished job has no effect.`,
 			}
 			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
 				if o.orphans {
-					return a.stopOrphanTasks(ctx, s)
+					return stopOrphanTasks(ctx, a, s)
 				}
 				// The number of jobs is unlimited, so --timeout applies to each request.
 				if o.all || len(o.labels) > 0 {
-					return a.stopSelectedJobs(cmd.Context(), s, o)
+					return stopSelectedJobs(cmd.Context(), a, s, o)
 				}
-				return a.stopNamedJobs(cmd.Context(), s, o, args)
+				return stopNamedJobs(cmd.Context(), a, s, o, args)
 			})
 		},
 	}
@@ -97,13 +97,13 @@ func (f *stopFlags) validate(cmd *cobra.Command, args []string) error {
 }
 
 // stopNamedJobs stops jobs in order, up to the first job that cannot be stopped.
-func (a *app) stopNamedJobs(ctx context.Context, s *session, f *stopFlags, jobs []string) error {
+func stopNamedJobs(ctx context.Context, a *app, s *session, f *stopFlags, jobs []string) error {
 	for i, result := range s.StopEach(ctx, jobs, f.reason, f.conn.timeout) {
 		resp, err := f.finishStop(ctx, s, result)
 		if err != nil {
 			return err
 		}
-		show := func() { a.printStopResult(cmp.Or(resp.JobId, jobs[i]), resp.ContinuingRuns) }
+		show := func() { printStopResult(a, cmp.Or(resp.JobId, jobs[i]), resp.ContinuingRuns) }
 		if err := a.printResult(&f.output, resp, show); err != nil {
 			return err
 		}
@@ -113,8 +113,8 @@ func (a *app) stopNamedJobs(ctx context.Context, s *session, f *stopFlags, jobs 
 
 // stopSelectedJobs stops the jobs that --all or --label selects. It continues after a job that cannot be
 // stopped, because the user cannot exclude that job from the selection.
-func (a *app) stopSelectedJobs(ctx context.Context, s *session, f *stopFlags) error {
-	ids, err := a.selectJobsToStop(ctx, s, f)
+func stopSelectedJobs(ctx context.Context, a *app, s *session, f *stopFlags) error {
+	ids, err := selectJobsToStop(ctx, a, s, f)
 	if err != nil {
 		return err
 	}
@@ -139,7 +139,7 @@ func (a *app) stopSelectedJobs(ctx context.Context, s *session, f *stopFlags) er
 		}
 		stopped.Jobs = append(stopped.Jobs, resp)
 		if !f.output.json {
-			a.printStopResult(resp.JobId, resp.ContinuingRuns)
+			printStopResult(a, resp.JobId, resp.ContinuingRuns)
 		}
 	}
 	if f.output.json {
@@ -155,7 +155,7 @@ func (a *app) stopSelectedJobs(ctx context.Context, s *session, f *stopFlags) er
 }
 
 // selectJobsToStop returns the IDs of the jobs that --label and --user select.
-func (a *app) selectJobsToStop(ctx context.Context, s *session, f *stopFlags) ([]string, error) {
+func selectJobsToStop(ctx context.Context, a *app, s *session, f *stopFlags) ([]string, error) {
 	req := &pb.ListJobsRequest{Label: f.labels, User: f.user, StoredOnly: true, Brief: true}
 	jobs, err := client.AllJobs(ctx, s.listJobsWithin(f.conn.timeout), req)
 	if err != nil {
@@ -211,7 +211,7 @@ func (f *stopFlags) finishStop(ctx context.Context, s *session, result client.St
 	return resp, result.Err
 }
 
-func (a *app) printStopResult(job string, continuingRuns []string) {
+func printStopResult(a *app, job string, continuingRuns []string) {
 	a.printf("stop requested for %s\n", job)
 	if len(continuingRuns) > 0 {
 		a.printf("these runs continue: %s\nto stop them, run: llmos stop --runs %s\n", strings.Join(continuingRuns, ", "), job)
@@ -219,7 +219,7 @@ func (a *app) printStopResult(job string, continuingRuns []string) {
 }
 
 // stopOrphanTasks stops the running tasks that are missing from a restored cluster's state.
-func (a *app) stopOrphanTasks(ctx context.Context, s *session) error {
+func stopOrphanTasks(ctx context.Context, a *app, s *session) error {
 	found, err := pb.NewRecoveryServiceClient(s).Resume(ctx, &pb.ResumeRequest{StopStrays: true})
 	if err != nil {
 		return err

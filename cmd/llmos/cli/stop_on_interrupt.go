@@ -9,7 +9,7 @@ import (
 
 // stopIfInterrupted implements --stop-on-interrupt. ctx is the context of the command. ids may contain
 // finished jobs, and "" for a rejected job.
-func (a *app) stopIfInterrupted(ctx context.Context, s *session, ids []string) {
+func stopIfInterrupted(ctx context.Context, a *app, s *session, ids []string) {
 	if !a.stopsOnInterrupt || ctx.Err() == nil {
 		return
 	}

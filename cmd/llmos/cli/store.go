@@ -31,7 +31,7 @@ func (s *storeFlags) addFlags(cmd *cobra.Command) {
 }
 
 // openStore opens the store at an s3:// URL or in a local directory.
-func (a *app) openStore(location string) (*extstore.Store, error) {
+func openStore(a *app, location string) (*extstore.Store, error) {
 	if !strings.Contains(location, "://") {
 		var err error
 		if location, err = a.absPath(location); err != nil {
@@ -42,8 +42,8 @@ func (a *app) openStore(location string) (*extstore.Store, error) {
 }
 
 // pullFromStore downloads the newest version that matches q into dest.
-func (a *app) pullFromStore(ctx context.Context, location string, q extstore.Query, flags *dataPullFlags, dest string) error {
-	store, err := a.openStore(location)
+func pullFromStore(ctx context.Context, a *app, location string, q extstore.Query, flags *dataPullFlags, dest string) error {
+	store, err := openStore(a, location)
 	if err != nil {
 		return err
 	}
@@ -56,11 +56,11 @@ func (a *app) pullFromStore(ctx context.Context, location string, q extstore.Que
 		a.eprintf("warning: the download has only the output of job %s; if other indices of an array published %s, download each version with %s@VERSION\n",
 			sanitizeLine(found[0].ArrayJobId), q.Artifact, q.Artifact)
 	}
-	return a.pullParts(ctx, found[0].Parts, flags, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc { return store.PartReader(found[0], p) })
+	return pullParts(ctx, a, found[0].Parts, flags, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc { return store.PartReader(found[0], p) })
 }
 
-func (a *app) listStoredCheckpoints(ctx context.Context, s *storeFlags, f *outputFormat, job string) error {
-	store, err := a.openStore(s.location)
+func listStoredCheckpoints(ctx context.Context, a *app, s *storeFlags, f *outputFormat, job string) error {
+	store, err := openStore(a, s.location)
 	if err != nil {
 		return err
 	}

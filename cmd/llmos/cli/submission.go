@@ -21,7 +21,7 @@ import (
 )
 
 // validateRunArgs checks that args is either a list of job files or a command after "--".
-func (a *app) validateRunArgs(cmd *cobra.Command, args []string) error {
+func validateRunArgs(a *app, cmd *cobra.Command, args []string) error {
 	dash := cmd.ArgsLenAtDash()
 	verb := cmd.CommandPath()
 	switch {
@@ -53,16 +53,16 @@ type submission struct {
 
 // loadSubmission builds the jobs from job files or from the command after "--". It runs all
 // client-side validation before any job is submitted.
-func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string) (*submission, error) {
+func loadSubmission(a *app, cmd *cobra.Command, flags *specFlags, args []string) (*submission, error) {
 	if err := flags.sweep.loadParameterFile(cmd.Context(), a, cmd.Flags()); err != nil {
 		return nil, err
 	}
 	if cmd.ArgsLenAtDash() == 0 || len(args) == 0 {
-		spec, err := a.specFromCommandLine(cmd.Flags(), flags, args)
+		spec, err := specFromCommandLine(a, cmd.Flags(), flags, args)
 		if err != nil {
 			return nil, err
 		}
-		a.warnAboutSlurmScript(args)
+		warnAboutSlurmScript(a, args)
 		return &submission{specs: []*pb.JobSpec{spec}, dependencies: [][]int{make([]int, len(spec.After))}}, nil
 	}
 	if len(args) > 1 && cmd.Flags().Changed("name") {
@@ -70,7 +70,7 @@ func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string
 	}
 	var files []*jobspec.File
 	for _, name := range args {
-		f, err := a.loadJobFile(cmd.Context(), cmd.Flags(), flags, name)
+		f, err := loadJobFile(cmd.Context(), a, cmd.Flags(), flags, name)
 		if err != nil {
 			return nil, err
 		}
@@ -93,7 +93,7 @@ func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string
 
 // loadJobFile reads one job file and applies the flags as overrides. The name "-" means standard
 // input.
-func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlags, name string) (*jobspec.File, error) {
+func loadJobFile(ctx context.Context, a *app, set changedFlags, flags *specFlags, name string) (*jobspec.File, error) {
 	from := inputFile{name: name, description: "job file", maxBytes: jobspec.MaxFileBytes, notFoundHint: relativePathHint}
 	if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
 		from.notFoundHint = "to submit a command instead of a job file, run: llmos run -- " + name
@@ -109,7 +109,7 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 	if err != nil {
 		return nil, err
 	}
-	return a.parseJobFileWithFlags(ctx, set, flags, name, path, src)
+	return parseJobFileWithFlags(ctx, a, set, flags, name, path, src)
 }
 
 // addErrorLocation adds the source location of the invalid field to a server error about job i. The
@@ -131,7 +131,7 @@ func (s *submission) addErrorLocation(err error, i int) error {
 }
 
 // warnAboutSlurmScript warns if a command runs a local script that has #SBATCH lines.
-func (a *app) warnAboutSlurmScript(command []string) {
+func warnAboutSlurmScript(a *app, command []string) {
 	const headerBytes = 16 << 10
 	for _, name := range command[:min(len(command), 2)] {
 		path, _ := a.absPath(name)

@@ -20,7 +20,7 @@ import (
 
 func TestSuggestedCommandsGetTheClusterFlags(t *testing.T) {
 	a, _, _ := newTestApp()
-	a.buildCommand = func(name string) *cobra.Command { return a.buildNamedCommand(name) }
+	a.buildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
 	a.clusterFlags = []clusterFlag{{name: "client-dir", value: "/ann's dir"}, {name: "context", value: "prod"}, {name: "server", value: "a:1,b:2"}}
 	// <D>, <C> and <S> mark the positions of the three flags.
 	flags := strings.NewReplacer("<D>", ` --client-dir '/ann'\''s dir'`, "<C>", " --context prod", "<S>", " --server a:1,b:2")
@@ -76,7 +76,7 @@ func inspectSources(t *testing.T, dir string, visit func(at token.Position, n as
 // that addClusterFlags does not change, such as in quotes or with a misspelled name.
 func TestEverySuggestionInTheSourcesIsRecognized(t *testing.T) {
 	a, _, _ := newTestApp()
-	a.buildCommand = func(name string) *cobra.Command { return a.buildNamedCommand(name) }
+	a.buildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
 	a.clusterFlags = []clusterFlag{{name: "context", value: "prod"}}
 	suggestion := regexp.MustCompile(`(?:\b(run|with|use|see|example|as in)(:?) ["'` + "`" + `]?|\n  )llmos( [a-z].*)`)
 	checked := 0
@@ -129,12 +129,16 @@ func TestMessagesDoNotBypassTheClusterFlags(t *testing.T) {
 		history.go logs.go notify.go output_guard.go root.go run.go secret.go setup.go simulate.go ssh.go
 		serve.go user.go version.go wait.go ../daemon/agent.go ../daemon/gateway.go ../daemon/server.go ../daemon/service.go`)
 	check := func(at token.Position, n ast.Node) bool {
-		if call, is := n.(*ast.CallExpr); is && len(call.Args) > 1 && isAppStream(call.Args[0]) && at.Filename != "app.go" {
+		file := at.Filename
+		if !strings.HasPrefix(file, "..") {
+			file = filepath.Base(file)
+		}
+		if call, is := n.(*ast.CallExpr); is && len(call.Args) > 1 && isAppStream(call.Args[0]) && file != "app.go" {
 			if f, is := call.Fun.(*ast.SelectorExpr); is && strings.HasPrefix(f.Sel.Name, "Fprint") {
 				t.Errorf("%s: use printf or eprintf for a message, or printData for data", at)
 			}
 		}
-		if isAppStream(n) && !slices.Contains(allowed, at.Filename) {
+		if isAppStream(n) && !slices.Contains(allowed, file) {
 			t.Errorf("%s: use printf, eprintf or messageOut for a message; if the stream carries data, add the file to this test", at)
 		}
 		return true

@@ -73,24 +73,24 @@ func exampleClusterStatus() *pb.ClusterStatus {
 func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
 	a, out, _ := newTestApp()
 	names := map[string]string{"n-a": "gpu-1", "n-b": "gpu-2"}
-	a.showJobs(exampleJobs(), names, true, false)
+	showJobs(a, exampleJobs(), names, true, false)
 	checkGolden(t, "ps.golden", out.String())
 	out.Reset()
-	a.showNodes(exampleNodes(), false)
+	showNodes(a, exampleNodes(), false)
 	checkGolden(t, "nodes.golden", out.String())
 	out.Reset()
-	a.showStatus(exampleClusterStatus())
+	showStatus(a, exampleClusterStatus())
 	a.printf("\n")
-	a.showStatus(&pb.ClusterStatus{ClusterId: "c-1", ClockAheadMs: -86_400_000, InvariantFault: "I2: device d of node n is held twice"})
+	showStatus(a, &pb.ClusterStatus{ClusterId: "c-1", ClockAheadMs: -86_400_000, InvariantFault: "I2: device d of node n is held twice"})
 	checkGolden(t, "status.golden", out.String())
 	out.Reset()
 	isPending := &pb.Explanation{JobId: "second-1", State: pb.JobState_JOB_STATE_PENDING, Reason: "needs 3 devices at once; the freest node has 1",
 		Remedy: "it starts when first-1 ends", Details: []string{"gpu-1: 1 of 4 devices are free", "gpu-2: is silent"},
 		WouldStart: []string{"with 1 GPU", "in queue language"}, Position: 3, ExpectedStartMs: fixedNow.Add(72 * time.Minute).UnixMilli(),
 		Events: []*pb.Event{{TimeMs: fixedNow.UnixMilli(), Kind: "job.submitted", Message: "submitted by u-1"}, {TimeMs: fixedNow.UnixMilli() + 1000, Kind: "job.waits"}}}
-	a.showExplanation(isPending, false)
+	showExplanation(a, isPending, false)
 	a.printf("\n")
-	a.showExplanation(isPending, true)
+	showExplanation(a, isPending, true)
 	checkGolden(t, "why.golden", out.String())
 }
 
@@ -109,14 +109,14 @@ func TestDeviceTablesShowDevicesAndErrors(t *testing.T) {
 		{DeviceId: "GPU-1", Percent: 97, MemoryUsedBytes: 61 << 30, Celsius: 64, Milliwatt: 688_700, EccCorrected: 3},
 		{DeviceId: "GPU-2", Percent: -1, MemoryUsedBytes: -1, Celsius: -1, Milliwatt: -1, EccCorrected: -1, EccUncorrected: -1}}}
 	nodes.Nodes[0].Allocations = []*pb.Allocation{{TaskId: "train-1.e1.r0", Devices: []*pb.DeviceGrant{{DeviceId: "GPU-1"}}}, {TaskId: "small-1.e1.r0", Devices: []*pb.DeviceGrant{{DeviceId: "GPU-1"}, {DeviceId: "GPU-2"}}}}
-	a.showDevices(nodes)
+	showDevices(a, nodes)
 	a.printf("\n")
-	a.showNodes(nodes, false)
+	showNodes(a, nodes, false)
 	a.printf("\n")
-	a.showXIDActions(&pb.XIDActions{Unknown: "drain device", Xids: []*pb.XIDAction{{Code: 31, Action: "ignore", Meaning: "a page fault"}, {Code: 79, Action: "needs reset", Meaning: "fallen off", Changed: true}}}, true)
+	showXIDActions(a, &pb.XIDActions{Unknown: "drain device", Xids: []*pb.XIDAction{{Code: 31, Action: "ignore", Meaning: "a page fault"}, {Code: 79, Action: "needs reset", Meaning: "fallen off", Changed: true}}}, true)
 	checkGolden(t, "devices.golden", out.String())
 	out.Reset()
-	a.showDevices(&pb.ListNodesResponse{})
+	showDevices(a, &pb.ListNodesResponse{})
 	if out.Len() > 0 {
 		t.Errorf("showDevices() printed %q for a cluster without nodes, want nothing", out)
 	}
@@ -130,13 +130,13 @@ func TestTablesFitTerminalAndRespectNoColor(t *testing.T) {
 		jobs := exampleJobs()
 		jobs.Jobs[0].Job.Id = "a-sweep-over-learning-rates-and-batch-sizes-of-the-large-model-17"
 		a.outTTY, a.terminalWidth = true, func() int { return width }
-		a.showJobs(jobs, nil, true, false)
+		showJobs(a, jobs, nil, true, false)
 		if !strings.Contains(out.String(), "\x1b["+colorGreen+"mrunning\x1b[0m") {
 			t.Errorf("showJobs() printed %q on a terminal, want \"running\" in green", out)
 		}
 		a.lookupEnv = func(name string) (string, bool) { return "1", name == "NO_COLOR" }
 		out.Reset()
-		a.showJobs(jobs, nil, true, false)
+		showJobs(a, jobs, nil, true, false)
 		if shown := out.String(); !strings.Contains(shown, "a-sweep") || !strings.Contains(shown, "del-17 ") || strings.Contains(shown, "…del-17") != (width < 200) {
 			t.Errorf("showJobs() at width %d printed\n%s\nwant both ends of the long job name, shortened only below width 200",
 				width, shown)
@@ -154,9 +154,9 @@ func TestTablesFitTerminalAndRespectNoColor(t *testing.T) {
 
 func TestEmptyListsSuggestNextCommand(t *testing.T) {
 	a, out, errOut := newTestApp()
-	a.showJobs(&pb.ListJobsResponse{}, nil, false, false)
-	a.showJobs(&pb.ListJobsResponse{}, nil, true, false)
-	a.showNodes(&pb.ListNodesResponse{}, false)
+	showJobs(a, &pb.ListJobsResponse{}, nil, false, false)
+	showJobs(a, &pb.ListJobsResponse{}, nil, true, false)
+	showNodes(a, &pb.ListNodesResponse{}, false)
 	if out.Len() > 0 || strings.Count(errOut.String(), "llmos ") < 3 {
 		t.Errorf("the empty lists printed stdout %q and stderr %q, want no stdout and 3 suggested commands", out, errOut)
 	}

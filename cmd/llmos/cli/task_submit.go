@@ -107,7 +107,7 @@ func newTaskSocketClient(socket string) *http.Client {
 }
 
 // workdirDescriber returns the value of submit.Cluster.DescribeWorkdir, which is nil outside a task.
-func (a *app) workdirDescriber(timeout time.Duration) func(context.Context) (*pb.TaskWorkdir, error) {
+func workdirDescriber(a *app, timeout time.Duration) func(context.Context) (*pb.TaskWorkdir, error) {
 	socket, isSet := a.lookupEnv("LLMOS_API")
 	if !isSet || socket == "" {
 		return nil

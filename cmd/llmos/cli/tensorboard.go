@@ -24,7 +24,7 @@ const (
 // tensorBoardURLPattern matches the line that TensorBoard prints when it is ready.
 var tensorBoardURLPattern = lazyregexp.New(`^TensorBoard \S+ at (http://\S+)`)
 
-func (a *app) tensorboardCommand() *cobra.Command {
+func tensorboardCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "tensorboard JOB...", Short: "Start TensorBoard for running or finished jobs", Args: requireArgCount(1, maxComparedJobs, "1 to 100 jobs"),
 		Long: `Start TensorBoard on your machine for the event files of jobs, and print its URL. A sweep or job array
 stands for all of its jobs. The tensorboard program must be in your PATH. TensorBoard listens on
@@ -53,13 +53,13 @@ temporary directory. While a job runs, llmos copies new events every 10 seconds.
 		}
 		defer os.RemoveAll(m.dir)
 		m.timeout = c.timeout
-		return a.serveTensorBoard(cmd.Context(), m, args, program, port)
+		return serveTensorBoard(cmd.Context(), a, m, args, program, port)
 	}
 	return cmd
 }
 
 // serveTensorBoard copies the event files of the jobs, and keeps the copies current while TensorBoard runs.
-func (a *app) serveTensorBoard(ctx context.Context, m *eventMirror, jobs []string, program string, port uint16) error {
+func serveTensorBoard(ctx context.Context, a *app, m *eventMirror, jobs []string, program string, port uint16) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if err := m.resolveJobs(ctx, jobs); err != nil {
@@ -86,7 +86,7 @@ func (a *app) serveTensorBoard(ctx context.Context, m *eventMirror, jobs []strin
 			}
 		}
 	}()
-	err = a.runTensorBoard(ctx, program, m.logDir(), port)
+	err = runTensorBoard(ctx, a, program, m.logDir(), port)
 	cancel()
 	<-stopped
 	return err
@@ -94,7 +94,7 @@ func (a *app) serveTensorBoard(ctx context.Context, m *eventMirror, jobs []strin
 
 // runTensorBoard runs TensorBoard until it exits or ctx is done. It prints the URL to standard
 // output, and TensorBoard's other output to standard error.
-func (a *app) runTensorBoard(ctx context.Context, program, logDir string, port uint16) error {
+func runTensorBoard(ctx context.Context, a *app, program, logDir string, port uint16) error {
 	// Each attempt of a job adds an event file, and the files of a directory arrive in any order.
 	board := exec.CommandContext(ctx, program, "--logdir", logDir, "--host", "127.0.0.1", "--port", strconv.Itoa(int(port)), "--reload_multifile", "true")
 	board.Cancel = func() error { return board.Process.Signal(os.Interrupt) }

@@ -173,7 +173,7 @@ func (m *eventMirror) connect(ctx context.Context, id string, r *mirroredRun) (e
 	remote := *m.a
 	remote.in, remote.out, remote.errOut = requests, responsesEnd, io.Discard
 	go func() {
-		err := remote.execInTask(ctx, m.s, &pb.ExecStart{JobId: id, Rank: m.rank, Command: taskattach.SFTPServerCommand()}, false)
+		err := execInTask(ctx, &remote, m.s, &pb.ExecStart{JobId: id, Rank: m.rank, Command: taskattach.SFTPServerCommand()}, false)
 		requests.CloseWithError(err)
 		responsesEnd.CloseWithError(err)
 	}()
@@ -203,7 +203,7 @@ func (m *eventMirror) copyFromFinishedJob(ctx context.Context, id, dest string) 
 	defer os.RemoveAll(download)
 	quiet := *m.a
 	quiet.out = io.Discard // the temporary path is not a result
-	if err := quiet.downloadArtifact(ctx, m.s, m.timeout, &flags, files.Artifact, m.dir); err != nil {
+	if err := downloadArtifact(ctx, &quiet, m.s, m.timeout, &flags, files.Artifact, m.dir); err != nil {
 		return err
 	}
 	return m.copyEventFiles(ctx, localEventSource(download), dest)

@@ -35,7 +35,7 @@ llmos tests a node automatically after an unexplained task crash.`
 const nodeTestTimeout = 90 * time.Second
 
 // testCommand returns the `llmos test` command.
-func (a *app) testCommand() *cobra.Command {
+func testCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "test NODE", Short: "Run hardware tests on a node", Args: requireArgCount(1, 1, "one node"), Long: nodeTestLong,
 		Example: "  llmos test gpu-17\n  llmos test -o json gpu-17"}
 	var c connectionFlags

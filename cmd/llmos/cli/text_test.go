@@ -122,7 +122,7 @@ func TestEveryCommandHasHelpExampleAndArgCheck(t *testing.T) {
 			walk(sub)
 		}
 	}
-	walk(a.rootCommand())
+	walk(rootCommand(a))
 }
 
 func TestDurationsAreFormattedCompactly(t *testing.T) {

@@ -107,11 +107,11 @@ func (f *tokenFlags) buildReusableRequest() (*pb.CreateJoinTokenRequest, error) 
 }
 
 // tokenCommand returns the `llmos token` command.
-func (a *app) tokenCommand() *cobra.Command {
-	return newParentCommand("token", "Create, list and revoke tokens for servers, agents and users", a.tokenCreateCommand(), a.tokenListCommand(), a.tokenRevokeCommand())
+func tokenCommand(a *app) *cobra.Command {
+	return newParentCommand("token", "Create, list and revoke tokens for servers, agents and users", tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a))
 }
 
-func (a *app) tokenCreateCommand() *cobra.Command {
+func tokenCreateCommand(a *app) *cobra.Command {
 	o := &tokenFlags{}
 	cmd := &cobra.Command{
 		Use: "create", Short: "Create a join token for a server, agent or user", Args: requireArgCount(0, 0, "no arguments"),
@@ -167,23 +167,23 @@ To create an API key for the model gateway, see "llmos key create".`,
 		case o.reusable && !ttl && !expires:
 			o.ttl = "90d"
 		}
-		return a.createToken(cmd, &c, &output, o)
+		return createToken(a, cmd, &c, &output, o)
 	}
 	return cmd
 }
 
 // createToken creates a join token with the user's credentials and prints it.
-func (a *app) createToken(cmd *cobra.Command, c *connectionFlags, output *outputFormat, o *tokenFlags) error {
+func createToken(a *app, cmd *cobra.Command, c *connectionFlags, output *outputFormat, o *tokenFlags) error {
 	req, err := o.buildRequest()
 	if err != nil {
 		return err
 	}
-	return a.withSession(cmd, c, func(ctx context.Context, s *session) error { return a.requestToken(ctx, s.Client, req, output, o) })
+	return a.withSession(cmd, c, func(ctx context.Context, s *session) error { return requestToken(ctx, a, s.Client, req, output, o) })
 }
 
 // createTokenAsServer creates a join token with the certificate in a server's data directory, which has every permission.
 // A user who can read that directory regains access this way when no administrator is left.
-func (a *app) createTokenAsServer(ctx context.Context, c *connectionFlags, output *outputFormat, o *tokenFlags, dataDir string) error {
+func createTokenAsServer(ctx context.Context, a *app, c *connectionFlags, output *outputFormat, o *tokenFlags, dataDir string) error {
 	creds, err := transport.LoadCredentials(filepath.Join(dataDir, "tls"))
 	if err != nil {
 		return fault.From(err).At("--as-server", 0).Hint("specify the data directory of a server on this host, and run the command as a user who can read that directory")
@@ -201,11 +201,11 @@ func (a *app) createTokenAsServer(ctx context.Context, c *connectionFlags, outpu
 	defer cluster.Close()
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	return a.requestToken(ctx, cluster, req, output, o)
+	return requestToken(ctx, a, cluster, req, output, o)
 }
 
 // requestToken sends the request for a join token and prints the response.
-func (a *app) requestToken(ctx context.Context, cluster *client.Client, req *pb.CreateJoinTokenRequest, output *outputFormat, o *tokenFlags) error {
+func requestToken(ctx context.Context, a *app, cluster *client.Client, req *pb.CreateJoinTokenRequest, output *outputFormat, o *tokenFlags) error {
 	resp, err := cluster.CreateJoinToken(ctx, req)
 	if err != nil {
 		return err
@@ -219,10 +219,10 @@ func (a *app) requestToken(ctx context.Context, cluster *client.Client, req *pb.
 			Hint("upgrade every server, then run: llmos upgrade finish")
 	}
 	a.printWarnings(resp.Warnings)
-	return a.printResult(output, resp, func() { a.showToken(resp, o, cluster.Servers()) })
+	return a.printResult(output, resp, func() { showToken(a, resp, o, cluster.Servers()) })
 }
 
-func (a *app) showToken(resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers []string) {
+func showToken(a *app, resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers []string) {
 	a.printf("%s\n", resp.Token)
 	if o.quiet {
 		return

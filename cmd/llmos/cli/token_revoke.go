@@ -12,7 +12,7 @@ import (
 	"llmos/transport"
 )
 
-func (a *app) tokenListCommand() *cobra.Command {
+func tokenListCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls [USER]", Short: "List valid tokens and logins", Args: requireArgCount(0, 1, "at most one user name"),
 		Long: `List the valid tokens and logins that you can revoke. The list never shows a token's secret.
 
@@ -32,14 +32,14 @@ if its creator was not an administrator. An agent token has a limit if it was cr
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.showCredentials(resp.Credentials, resp.Current) })
+			return a.printResult(&output, resp, func() { showCredentials(a, resp.Credentials, resp.Current) })
 		})
 	}
 	return cmd
 }
 
 // showCredentials prints a table of credentials, and marks the one with the ID current.
-func (a *app) showCredentials(all []*pb.CredentialView, current string) {
+func showCredentials(a *app, all []*pb.CredentialView, current string) {
 	t := &table{header: []string{"ID", "KIND", "FOR", "CREATED BY", "CREATED", "EXPIRES", "LIMIT"}}
 	labeled := slices.ContainsFunc(all, func(k *pb.CredentialView) bool { return len(k.Reusable.GetLabels()) > 0 })
 	if labeled {
@@ -53,7 +53,7 @@ func (a *app) showCredentials(all []*pb.CredentialView, current string) {
 		if k.ExpiresMs > 0 {
 			expires = a.formatDateTime(k.ExpiresMs)
 		}
-		row := []tableCell{plainCell(k.Id), plainCell(kind), plainCell(credentialHolder(k)), plainCell(cmp.Or(k.Creator, "-")), plainCell(a.formatDate(k.IssuedMs)),
+		row := []tableCell{plainCell(k.Id), plainCell(kind), plainCell(credentialHolder(k)), plainCell(cmp.Or(k.Creator, "-")), plainCell(formatDate(a, k.IssuedMs)),
 			plainCell(expires), plainCell(cmp.Or(strings.Join(slices.Concat(k.Limit.GetQueues(), k.NodeQueues), ","), "-"))}
 		if labeled {
 			row = append(row, plainCell(formatLabels(k.Reusable.GetLabels())))
@@ -91,7 +91,7 @@ func describeCredential(k *pb.CredentialView) string {
 	return transport.RoleName(k.Role) + " " + credentialKind(k) + " " + k.Id
 }
 
-func (a *app) tokenRevokeCommand() *cobra.Command {
+func tokenRevokeCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "revoke ID", Short: "Revoke one token or login", Args: requireArgCount(1, 1, "the ID of one token or login"),
 		Long: `Revoke one token or login immediately. The user's other tokens and logins stay valid. To find the ID,
 run "llmos token ls". You can also pass the token itself instead of its ID.

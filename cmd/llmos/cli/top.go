@@ -20,7 +20,7 @@ type topFlags struct {
 	interval time.Duration
 }
 
-func (a *app) topCommand() *cobra.Command {
+func topCommand(a *app) *cobra.Command {
 	o := &topFlags{}
 	cmd := &cobra.Command{
 		Use: "top", Short: "Show live resource usage of jobs and nodes", Args: requireArgCount(0, 0, "no arguments"),
@@ -41,7 +41,7 @@ With --once, or if the output is not a terminal, the command prints one snapshot
 				return err
 			}
 			defer s.close()
-			return a.runTop(cmd.Context(), s, o)
+			return runTop(cmd.Context(), a, s, o)
 		},
 	}
 	o.conn.addFlags(cmd)
@@ -50,7 +50,7 @@ With --once, or if the output is not a terminal, the command prints one snapshot
 	return cmd
 }
 
-func (a *app) runTop(ctx context.Context, s *session, o *topFlags) error {
+func runTop(ctx context.Context, a *app, s *session, o *topFlags) error {
 	if o.interval < 100*time.Millisecond {
 		return invalidInputf("invalid --every %s: must be at least 100ms", o.interval).Hint("use a longer interval, or omit --every for the default of %s", defaultTopInterval)
 	}
@@ -69,7 +69,7 @@ func (a *app) runTop(ctx context.Context, s *session, o *topFlags) error {
 		a.printData("%s", b.render(width, 0))
 		return nil
 	}
-	return a.runInteractiveTop(ctx, b, fetchSnapshot, o.interval)
+	return runInteractiveTop(ctx, a, b, fetchSnapshot, o.interval)
 }
 
 // topSnapshot is the result of one poll of the cluster.

@@ -31,7 +31,7 @@ const keyReadBufferSize = 64
 //
 // It uses no TUI library. The available libraries query the terminal's colors at program start,
 // which would affect every command and consume typed input.
-func (a *app) runInteractiveTop(ctx context.Context, b *topDashboard, fetchSnapshot func() topSnapshot, every time.Duration) error {
+func runInteractiveTop(ctx context.Context, a *app, b *topDashboard, fetchSnapshot func() topSnapshot, every time.Duration) error {
 	in, isFile := a.in.(*os.File)
 	if !isFile || !term.IsTerminal(int(in.Fd())) {
 		return invalidInputf("llmos top is interactive, but standard input is not a terminal").Hint("to print one snapshot, run: llmos top --once")
@@ -58,7 +58,7 @@ func (a *app) runInteractiveTop(ctx context.Context, b *topDashboard, fetchSnaps
 		}
 	})()
 	for {
-		a.drawTop(b, in)
+		drawTop(a, b, in)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -73,7 +73,7 @@ func (a *app) runInteractiveTop(ctx context.Context, b *topDashboard, fetchSnaps
 	}
 }
 
-func (a *app) drawTop(b *topDashboard, tty *os.File) {
+func drawTop(a *app, b *topDashboard, tty *os.File) {
 	width, height, err := taskattach.WindowSize(tty)
 	if err != nil {
 		width, height = defaultTerminalWidth, 24

@@ -35,7 +35,7 @@ func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *table {
 		} else if marked {
 			id = " " + id
 		}
-		why := td.a.jobProblem(v).GetText()
+		why := jobProblem(td.a, v).GetText()
 		if job.GetState() == pb.JobState_JOB_STATE_PENDING {
 			why = cmp.Or(v.WaitingReason, job.GetReason())
 		} else if v.WaitingReason != "" {

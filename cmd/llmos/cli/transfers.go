@@ -12,7 +12,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
-func (a *app) transfersCommand() *cobra.Command {
+func transfersCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -32,7 +32,7 @@ transfers.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, list, func() { a.showTransfers(list) })
+				return a.printResult(&f, list, func() { showTransfers(a, list) })
 			})
 		},
 	}
@@ -41,7 +41,7 @@ transfers.`,
 	return cmd
 }
 
-func (a *app) showTransfers(list *pb.ListTransfersResponse) {
+func showTransfers(a *app, list *pb.ListTransfersResponse) {
 	if len(list.Transfers) == 0 {
 		a.eprintf("no active transfers between nodes\n")
 		return

@@ -9,7 +9,7 @@ import (
 // TestTransfersCommandPrintsTable checks the output of llmos transfers when it is not a terminal.
 func TestTransfersCommandPrintsTable(t *testing.T) {
 	a, out, _ := newTestApp()
-	a.showTransfers(&pb.ListTransfersResponse{Transfers: []*pb.TransferView{
+	showTransfers(a, &pb.ListTransfersResponse{Transfers: []*pb.TransferView{
 		{NodeName: "gpu-2", SourceNames: []string{"gpu-1", "gpu-3"}, Transfer: &pb.Transfer{Name: "checkpoint train-1@1200, rank 0", SizeBytes: 8 << 30, DoneBytes: 3 << 30,
 			MovedBytes: 2 << 30, WireBytes: 1400 << 20, Rate: 160 << 20, Reason: "bf16 sent as huff at 66 % of its size: 0.17 GB/s expected, held by the link, against 0.11 plain"}},
 		{NodeName: "gpu-4", SourceNames: []string{"gpu-2"}, Transfer: &pb.Transfer{Name: "checkpoint train-1@1200, rank 1", SizeBytes: 1 << 30, DoneBytes: 1 << 20,

@@ -25,7 +25,7 @@ type updateFlags struct {
 }
 
 // updateCommand returns the `llmos update` command.
-func (a *app) updateCommand() *cobra.Command {
+func updateCommand(a *app) *cobra.Command {
 	t := &updateFlags{}
 	cmd := &cobra.Command{Use: "update JOB...", Short: "Change the priority, queue or limits of submitted jobs", Args: requireArgCount(1, -1, "one or more jobs"),
 		Long: `Change the scheduling settings of submitted jobs. The jobs keep their queue position and their

@@ -28,8 +28,8 @@ const upgradeHoldLong = `Prevent llmos from finalizing the upgrade automatically
 the previous binary until you run "llmos upgrade finish".`
 
 // upgradeCommand returns the `llmos upgrade` command and the subcommands finish and hold.
-func (a *app) upgradeCommand() *cobra.Command {
-	cmd := a.newUpgradeSubcommand("upgrade", "Show, finalize or hold a rolling upgrade", upgradeLong, "  llmos upgrade\n  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
+func upgradeCommand(a *app) *cobra.Command {
+	cmd := newUpgradeSubcommand(a, "upgrade", "Show, finalize or hold a rolling upgrade", upgradeLong, "  llmos upgrade\n  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
 		status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
 		if err == nil && status.Upgrade == nil {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the leader %s runs llmos %s, which does not support this command", status.LeaderId, status.Version).
@@ -37,12 +37,12 @@ func (a *app) upgradeCommand() *cobra.Command {
 		}
 		return status.GetUpgrade(), err
 	})
-	finish := a.newUpgradeSubcommand("finish", "Finalize the upgrade now and enable new features",
+	finish := newUpgradeSubcommand(a, "finish", "Finalize the upgrade now and enable new features",
 		upgradeFinishLong, "  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
 			return s.FinishUpgrade(ctx, &pb.FinishUpgradeRequest{})
 		})
 	var release bool
-	hold := a.newUpgradeSubcommand("hold", "Prevent the upgrade from being finalized automatically",
+	hold := newUpgradeSubcommand(a, "hold", "Prevent the upgrade from being finalized automatically",
 		upgradeHoldLong, "  llmos upgrade hold\n  llmos upgrade hold --release", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
 			return s.HoldUpgrade(ctx, &pb.HoldUpgradeRequest{Release: release})
 		})
@@ -51,7 +51,7 @@ func (a *app) upgradeCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) newUpgradeSubcommand(use, short, long, example string, call func(context.Context, *session) (*pb.Upgrade, error)) *cobra.Command {
+func newUpgradeSubcommand(a *app, use, short, long, example string, call func(context.Context, *session) (*pb.Upgrade, error)) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{

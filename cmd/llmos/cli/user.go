@@ -16,11 +16,11 @@ import (
 )
 
 // userCommand returns the `llmos user` command.
-func (a *app) userCommand() *cobra.Command {
-	return newParentCommand("user", "Manage users and their roles", a.userListCommand(), a.userRoleCommand(), a.userAccountCommand(), a.userRevokeCommand(), a.userAddCommand())
+func userCommand(a *app) *cobra.Command {
+	return newParentCommand("user", "Manage users and their roles", userListCommand(a), userRoleCommand(a), userAccountCommand(a), userRevokeCommand(a), userAddCommand(a))
 }
 
-func (a *app) userListCommand() *cobra.Command {
+func userListCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List users and service accounts with their roles", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos user ls"}
 	var c connectionFlags
 	var output outputFormat
@@ -32,13 +32,13 @@ func (a *app) userListCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.showUsers(resp) })
+			return a.printResult(&output, resp, func() { showUsers(a, resp) })
 		})
 	}
 	return cmd
 }
 
-func (a *app) showUsers(resp *pb.ListPeopleResponse) {
+func showUsers(a *app, resp *pb.ListPeopleResponse) {
 	w := tabwriter.NewWriter(a.out, 0, 0, 2, ' ', 0)
 	defer w.Flush()
 	row := func(cells ...string) { _, _ = w.Write([]byte(strings.Join(cells, "\t") + "\n")) }
@@ -57,7 +57,7 @@ func (a *app) showUsers(resp *pb.ListPeopleResponse) {
 		jobs := v.Jobs + counts["cron_run"]
 		tokens := counts["credential"] + counts["created_credential"]
 		keys := counts["api_key"] + counts["personal_key"] + counts["service_key"]
-		row(name, fmt.Sprint(jobs), fmt.Sprint(tokens), fmt.Sprint(keys), fmt.Sprint(counts["destination"]), a.formatDate(v.Person.CreatedMs), roles)
+		row(name, fmt.Sprint(jobs), fmt.Sprint(tokens), fmt.Sprint(keys), fmt.Sprint(counts["destination"]), formatDate(a, v.Person.CreatedMs), roles)
 		if v.Person.Inherited {
 			inherited++
 		}
@@ -70,7 +70,7 @@ func (a *app) showUsers(resp *pb.ListPeopleResponse) {
 	}
 }
 
-func (a *app) formatDate(ms int64) string {
+func formatDate(a *app, ms int64) string {
 	return time.UnixMilli(ms).In(a.location).Format(time.DateOnly)
 }
 
@@ -102,7 +102,7 @@ Roles:
 
 The admin and gateway roles always apply to the whole cluster.`
 
-func (a *app) userRoleCommand() *cobra.Command {
+func userRoleCommand(a *app) *cobra.Command {
 	var queue, name string
 	var giveUp bool
 	cmd := &cobra.Command{Use: "role NAME [ROLE]", Short: "Set a user's role, or rename a user", Long: userRoleLong, Args: requireArgCount(1, 2, "a user name and a role"),
@@ -132,13 +132,13 @@ func (a *app) userRoleCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.showAccessChanges(resp) })
+			return a.printResult(&output, resp, func() { showAccessChanges(a, resp) })
 		})
 	}
 	return cmd
 }
 
-func (a *app) userAccountCommand() *cobra.Command {
+func userAccountCommand(a *app) *cobra.Command {
 	var remove bool
 	cmd := &cobra.Command{Use: "account NAME [ACCOUNT]", Short: "Map a user to a Unix account on the nodes", Args: requireArgCount(1, 2, "a user name and a Unix account"),
 		Long: `Map a user to their own Unix account. Jobs that the user submits afterwards run as that account, and
@@ -162,7 +162,7 @@ The account must exist on every node that runs the user's jobs. You must be an a
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.showAccessChanges(resp) })
+			return a.printResult(&output, resp, func() { showAccessChanges(a, resp) })
 		})
 	}
 	return cmd
@@ -172,7 +172,7 @@ func addGiveUpAdminFlag(cmd *cobra.Command, giveUp *bool) {
 	cmd.Flags().BoolVar(giveUp, "give-up-admin", false, "apply the change even if it removes your own admin role")
 }
 
-func (a *app) userRevokeCommand() *cobra.Command {
+func userRevokeCommand(a *app) *cobra.Command {
 	var stop, created bool
 	cmd := &cobra.Command{Use: "revoke NAME", Short: "Revoke a user's access immediately", Args: requireArgCount(1, 1, "one user name"),
 		Long: `Revoke all certificates and tokens of a user or service account. The user's open shells, port
@@ -207,7 +207,7 @@ made with those tokens. The user may have kept copies. To revoke those too, set 
 				} else if names != "" {
 					a.printf("paused notification destinations: %s\n", names)
 				}
-				a.showCreatedByUser(resp, created)
+				showCreatedByUser(a, resp, created)
 			})
 		})
 	}
@@ -215,7 +215,7 @@ made with those tokens. The user may have kept copies. To revoke those too, set 
 }
 
 // showCreatedByUser prints the credentials and API keys that a revoked user created.
-func (a *app) showCreatedByUser(resp *pb.RevokeAccessResponse, revoked bool) {
+func showCreatedByUser(a *app, resp *pb.RevokeAccessResponse, revoked bool) {
 	if len(resp.CreatedCredentials)+len(resp.CreatedKeys) == 0 {
 		return
 	}
@@ -242,7 +242,7 @@ func (a *app) showCreatedByUser(resp *pb.RevokeAccessResponse, revoked bool) {
 }
 
 // userAddCommand returns the `llmos user add` command.
-func (a *app) userAddCommand() *cobra.Command {
+func userAddCommand(a *app) *cobra.Command {
 	o, dir := &tokenFlags{}, ""
 	cmd := &cobra.Command{Use: "add NAME", Short: "Add a user and print a login token", Args: requireArgCount(1, 1, "one user name"),
 		Long: `Add a user with a role, and print the token that the user passes to "llmos login".
@@ -264,9 +264,9 @@ You need read access to the server's data directory.`,
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		o.name = args[0]
 		if dir != "" {
-			return a.createTokenAsServer(cmd.Context(), &c, &output, o, dir)
+			return createTokenAsServer(cmd.Context(), a, &c, &output, o, dir)
 		}
-		return a.createToken(cmd, &c, &output, o)
+		return createToken(a, cmd, &c, &output, o)
 	}
 	return cmd
 }

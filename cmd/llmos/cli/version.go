@@ -39,7 +39,7 @@ func readBuildInfo(version string) buildInfo {
 	return b
 }
 
-func (a *app) versionCommand() *cobra.Command {
+func versionCommand(a *app) *cobra.Command {
 	var f outputFormat
 	cmd := &cobra.Command{
 		Use: "version", Short: "Print the llmos version", Args: requireArgCount(0, 0, "no arguments"),
@@ -48,7 +48,7 @@ func (a *app) versionCommand() *cobra.Command {
 			if f.json {
 				return json.NewEncoder(a.out).Encode(readBuildInfo(version))
 			}
-			a.printVersion()
+			printVersion(a)
 			return nil
 		},
 	}
@@ -56,7 +56,7 @@ func (a *app) versionCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) printVersion() {
+func printVersion(a *app) {
 	b := readBuildInfo(version)
 	a.printf("llmos %s (%s, %s)\n", b.Version, b.Go, b.Platform)
 }

@@ -22,7 +22,7 @@ import (
 const volumeExample = "  llmos volume create mlflow --size 20Gi\n" +
 	"  llmos run --volume mlflow -- sh -c 'date >> $LLMOS_VOLUME_MLFLOW/log'"
 
-func (a *app) volumeCommand() *cobra.Command {
+func volumeCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs", Args: requireArgCount(0, 0, "a subcommand"),
 		Long: `Manage volumes. A volume is a directory that one task at a time can change. When the task ends, llmos
@@ -32,8 +32,8 @@ To mount a volume, use "llmos run --volume" or the "volumes" field of a job file
 		Example: volumeExample,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.volumeCreateCommand(), a.volumeListCommand(), a.volumePullCommand(), a.volumeResizeCommand(),
-		a.volumeRecoverCommand(), a.volumeRemoveCommand())
+	cmd.AddCommand(volumeCreateCommand(a), volumeListCommand(a), volumePullCommand(a), volumeResizeCommand(a),
+		volumeRecoverCommand(a), volumeRemoveCommand(a))
 	return cmd
 }
 
@@ -63,7 +63,7 @@ func parseVolumeSize(text string) (int64, error) {
 	return size, err
 }
 
-func (a *app) volumeCreateCommand() *cobra.Command {
+func volumeCreateCommand(a *app) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
 		Use: "create NAME", Short: "Create an empty volume", Args: requireArgCount(1, 1, "one name"),
@@ -94,7 +94,7 @@ func (a *app) volumeCreateCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) volumeResizeCommand() *cobra.Command {
+func volumeResizeCommand(a *app) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
 		Use: "resize NAME SIZE", Short: "Change the size limit of a volume", Args: requireArgCount(2, 2, "a volume and a size"),
@@ -126,7 +126,7 @@ func (a *app) volumeResizeCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) volumeRemoveCommand() *cobra.Command {
+func volumeRemoveCommand(a *app) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete a volume and its files", Args: requireArgCount(1, 1, "one volume"),
@@ -141,7 +141,7 @@ terminal, the command asks for confirmation.`,
 		if cmd.Flags().Changed("version") && *version == 0 {
 			return invalidInputf("invalid --version 0").Hint("to list the versions, run: llmos volume ls %s", args[0])
 		}
-		return a.withVolume(cmd, &f, args[0], func(s *session, view *pb.VolumeView, _ uint64) error {
+		return withVolume(a, cmd, &f, args[0], func(s *session, view *pb.VolumeView, _ uint64) error {
 			d := view.Volume.Definition
 			what := "volume " + d.Name
 			if *version != 0 {
@@ -165,13 +165,13 @@ terminal, the command asks for confirmation.`,
 
 // withVolume calls do with a volume and the index of the state that it is from. Unlike withSession, it sets
 // no time limit for do.
-func (a *app) withVolume(cmd *cobra.Command, f *volumeFlags, name string, do func(*session, *pb.VolumeView, uint64) error) error {
+func withVolume(a *app, cmd *cobra.Command, f *volumeFlags, name string, do func(*session, *pb.VolumeView, uint64) error) error {
 	s, err := a.openSession(cmd.Context(), &f.conn)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	view, index, err := a.getStoredVolume(cmd.Context(), s, f.conn.timeout, name, f.selectedQueue(s))
+	view, index, err := getStoredVolume(cmd.Context(), a, s, f.conn.timeout, name, f.selectedQueue(s))
 	if err == nil {
 		err = do(s, view, index)
 	}
@@ -187,7 +187,7 @@ const (
 
 // getStoredVolume returns a volume. If the volume's task is being stopped or has just ended, it waits for
 // the task's changes.
-func (a *app) getStoredVolume(ctx context.Context, s *session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
+func getStoredVolume(ctx context.Context, a *app, s *session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
 	start := time.Now()
 	delay := backoff.New(minVolumePollDelay, maxVolumePollDelay)
 	for isAnnounced := false; ; {

@@ -19,7 +19,7 @@ import (
 
 const volumePageSize = 1000
 
-func (a *app) volumeListCommand() *cobra.Command {
+func volumeListCommand(a *app) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
 		Use: "ls [NAME]", Short: "List volumes, or show the versions of one volume", Args: requireArgCount(0, 1, "at most one volume"),
@@ -36,14 +36,14 @@ The used space is that of the last stored version, and does not include the chan
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f.output, list, func() { a.showVolumes(list.Volumes) })
+				return a.printResult(&f.output, list, func() { showVolumes(a, list.Volumes) })
 			}
 			view, index, err := getVolume(ctx, s, f.conn.timeout, args[0], f.selectedQueue(s))
 			if err != nil {
 				return err
 			}
 			list := &pb.ListVolumesResponse{Volumes: []*pb.VolumeView{view}, Index: index}
-			return a.printResult(&f.output, list, func() { a.showVolume(view) })
+			return a.printResult(&f.output, list, func() { showVolume(a, view) })
 		})
 	}
 	return cmd
@@ -71,7 +71,7 @@ func listAllVolumes(ctx context.Context, s *session, queue string) (*pb.ListVolu
 	return all, nil
 }
 
-func (a *app) showVolumes(all []*pb.VolumeView) {
+func showVolumes(a *app, all []*pb.VolumeView) {
 	if len(all) == 0 {
 		a.printf("no volumes; to create one, run: llmos volume create NAME\n")
 		return
@@ -83,7 +83,7 @@ func (a *app) showVolumes(all []*pb.VolumeView) {
 		v, d := view.Volume, view.Volume.Definition
 		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.Name, sanitizeLine(d.Queue), sanitizeLine(view.OwnerName),
 			volumeAccess(d),
-			humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes), a.formatStoredTime(v.StoredMs), formatVolumeStatus(view), d.Id)
+			humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes), formatStoredTime(a, v.StoredMs), formatVolumeStatus(view), d.Id)
 	}
 	_ = w.Flush()
 	a.printData("%s", text.String())
@@ -103,15 +103,15 @@ func formatVolumeStatus(view *pb.VolumeView) string {
 	return strings.ToLower(strings.TrimPrefix(view.Status.String(), "VOLUME_STATUS_"))
 }
 
-func (a *app) formatStoredTime(ms int64) string {
+func formatStoredTime(a *app, ms int64) string {
 	if ms == 0 {
 		return "never"
 	}
 	return formatDuration(max(a.now().Sub(time.UnixMilli(ms)), 0)) + " ago"
 }
 
-func (a *app) showVolume(view *pb.VolumeView) {
-	a.showVolumes([]*pb.VolumeView{view})
+func showVolume(a *app, view *pb.VolumeView) {
+	showVolumes(a, []*pb.VolumeView{view})
 	if view.Reason != "" {
 		a.printf("\n%s\n%s\n", sanitizeLine(view.Reason), sanitizeLine(view.Remedy))
 	}
@@ -130,7 +130,7 @@ func (a *app) showVolume(view *pb.VolumeView) {
 			role = "kept until the current version has two copies"
 		}
 		_, _ = fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%s\n", version.Version, humanize.Bytes(version.SizeBytes), len(version.NodeIds),
-			a.formatStoredTime(version.CreatedMs), role)
+			formatStoredTime(a, version.CreatedMs), role)
 	}
 	_ = w.Flush()
 	a.printData("%s", text.String())

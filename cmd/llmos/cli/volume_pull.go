@@ -32,7 +32,7 @@ type pulledVolume struct {
 	Path    string `json:"path"`
 }
 
-func (a *app) volumePullCommand() *cobra.Command {
+func volumePullCommand(a *app) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
 		Use: "pull NAME [DIR]", Short: "Download the files of a volume", Args: requireArgCount(1, 2, "a volume and an optional directory"),
@@ -52,7 +52,7 @@ While a task uses the volume, only an earlier version is stored. Select that ver
 			}
 			args[1] = dir
 		}
-		return a.withVolume(cmd, &f, args[0], func(s *session, view *pb.VolumeView, index uint64) error {
+		return withVolume(a, cmd, &f, args[0], func(s *session, view *pb.VolumeView, index uint64) error {
 			version, err := volumes.SelectVersion(view, *number)
 			if conflictAt(err, "version") != "" {
 				return fault.From(err).Hint("to download the last stored files, add: --version %d", view.Volume.Version).At("", 0)

@@ -21,7 +21,7 @@ type volumeRecoverFlags struct {
 	yes, all bool
 }
 
-func (a *app) volumeRecoverCommand() *cobra.Command {
+func volumeRecoverCommand(a *app) *cobra.Command {
 	var f volumeRecoverFlags
 	cmd := &cobra.Command{
 		Use: "recover [NAME]", Short: "Continue with the last stored version of a volume",
@@ -54,9 +54,9 @@ have reconnected first, because they report the files that the backup lacks.`,
 		}
 		defer s.close()
 		if f.all {
-			return s.diagnoseError(a.recoverRestoredVolumes(cmd.Context(), s, &f))
+			return s.diagnoseError(recoverRestoredVolumes(cmd.Context(), a, s, &f))
 		}
-		return s.diagnoseError(a.recoverVolume(cmd.Context(), s, &f, args[0]))
+		return s.diagnoseError(recoverVolume(cmd.Context(), a, s, &f, args[0]))
 	}
 	return cmd
 }
@@ -71,22 +71,22 @@ func (f *volumeRecoverFlags) apply(ctx context.Context, s *session, planned *pb.
 	return f.call(ctx, s, &pb.RecoverVolumeRequest{Name: planned.Volume.Volume.Definition.Id, Confirm: planned.Plan})
 }
 
-func (a *app) recoverVolume(ctx context.Context, s *session, f *volumeRecoverFlags, name string) error {
+func recoverVolume(ctx context.Context, a *app, s *session, f *volumeRecoverFlags, name string) error {
 	planned, err := f.call(ctx, s, &pb.RecoverVolumeRequest{Name: name, Queue: f.selectedQueue(s), Version: f.version})
 	if err != nil {
 		return err
 	}
-	if err := a.confirmRecovery(f, a.describeRecovery(planned, "will continue")); err != nil {
+	if err := confirmRecovery(a, f, describeRecovery(a, planned, "will continue")); err != nil {
 		return err
 	}
 	resp, err := f.apply(ctx, s, planned)
 	if err != nil {
 		return err
 	}
-	return a.printResult(&f.output, resp, func() { a.printf("%s\n", a.describeRecovery(resp, "continues")) })
+	return a.printResult(&f.output, resp, func() { a.printf("%s\n", describeRecovery(a, resp, "continues")) })
 }
 
-func (a *app) confirmRecovery(f *volumeRecoverFlags, cost string) error {
+func confirmRecovery(a *app, f *volumeRecoverFlags, cost string) error {
 	switch {
 	case f.yes:
 		return nil
@@ -98,7 +98,7 @@ func (a *app) confirmRecovery(f *volumeRecoverFlags, cost string) error {
 	return nil
 }
 
-func (a *app) describeRecovery(r *pb.RecoverVolumeResponse, verb string) string {
+func describeRecovery(a *app, r *pb.RecoverVolumeResponse, verb string) string {
 	v, plan := r.Volume.Volume, r.Plan
 	text := fmt.Sprintf("volume %s %s with ", v.Definition.Name, verb)
 	switch {
@@ -108,7 +108,7 @@ func (a *app) describeRecovery(r *pb.RecoverVolumeResponse, verb string) string 
 		text += "an empty directory, because no stored version is available"
 	default:
 		stored := time.UnixMilli(plan.StoredMs).UTC().Format("2006-01-02 15:04 UTC")
-		text += fmt.Sprintf("version %d, which was stored %s (%s)", plan.Version, a.formatStoredTime(plan.StoredMs), stored)
+		text += fmt.Sprintf("version %d, which was stored %s (%s)", plan.Version, formatStoredTime(a, plan.StoredMs), stored)
 	}
 	if plan.DiscardsChanges {
 		text += "; all other changes are set aside"
@@ -117,7 +117,7 @@ func (a *app) describeRecovery(r *pb.RecoverVolumeResponse, verb string) string 
 }
 
 // recoverRestoredVolumes confirms the volumes that lose nothing that the cluster knows of.
-func (a *app) recoverRestoredVolumes(ctx context.Context, s *session, f *volumeRecoverFlags) error {
+func recoverRestoredVolumes(ctx context.Context, a *app, s *session, f *volumeRecoverFlags) error {
 	listCtx, cancel := context.WithTimeout(ctx, f.conn.timeout)
 	defer cancel()
 	list, err := listAllVolumes(listCtx, s, f.queue)
@@ -141,10 +141,10 @@ func (a *app) recoverRestoredVolumes(ctx context.Context, s *session, f *volumeR
 			continue
 		}
 		plans = append(plans, planned)
-		a.eprintf("%s\n", a.describeRecovery(planned, "will continue"))
+		a.eprintf("%s\n", describeRecovery(a, planned, "will continue"))
 	}
 	if len(plans) > 0 {
-		if err := a.confirmRecovery(f, "nodes that have not reconnected can have newer files"); err != nil {
+		if err := confirmRecovery(a, f, "nodes that have not reconnected can have newer files"); err != nil {
 			return err
 		}
 	}

@@ -44,7 +44,7 @@ func fetchVolumeUsage(ctx context.Context, s *session) ([]queueVolumeUsage, erro
 	return usage, err
 }
 
-func (a *app) showVolumeUsage(usage []queueVolumeUsage) {
+func showVolumeUsage(a *app, usage []queueVolumeUsage) {
 	if len(usage) == 0 {
 		return
 	}

@@ -25,7 +25,7 @@ Use -o json to print the final state of each job.`
 
 // waitCommand returns the `llmos wait` command, which does for existing jobs what `run --wait` does
 // for new jobs.
-func (a *app) waitCommand() *cobra.Command {
+func waitCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var first bool
@@ -59,7 +59,7 @@ func (a *app) waitCommand() *cobra.Command {
 			if f.json {
 				a.followOutput(ctx, false)
 			}
-			err = a.waitForJobs(ctx, s, views, first, f.json)
+			err = waitForJobs(ctx, a, s, views, first, f.json)
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) && cmd.Context().Err() == nil {
 				return exitStatus(exitWaitTimeout)
 			}
@@ -74,21 +74,21 @@ func (a *app) waitCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) waitForJobs(ctx context.Context, s *session, views []*pb.JobView, first, asJSON bool) error {
+func waitForJobs(ctx context.Context, a *app, s *session, views []*pb.JobView, first, asJSON bool) error {
 	if job := views[0].GetJob(); len(views) == 1 {
 		if !isService(job) || client.Finished(job.GetState()) {
 			_, tasks := countJobTasks(views[0])
-			return a.waitForJob(ctx, s, job.GetId(), tasks > 1, false, asJSON)
+			return waitForJob(ctx, a, s, job.GetId(), tasks > 1, false, asJSON)
 		}
 		if !asJSON {
-			return a.waitForServiceReady(ctx, s, &pb.JobSpec{Service: &pb.ServiceSpec{}}, &pb.SubmitJobResponse{JobId: job.GetId()}, &serviceEndpoints{})
+			return waitForServiceReady(ctx, a, s, &pb.JobSpec{Service: &pb.ServiceSpec{}}, &pb.SubmitJobResponse{JobId: job.GetId()}, &serviceEndpoints{})
 		}
 	}
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
 	ends := make(chan waitResult, len(views))
 	for _, v := range views {
-		go func() { ends <- a.watchUntilDoneOrReady(watching, s, v.GetJob()) }()
+		go func() { ends <- watchUntilDoneOrReady(watching, a, s, v.GetJob()) }()
 	}
 	var failed *waitResult
 	for range views {
@@ -128,7 +128,7 @@ type waitResult struct {
 }
 
 // watchUntilDoneOrReady blocks until a job has finished or a service is ready.
-func (a *app) watchUntilDoneOrReady(ctx context.Context, s *session, job *pb.Job) (e waitResult) {
+func watchUntilDoneOrReady(ctx context.Context, a *app, s *session, job *pb.Job) (e waitResult) {
 	n, u := &jobStatusFormatter{colors: a.stderrColorizer()}, &rolloutStatusFormatter{}
 	e.err = s.WatchJob(ctx, job.GetId(), func(v *pb.JobView) error {
 		e.view = v
@@ -165,7 +165,7 @@ type jobWaiter struct {
 // waitForJob waits for a job to finish and returns a nonzero exit code as an exitStatus. If ctx is
 // canceled first, the job keeps running and waitForJob prints how to stop it. labels prefixes each
 // log line with the rank or array index.
-func (a *app) waitForJob(ctx context.Context, s *session, job string, labels, follow, asJSON bool) error {
+func waitForJob(ctx context.Context, a *app, s *session, job string, labels, follow, asJSON bool) error {
 	n := &jobStatusFormatter{tty: a.errTTY, colors: a.stderrColorizer()}
 	w := &jobWaiter{statusPrinter: statusPrinter{a: a, formatter: n, useStatusLine: a.errTTY && !follow}, status: n}
 	a.eprintf("%s\n", job)
@@ -177,8 +177,8 @@ func (a *app) waitForJob(ctx context.Context, s *session, job string, labels, fo
 		if asJSON { // reserve standard output for the JSON
 			to.out, to.outTTY = a.errOut, a.errTTY
 		}
-		w.log = to.newLogView(labels, true, false)
-		go func() { logs <- a.followJobLogs(logCtx, s, job, w.log) }()
+		w.log = newLogView(&to, labels, true, false)
+		go func() { logs <- followJobLogs(logCtx, a, s, job, w.log) }()
 	} else {
 		logs <- nil
 	}

@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func (a *app) whoamiCommand() *cobra.Command {
+func whoamiCommand(a *app) *cobra.Command {
 	cmd := &cobra.Command{Use: "whoami", Short: "Show your user name, roles and cluster", Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos whoami\n  llmos whoami -o json"}
 	var c connectionFlags

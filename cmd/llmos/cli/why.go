@@ -21,7 +21,7 @@ const (
 	maxWhySites     = 8  // sites shown without -v
 )
 
-func (a *app) whyCommand() *cobra.Command {
+func whyCommand(a *app) *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var verbose bool
@@ -44,8 +44,8 @@ Use -v to show all reasons and the job's recent events.`,
 					return err
 				}
 				return a.printResult(&f, answer, func() {
-					a.showExplanation(answer, verbose)
-					a.showFailures(answer.Failures, verbose)
+					showExplanation(a, answer, verbose)
+					showFailures(a, answer.Failures, verbose)
 				})
 			})
 		},
@@ -56,7 +56,7 @@ Use -v to show all reasons and the job's recent events.`,
 	return cmd
 }
 
-func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
+func showExplanation(a *app, e *pb.Explanation, verbose bool) {
 	t := a.stdoutColorizer()
 	state := enumDisplayName(e.State.String(), "JOB_STATE_")
 	verb := " is "
@@ -73,12 +73,12 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 	for _, service := range e.Services {
 		a.printf("service %s: %s\n", service.JobId, sanitizeLine(service.Reason))
 	}
-	a.showStartEstimate(e)
+	showStartEstimate(a, e)
 	if refused := lastRejectedCheckpoint(e.Events); refused != nil && !verbose {
 		a.printf("%s\n", sanitizeLine(refused.Message))
 	}
-	a.showCheckpointProtection(e.CheckpointProtection)
-	a.showRounds(e, verbose)
+	showCheckpointProtection(a, e.CheckpointProtection)
+	showRounds(a, e, verbose)
 	for _, network := range e.Network {
 		a.printf("network %s\n", sanitizeLine(network))
 	}
@@ -91,7 +91,7 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 		}
 		return
 	}
-	a.showExplanationDetails(e)
+	showExplanationDetails(a, e)
 	if len(e.Events) == 0 {
 		return
 	}
@@ -104,7 +104,7 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 
 // showRounds prints the rounds of a job that trains across sites. The server lists the sites with a
 // problem first.
-func (a *app) showRounds(e *pb.Explanation, verbose bool) {
+func showRounds(a *app, e *pb.Explanation, verbose bool) {
 	for _, line := range e.Rounds.GetSummary() {
 		a.printf("%s\n", sanitizeLine(line))
 	}
@@ -122,7 +122,7 @@ func (a *app) showRounds(e *pb.Explanation, verbose bool) {
 
 // showFailures prints the end of a failed job's log. For an array, it prints one error line for each
 // cause, and the log of the most frequent cause. With verbose, it prints the log of every cause.
-func (a *app) showFailures(groups []*pb.FailureGroup, verbose bool) {
+func showFailures(a *app, groups []*pb.FailureGroup, verbose bool) {
 	faint := func(text string) string { return a.stdoutColorizer().colorize(styleFaint, text) }
 	if len(groups) > 0 && groups[0].Indices != "" {
 		a.printf("\n%s\n", faint("failures by cause:"))
@@ -171,7 +171,7 @@ func lastRejectedCheckpoint(events []*pb.Event) (refused *pb.Event) {
 
 // showStartEstimate prints the changes that would let a job start now, the job's queue position and
 // expected start time, and the suggested remedy.
-func (a *app) showStartEstimate(e *pb.Explanation) {
+func showStartEstimate(a *app, e *pb.Explanation) {
 	t := a.stdoutColorizer()
 	if len(e.GetWouldStart()) > 0 {
 		a.printf("%s %s\n", t.colorize(styleFaint, "could start now:"), sanitizeLine(strings.Join(e.WouldStart, "; or ")))
@@ -191,7 +191,7 @@ func (a *app) showStartEstimate(e *pb.Explanation) {
 	}
 }
 
-func (a *app) showExplanationDetails(e *pb.Explanation) {
+func showExplanationDetails(a *app, e *pb.Explanation) {
 	for _, d := range e.GetDetails() {
 		a.printf("  - %s\n", sanitizeLine(d))
 	}

@@ -30,7 +30,7 @@ type workspaceFlags struct {
 // flagsWithoutUseInWorkspace lists the job flags that the workspace's name and volume replace.
 var flagsWithoutUseInWorkspace = []string{"name", "workdir", "code", "save", "tasks", "no-environment"}
 
-func (a *app) workspaceCommand() *cobra.Command {
+func workspaceCommand(a *app) *cobra.Command {
 	f := &workspaceFlags{}
 	cmd := &cobra.Command{
 		Use: "workspace NAME [-- COMMAND [ARGUMENT...]]", Short: "Open a shell whose files and packages outlive the job",
@@ -51,7 +51,7 @@ delete workspaces, use "llmos volume".`,
 			}
 			return nil
 		},
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runWorkspace(cmd, f, args[0], args[1:]) },
+		RunE: func(cmd *cobra.Command, args []string) error { return runWorkspace(a, cmd, f, args[0], args[1:]) },
 	}
 	f.addFlags(cmd)
 	cmd.Flags().StringVar(&f.size, "size", "100Gi", "limit the files of a new workspace to `SIZE`")
@@ -62,7 +62,7 @@ delete workspaces, use "llmos volume".`,
 	return cmd
 }
 
-func (a *app) runWorkspace(cmd *cobra.Command, f *workspaceFlags, name string, command []string) error {
+func runWorkspace(a *app, cmd *cobra.Command, f *workspaceFlags, name string, command []string) error {
 	if !taskconventions.IsValidVolumeName(name) {
 		return invalidInputf("invalid workspace name %s", fault.Quoted(name)).Hint(taskconventions.VolumeNameHint)
 	}
@@ -83,20 +83,20 @@ func (a *app) runWorkspace(cmd *cobra.Command, f *workspaceFlags, name string, c
 		return s.diagnoseError(err)
 	}
 	if job != nil {
-		return a.joinWorkspace(cmd, s, job, command)
+		return joinWorkspace(a, cmd, s, job, command)
 	}
 	var spec *pb.JobSpec
 	if volume.GetWorkspace() == nil {
-		spec, err = a.createWorkspace(cmd, s, f, name, volume)
+		spec, err = createWorkspace(a, cmd, s, f, name, volume)
 	} else {
-		spec, err = a.specForExistingWorkspace(cmd, s, f, volume)
+		spec, err = specForExistingWorkspace(a, cmd, s, f, volume)
 	}
 	if err != nil {
 		return s.diagnoseError(err)
 	}
 	for {
-		err := a.startShell(cmd.Context(), s, &f.shellFlags, spec, command)
-		if volume.GetWorkspace() == nil || cmd.Flags().Changed("secret") || !a.dropMissingSecret(spec, err) {
+		err := startShell(cmd.Context(), a, s, &f.shellFlags, spec, command)
+		if volume.GetWorkspace() == nil || cmd.Flags().Changed("secret") || !dropMissingSecret(a, spec, err) {
 			return err
 		}
 	}
@@ -104,7 +104,7 @@ func (a *app) runWorkspace(cmd *cobra.Command, f *workspaceFlags, name string, c
 
 // dropMissingSecret reports whether err rejects spec for a secret that no longer exists, and then removes
 // that secret from spec. No flag can remove a secret from the settings of a workspace.
-func (a *app) dropMissingSecret(spec *pb.JobSpec, err error) bool {
+func dropMissingSecret(a *app, spec *pb.JobSpec, err error) bool {
 	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 		return false
 	}
@@ -184,22 +184,22 @@ func findWorkspaceInAnyQueue(ctx context.Context, s *session, f *workspaceFlags,
 }
 
 // joinWorkspace opens another shell in the job of a workspace. That shell's exit does not stop the job.
-func (a *app) joinWorkspace(cmd *cobra.Command, s *session, job *pb.Job, command []string) error {
+func joinWorkspace(a *app, cmd *cobra.Command, s *session, job *pb.Job, command []string) error {
 	flags := slices.DeleteFunc(append(specFlagNames(), "idle", "size"), func(name string) bool { return name == "queue" })
 	err := cmdutil.RejectFlags(cmd.Flags(), "while the workspace is open in job "+job.Id, "stop the job first: llmos stop "+job.Id,
 		flags...)
 	if err != nil {
 		return err
 	}
-	if err := a.waitForShellJobStart(cmd.Context(), s, job.Id); err != nil {
+	if err := waitForShellJobStart(cmd.Context(), a, s, job.Id); err != nil {
 		return err
 	}
 	a.eprintf("the workspace is already open; to stop it, run: llmos stop %s\n", job.Id)
-	return a.execInTask(cmd.Context(), s, &pb.ExecStart{JobId: job.Id, Command: command}, true)
+	return execInTask(cmd.Context(), a, s, &pb.ExecStart{JobId: job.Id, Command: command}, true)
 }
 
 // specForExistingWorkspace returns the spec of the workspace's last job, modified by the flags.
-func (a *app) specForExistingWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags, v *pb.Volume) (*pb.JobSpec, error) {
+func specForExistingWorkspace(a *app, cmd *cobra.Command, s *session, f *workspaceFlags, v *pb.Volume) (*pb.JobSpec, error) {
 	name := v.Definition.Name
 	flags := cmd.Flags()
 	err := cmdutil.RejectFlags(flags, "with an existing workspace, which keeps its code and packages",
@@ -227,11 +227,11 @@ func (a *app) specForExistingWorkspace(cmd *cobra.Command, s *session, f *worksp
 	if flags.Changed("idle") || role.IdleAfterMs == 0 {
 		role.IdleAfterMs = f.idle.Milliseconds()
 	}
-	if err := a.dropMissingInputs(cmd.Context(), s, f, spec); err != nil {
+	if err := dropMissingInputs(cmd.Context(), a, s, f, spec); err != nil {
 		return nil, err
 	}
 	submit.RemoveGitLabels(spec)
-	if err := a.applyFlagsToRerunSpec(flags, &f.run.spec, spec); err != nil {
+	if err := applyFlagsToRerunSpec(a, flags, &f.run.spec, spec); err != nil {
 		return nil, err
 	}
 	if homeVolumeOf(spec).GetName() != name {
@@ -240,7 +240,7 @@ func (a *app) specForExistingWorkspace(cmd *cobra.Command, s *session, f *worksp
 	if !flags.Changed("input") {
 		return spec, nil
 	}
-	return spec, a.newJobPreparer(s, &f.run.spec, f.run.conn.timeout).PrepareInputs(cmd.Context(), spec)
+	return spec, newJobPreparer(a, s, &f.run.spec, f.run.conn.timeout).PrepareInputs(cmd.Context(), spec)
 }
 
 func errHomeVolumeFlag(name string) error {
@@ -249,14 +249,14 @@ func errHomeVolumeFlag(name string) error {
 
 // dropMissingInputs removes the inputs and volumes that no longer exist, so that the workspace can always
 // open. It warns about each loss. The code and the environment are no loss if the workspace has its own copy.
-func (a *app) dropMissingInputs(ctx context.Context, s *session, f *workspaceFlags, spec *pb.JobSpec) error {
+func dropMissingInputs(ctx context.Context, a *app, s *session, f *workspaceFlags, spec *pb.JobSpec) error {
 	ctx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
 	defer cancel()
 	role := spec.Roles[0]
 	var inputs []*pb.InputSpec
 	lacksProject := false
 	for _, in := range role.Inputs {
-		list, err := s.listArtifacts(ctx, in.Artifact.GetName(), spec.Queue)
+		list, err := listArtifacts(ctx, s, in.Artifact.GetName(), spec.Queue)
 		switch {
 		case err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND:
 			return err
@@ -270,7 +270,7 @@ func (a *app) dropMissingInputs(ctx context.Context, s *session, f *workspaceFla
 	}
 	role.Inputs = inputs
 	if lacksProject {
-		if err := a.warnIfProjectIsNotInstalled(ctx, s, f, role.Volumes[0]); err != nil {
+		if err := warnIfProjectIsNotInstalled(ctx, a, s, f, role.Volumes[0]); err != nil {
 			return err
 		}
 	}
@@ -291,7 +291,7 @@ func (a *app) dropMissingInputs(ctx context.Context, s *session, f *workspaceFla
 
 // warnIfProjectIsNotInstalled warns if the stored files of a workspace lack the copy of the project. That
 // happens if the workspace's first job has ended early.
-func (a *app) warnIfProjectIsNotInstalled(ctx context.Context, s *session, f *workspaceFlags, home *pb.VolumeMount) error {
+func warnIfProjectIsNotInstalled(ctx context.Context, a *app, s *session, f *workspaceFlags, home *pb.VolumeMount) error {
 	view, index, err := getVolume(ctx, s, f.run.conn.timeout, home.Id, "")
 	if err != nil {
 		return err

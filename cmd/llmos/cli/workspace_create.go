@@ -27,12 +27,12 @@ const defaultProjectDir = "project"
 
 // createWorkspace uploads the current directory, and returns the spec of the workspace's first job. It
 // creates the workspace's volume, unless a task has already used existing, which may be nil.
-func (a *app) createWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags, name string, existing *pb.Volume) (*pb.JobSpec, error) {
+func createWorkspace(a *app, cmd *cobra.Command, s *session, f *workspaceFlags, name string, existing *pb.Volume) (*pb.JobSpec, error) {
 	limit, err := parseVolumeSize(f.size)
 	if err != nil {
 		return nil, err
 	}
-	dir, err := a.workspaceSourceDir()
+	dir, err := workspaceSourceDir(a)
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +41,7 @@ func (a *app) createWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags,
 	if dir != "" {
 		flags.project.code = string(jobspec.CodeUpload)
 	}
-	spec, err := a.specForInteractiveJob(cmd.Flags(), flags, "workspace", taskconventions.ShellCommand())
+	spec, err := specForInteractiveJob(a, cmd.Flags(), flags, "workspace", taskconventions.ShellCommand())
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +51,7 @@ func (a *app) createWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags,
 	if slices.ContainsFunc(role.Volumes, func(m *pb.VolumeMount) bool { return m.Name == name || m.Project != "" }) {
 		return nil, errHomeVolumeFlag(name)
 	}
-	p := a.newJobPreparer(s, flags, f.run.conn.timeout)
+	p := newJobPreparer(a, s, flags, f.run.conn.timeout)
 	p.WaitForBuilds = true
 	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func (a *app) createWorkspace(cmd *cobra.Command, s *session, f *workspaceFlags,
 			req.LimitBytes = existing.Definition.LimitBytes
 		}
 	}
-	if err := a.uploadGitHistory(cmd.Context(), s, dir, home.Project, req); err != nil {
+	if err := uploadGitHistory(cmd.Context(), a, s, dir, home.Project, req); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), f.run.conn.timeout)
@@ -113,7 +113,7 @@ func removeVolumeIfUnused(ctx context.Context, s *session, f *workspaceFlags, id
 }
 
 // workspaceSourceDir returns the directory that a new workspace copies. It returns "" in the user's home directory.
-func (a *app) workspaceSourceDir() (string, error) {
+func workspaceSourceDir(a *app) (string, error) {
 	dir, err := a.getwd()
 	if err != nil {
 		return "", invalidInputf("cannot determine the working directory: %w", err)
@@ -125,7 +125,7 @@ func (a *app) workspaceSourceDir() (string, error) {
 }
 
 // uploadGitHistory makes the repository of dir, if it has one, the first content of the volume that req creates.
-func (a *app) uploadGitHistory(ctx context.Context, s *session, dir, projectDir string, req *pb.CreateVolumeRequest) error {
+func uploadGitHistory(ctx context.Context, a *app, s *session, dir, projectDir string, req *pb.CreateVolumeRequest) error {
 	if dir == "" {
 		return nil
 	}
@@ -147,7 +147,7 @@ func (a *app) uploadGitHistory(ctx context.Context, s *session, dir, projectDir 
 	if err := project.ArchiveGitHistory(ctx, dir, path.Join(taskconventions.VolumeDataDir, projectDir), archive); err != nil {
 		return fmt.Errorf("cannot copy the git history of %s: %w", dir, err)
 	}
-	bar := a.newTransferProgressBar()
+	bar := newTransferProgressBar(a)
 	defer bar.clear()
 	files, err := clienttransfer.PreparePush(ctx, archive, taskconventions.VolumeContentName, nil, bar.readCounter())
 	if err != nil {

@@ -31,7 +31,7 @@ To override the actions, start the agent with --xid-actions FILE. Each line of t
 action for one code, such as "79: needs reset". The line "unknown: ignore" sets the action for all
 unlisted codes.`
 
-func (a *app) xidCommand() *cobra.Command {
+func xidCommand(a *app) *cobra.Command {
 	var actions string
 	var f outputFormat
 	cmd := &cobra.Command{
@@ -54,7 +54,7 @@ func (a *app) xidCommand() *cobra.Command {
 			for _, x := range rows {
 				list.Xids = append(list.Xids, &pb.XIDAction{Code: x.Code, Meaning: x.Meaning, Action: x.Action.String(), Changed: x.Overridden})
 			}
-			return a.printResult(&f, list, func() { a.showXIDActions(list, len(args) == 0) })
+			return a.printResult(&f, list, func() { showXIDActions(a, list, len(args) == 0) })
 		},
 	}
 	f.addFlag(cmd)
@@ -62,7 +62,7 @@ func (a *app) xidCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) showXIDActions(list *pb.XIDActions, rest bool) {
+func showXIDActions(a *app, list *pb.XIDActions, rest bool) {
 	t := &table{header: []string{"XID", "ACTION", "MEANING"}, rightAligned: map[int]bool{0: true}}
 	for _, x := range list.Xids {
 		action := plainCell(x.Action)
