@@ -8,19 +8,20 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/textfile/open"
 	"llmos/server/auth"
 )
 
 // accessCommand returns the `llmos access` command.
-func accessCommand(a *app) *cobra.Command {
-	return newParentCommand("access", "Manage the access policy (RBAC and SSO) as a file", accessApplyCommand(a), accessShowCommand(a), accessCloseCommand(a))
+func accessCommand(a *clibase.App) *cobra.Command {
+	return clibase.NewParentCommand("access", "Manage the access policy (RBAC and SSO) as a file", accessApplyCommand(a), accessShowCommand(a), accessCloseCommand(a))
 }
 
-func accessApplyCommand(a *app) *cobra.Command {
+func accessApplyCommand(a *clibase.App) *cobra.Command {
 	var dry, giveUp bool
-	cmd := &cobra.Command{Use: "apply FILE", Short: "Replace the access policy with a policy file", Args: requireArgCount(1, 1, "one file, or - for standard input"),
+	cmd := &cobra.Command{Use: "apply FILE", Short: "Replace the access policy with a policy file", Args: clibase.RequireArgCount(1, 1, "one file, or - for standard input"),
 		Long: `Replace the cluster's access policy with a YAML file, and print every change to the roles, grants,
 tests and provider. The access policy contains all role grants and the single sign-on (OIDC)
 settings.
@@ -35,16 +36,16 @@ llmos rejects the file and changes nothing in these cases:
 
 Run "llmos access show" to print the current policy in the same format.`,
 		Example: "  llmos access apply access.yaml --dry-run\n  llmos access apply access.yaml"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().BoolVar(&dry, "dry-run", false, "print the changes without applying them")
 	addGiveUpAdminFlag(cmd, &giveUp)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		src, err := readAccessPolicy(cmd.Context(), a, args[0])
 		if unreadable := (*fs.PathError)(nil); errors.As(err, &unreadable) {
-			return invalidInputf("%w", err)
+			return clibase.InvalidInputf("%w", err)
 		} else if err != nil {
 			return auth.WithFilePosition(args[0], err)
 		}
@@ -52,34 +53,34 @@ Run "llmos access show" to print the current policy in the same format.`,
 		if err != nil {
 			return err
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewAccessServiceClient(s).SetAccess(ctx, &pb.SetAccessRequest{Policy: policy, DryRun: dry, GiveUpAdmin: giveUp})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { showAccessChanges(a, resp) })
+			return a.PrintResult(&output, resp, func() { showAccessChanges(a, resp) })
 		})
 	}
 	return cmd
 }
 
-func readAccessPolicy(ctx context.Context, a *app, name string) ([]byte, error) {
+func readAccessPolicy(ctx context.Context, a *clibase.App, name string) ([]byte, error) {
 	if name == "-" {
-		in := open.Stream(ctx, a.in, auth.MaxPolicyFileBytes)
+		in := open.Stream(ctx, a.In, auth.MaxPolicyFileBytes)
 		defer in.Close()
 		return io.ReadAll(in)
 	}
 	return open.ReadFile(ctx, name, auth.MaxPolicyFileBytes)
 }
 
-func accessShowCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "show", Short: "Print the current access policy as YAML", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos access show > access.yaml"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+func accessShowCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "show", Short: "Print the current access policy as YAML", Args: clibase.RequireArgCount(0, 0, "no arguments"), Example: "  llmos access show > access.yaml"}
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			policy, err := pb.NewAccessServiceClient(s).GetAccess(ctx, &pb.GetAccessRequest{})
 			if err != nil {
 				return err
@@ -88,15 +89,15 @@ func accessShowCommand(a *app) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, policy, func() { a.printData("%s", text) })
+			return a.PrintResult(&output, policy, func() { a.PrintData("%s", text) })
 		})
 	}
 	return cmd
 }
 
-func accessCloseCommand(a *app) *cobra.Command {
+func accessCloseCommand(a *clibase.App) *cobra.Command {
 	var dry bool
-	cmd := &cobra.Command{Use: "close", Short: "Reject old user certificates that belong to no known user", Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "close", Short: "Reject old user certificates that belong to no known user", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Reject user certificates that do not belong to a user listed by "llmos user ls".
 
 User certificates from releases without role-based access control have administrator access. This
@@ -104,35 +105,35 @@ command ends that access. After you run this command, users who are not listed n
 log in. Listed users keep their roles. After you run this command, every new user token must name a
 user (llmos token create --for NAME).`,
 		Example: "  llmos access close --dry-run\n  llmos access close"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().BoolVar(&dry, "dry-run", false, "print the changes without applying them")
 	cmd.RunE = func(*cobra.Command, []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewAccessServiceClient(s).CloseAccess(ctx, &pb.CloseAccessRequest{DryRun: dry})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { showAccessChanges(a, resp) })
+			return a.PrintResult(&output, resp, func() { showAccessChanges(a, resp) })
 		})
 	}
 	return cmd
 }
 
 // showAccessChanges prints the effects and warnings of an access policy change.
-func showAccessChanges(a *app, c *pb.AccessChanges) {
+func showAccessChanges(a *clibase.App, c *pb.AccessChanges) {
 	for _, line := range c.Changes {
-		a.printf("%s\n", line)
+		a.Printf("%s\n", line)
 	}
 	for _, line := range c.Doubts {
-		a.eprintf("warning: %s\n", line)
+		a.Eprintf("warning: %s\n", line)
 	}
 	switch {
 	case len(c.Changes) == 0:
-		a.eprintf("no changes\n")
+		a.Eprintf("no changes\n")
 	case c.Index == 0:
-		a.eprintf("dry run: no changes were applied\n")
+		a.Eprintf("dry run: no changes were applied\n")
 	}
 }

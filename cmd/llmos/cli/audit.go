@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/audit"
@@ -41,16 +42,16 @@ With -o json, each entry is one line of JSON and includes the request parameters
 Only administrators can read the audit log.`
 
 // auditCommand returns the `llmos audit` command.
-func auditCommand(a *app) *cobra.Command {
+func auditCommand(a *clibase.App) *cobra.Command {
 	var req pb.ListAuditRequest
 	var since string
 	var raw bool
-	cmd := &cobra.Command{Use: "audit", Short: "Show the audit log", Long: auditLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "audit", Short: "Show the audit log", Long: auditLong, Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos audit --since 2d\n  llmos audit --who ann --method StopJob\n  llmos audit --job train -o json"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	f := cmd.Flags()
 	f.StringVar(&req.Who, "who", "", "show only requests from this `USER`, or from a server or agent ID such as s-3f9c02d1a4be")
 	f.StringVar(&since, "since", "", "show only entries newer than `DURATION`, such as 2d or 90m")
@@ -69,12 +70,14 @@ func auditCommand(a *app) *cobra.Command {
 			}
 			req.SinceMs = time.Now().UnixMilli() - ms
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error { return showAudit(ctx, a, s, &req, raw || output.json) })
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
+			return showAudit(ctx, a, s, &req, raw || output.JSON)
+		})
 	}
 	return cmd
 }
 
-func showAudit(ctx context.Context, a *app, s *session, req *pb.ListAuditRequest, raw bool) error {
+func showAudit(ctx context.Context, a *clibase.App, s *clibase.Session, req *pb.ListAuditRequest, raw bool) error {
 	stream, err := pb.NewAuditServiceClient(s).ListAudit(ctx, req)
 	if err != nil {
 		return err
@@ -91,20 +94,20 @@ func showAudit(ctx context.Context, a *app, s *session, req *pb.ListAuditRequest
 	}
 	if raw {
 		for _, line := range all.Lines {
-			a.printData("%s\n", line)
+			a.PrintData("%s\n", line)
 		}
-	} else if err := writeAuditTable(a.out, all.Lines, fetchUserNames(ctx, s)); err != nil {
+	} else if err := writeAuditTable(a.Out, all.Lines, fetchUserNames(ctx, s)); err != nil {
 		return err
 	}
 	for _, note := range auditWarnings(&all) {
-		a.eprintf("%s\n", note)
+		a.Eprintf("%s\n", note)
 	}
 	return nil
 }
 
 // fetchUserNames returns user names by user ID and credential ID. The map is empty if the request
 // fails, as it does on older servers.
-func fetchUserNames(ctx context.Context, s *session) map[string]string {
+func fetchUserNames(ctx context.Context, s *clibase.Session) map[string]string {
 	all := map[string]string{}
 	users, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{})
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/backup"
 )
@@ -23,30 +24,30 @@ To restore a backup, run "llmos server restore". Each server also writes an auto
 hours to the "backups" subdirectory of its data directory.`
 
 // backupCommand returns the `llmos backup` command.
-func backupCommand(a *app) *cobra.Command {
+func backupCommand(a *clibase.App) *cobra.Command {
 	var stale, force bool
-	cmd := &cobra.Command{Use: "backup FILE", Short: "Back up the cluster state to a file", Long: backupLong, Args: requireArgCount(1, 1, "the path of the backup file to write"),
+	cmd := &cobra.Command{Use: "backup FILE", Short: "Back up the cluster state to a file", Long: backupLong, Args: clibase.RequireArgCount(1, 1, "the path of the backup file to write"),
 		Example: "  llmos backup /mnt/safe/llmos.backup\n  llmos backup key"}
-	var c connectionFlags
-	c.addFlags(cmd)
-	c.setDefaultTimeout(cmd, backupTimeout)
+	var c clibase.ConnectionFlags
+	c.AddFlags(cmd)
+	c.SetDefaultTimeout(cmd, backupTimeout)
 	cmd.Flags().BoolVar(&stale, "stale", false, "back up the contacted server's local state, which works without a leader but may be out of date")
 	cmd.Flags().BoolVar(&force, "force", false, "overwrite the backup file if it exists")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		saved, err := backup.SaveAndVerify(args[0], force, func(w io.Writer) error { return a.withSession(cmd, &c, downloadBackup(w, stale)) })
+		saved, err := backup.SaveAndVerify(args[0], force, func(w io.Writer) error { return a.WithSession(cmd, &c, downloadBackup(w, stale)) })
 		if err != nil {
 			return err
 		}
-		a.printf("wrote %s: backup of cluster %s as of %s, Raft index %d\n", args[0], saved.Metadata.Name, time.UnixMilli(saved.Metadata.TimeMS).Format(time.DateTime), saved.Metadata.Index)
+		a.Printf("wrote %s: backup of cluster %s as of %s, Raft index %d\n", args[0], saved.Metadata.Name, time.UnixMilli(saved.Metadata.TimeMS).Format(time.DateTime), saved.Metadata.Index)
 		return nil
 	}
 	cmd.AddCommand(backupKeyCommand(a))
 	return cmd
 }
 
-// downloadBackup returns a withSession callback that streams a backup from a server to w.
-func downloadBackup(w io.Writer, stale bool) func(context.Context, *session) error {
-	return func(ctx context.Context, s *session) error {
+// downloadBackup returns a WithSession callback that streams a backup from a server to w.
+func downloadBackup(w io.Writer, stale bool) func(context.Context, *clibase.Session) error {
+	return func(ctx context.Context, s *clibase.Session) error {
 		stream, err := pb.NewRecoveryServiceClient(s).Backup(ctx, &pb.BackupRequest{Stale: stale})
 		for err == nil {
 			var chunk *pb.BackupChunk
@@ -62,9 +63,9 @@ func downloadBackup(w io.Writer, stale bool) func(context.Context, *session) err
 }
 
 // backupKeyCommand returns the `llmos backup key` command.
-func backupKeyCommand(a *app) *cobra.Command {
+func backupKeyCommand(a *clibase.App) *cobra.Command {
 	var renew bool
-	cmd := &cobra.Command{Use: "key", Short: "Print the recovery key that is needed to restore backups", Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "key", Short: "Print the recovery key that is needed to restore backups", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Print the recovery key, which encrypts the cluster's private keys inside backups.
 
 Store the recovery key separately from your backups. Anyone who has both the recovery key and a
@@ -73,14 +74,14 @@ backup controls the cluster's certificate authority (CA). If you lose the recove
 
 After --new, the previous recovery key decrypts only the backups that were taken before the change.`,
 		Example: "  llmos backup key\n  llmos backup key --new"}
-	var c connectionFlags
-	c.addFlags(cmd)
+	var c clibase.ConnectionFlags
+	c.AddFlags(cmd)
 	cmd.Flags().BoolVar(&renew, "new", false, "generate a new recovery key for future backups")
 	cmd.RunE = func(*cobra.Command, []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			key, err := pb.NewRecoveryServiceClient(s).GetRecoveryKey(ctx, &pb.GetRecoveryKeyRequest{Renew: renew})
 			if err == nil {
-				a.printf("%s\n", key.GetKey())
+				a.Printf("%s\n", key.GetKey())
 			}
 			return err
 		})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -26,8 +27,8 @@ const (
 
 // batchFlags holds the flags of `llmos batch`.
 type batchFlags struct {
-	conn        connectionFlags
-	output      outputFormat
+	conn        clibase.ConnectionFlags
+	output      clibase.OutputFormat
 	model       string
 	answersPath string
 	gateways    []string
@@ -56,15 +57,15 @@ Exit codes:
   1  Some requests failed. The output file contains the errors.
   2  The input file contains invalid requests.`
 
-func batchCommand(a *app) *cobra.Command {
+func batchCommand(a *clibase.App) *cobra.Command {
 	o := &batchFlags{}
 	cmd := &cobra.Command{
-		Use: "batch FILE", Short: "Run batch inference on a file of requests", Long: batchLong, Args: requireArgCount(1, 1, "one file of requests"),
+		Use: "batch FILE", Short: "Run batch inference on a file of requests", Long: batchLong, Args: clibase.RequireArgCount(1, 1, "one file of requests"),
 		Example: "  llmos batch requests.jsonl\n  llmos batch requests.jsonl --model smollm2 --answers answers.jsonl",
 		RunE:    func(cmd *cobra.Command, args []string) error { return runBatch(a, cmd, o, args[0]) },
 	}
-	o.conn.addFlags(cmd)
-	o.output.addFlag(cmd)
+	o.conn.AddFlags(cmd)
+	o.output.AddFlag(cmd)
 	f := cmd.Flags()
 	f.SortFlags = false
 	f.StringVar(&o.model, "model", "", "send all requests to `MODEL`, overriding the model in each request")
@@ -72,13 +73,13 @@ func batchCommand(a *app) *cobra.Command {
 	f.IntVar(&o.concurrency, "at-once", 0, fmt.Sprintf("send at most `N` concurrent requests (default: adapt to the spare capacity, up to %d)", batch.DefaultMaxConcurrency))
 	f.StringSliceVar(&o.gateways, "gateway", nil, "send requests to the gateway at `URL`, such as http://10.0.0.1:7380 (default: the cluster's gateways)")
 	f.StringVar(&o.key, "key", "", "API `KEY` for the gateway (default: create a temporary API key for this batch)")
-	bindFlagToEnv(f, "key", "LLMOS_API_KEY")
+	clibase.BindFlagToEnv(f, "key", "LLMOS_API_KEY")
 	return cmd
 }
 
-func runBatch(a *app, cmd *cobra.Command, o *batchFlags, input string) error {
+func runBatch(a *clibase.App, cmd *cobra.Command, o *batchFlags, input string) error {
 	ctx := cmd.Context()
-	s, err := a.openSession(ctx, &o.conn)
+	s, err := a.OpenSession(ctx, &o.conn)
 	if err != nil && (o.key == "" || len(o.gateways) == 0) {
 		return err
 	}
@@ -87,29 +88,29 @@ func runBatch(a *app, cmd *cobra.Command, o *batchFlags, input string) error {
 		cfg.Output = strings.TrimSuffix(input, filepath.Ext(input)) + ".answers.jsonl"
 	}
 	if s != nil {
-		defer s.close()
+		defer s.SaveAndClose()
 		if len(cfg.Gateways) == 0 {
-			callCtx, cancel := context.WithTimeout(ctx, o.conn.timeout)
+			callCtx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
 			cfg.Gateways = gatewayURLs(callCtx, s)
 			cancel()
 		}
 	}
-	keys := &batchKeySource{session: s, providedKey: o.key, timeout: o.conn.timeout, name: filepath.Base(input)}
+	keys := &batchKeySource{session: s, providedKey: o.key, timeout: o.conn.Timeout, name: filepath.Base(input)}
 	defer keys.revokeCreatedKey()
 	if len(cfg.Gateways) > 0 {
-		keys.keyOptional = isLoopbackURL(cfg.Gateways[0])
-	} else if s != nil && s.taskSocket != "" { // a task without the submit permission learns the gateways with its key
+		keys.keyOptional = clibase.IsLoopbackURL(cfg.Gateways[0])
+	} else if s != nil && s.TaskSocket != "" { // a task without the submit permission learns the gateways with its key
 		if err := keys.createKey(ctx); err != nil {
 			return err
 		}
 		cfg.Gateways = sortGatewayURLs(keys.createdKey.Gateways)
 	}
 	cfg.GetAPIKey = keys.nextKey
-	t := &batchProgress{colors: a.stderrColorizer(), name: filepath.Base(input), startTime: a.now()}
+	t := &batchProgress{colors: a.StderrColorizer(), name: filepath.Base(input), startTime: a.Now()}
 	cfg.OnProgress = func(p batch.Progress) { showBatchProgress(a, t, p) }
 	at, err := batch.Run(ctx, cfg)
 	if t.drawn {
-		a.eprintf("\r\x1b[K")
+		a.Eprintf("\r\x1b[K")
 	}
 	return reportBatchResult(ctx, a, o, t, cfg, at, err)
 }
@@ -117,7 +118,7 @@ func runBatch(a *app, cmd *cobra.Command, o *batchFlags, input string) error {
 // batchKeySource supplies the API key for gateway requests. The key is the one from --key, empty if
 // the gateway requires none, or a temporary key created for this run.
 type batchKeySource struct {
-	session     *session // nil if no key can be created
+	session     *clibase.Session // nil if no key can be created
 	providedKey string
 	keyOptional bool // the gateway is local and may not require a key
 	timeout     time.Duration
@@ -142,7 +143,7 @@ func (k *batchKeySource) createKey(ctx context.Context) error {
 	k.revokeCreatedKey()
 	ctx, cancel := context.WithTimeout(ctx, k.timeout)
 	defer cancel()
-	made, err := k.session.CreateAccessKey(ctx, &pb.CreateAccessKeyRequest{Name: truncateText("batch "+newRequestID()[:8]+" "+sanitizeLine(k.name), 40), TtlMs: batchKeyTTL.Milliseconds()})
+	made, err := k.session.CreateAccessKey(ctx, &pb.CreateAccessKeyRequest{Name: clibase.TruncateText("batch "+clibase.NewRequestID()[:8]+" "+clibase.SanitizeLine(k.name), 40), TtlMs: batchKeyTTL.Milliseconds()})
 	if err != nil {
 		return fault.From(err)
 	}
@@ -164,7 +165,7 @@ func (k *batchKeySource) revokeCreatedKey() {
 
 // batchProgress formats the progress of a batch. Its methods do not print or read the clock.
 type batchProgress struct {
-	colors     colorizer
+	colors     clibase.Colorizer
 	name       string
 	startTime  time.Time
 	lastReport time.Time
@@ -173,31 +174,31 @@ type batchProgress struct {
 
 // showBatchProgress redraws the progress bar on a terminal, and otherwise prints a status line at
 // intervals.
-func showBatchProgress(a *app, t *batchProgress, p batch.Progress) {
-	now, every := a.now(), plainProgressInterval
-	if a.errTTY {
+func showBatchProgress(a *clibase.App, t *batchProgress, p batch.Progress) {
+	now, every := a.Now(), clibase.PlainProgressInterval
+	if a.ErrTTY {
 		every = batchRedrawInterval
 	}
 	if now.Sub(t.lastReport) < every && !p.Draining {
 		return
 	}
 	t.lastReport = now
-	if a.errTTY {
-		a.eprintf("\r\x1b[K%s", t.statusLine(p, now, min(a.terminalWidth(), maxOutputWidth)-1))
+	if a.ErrTTY {
+		a.Eprintf("\r\x1b[K%s", t.statusLine(p, now, min(a.TerminalWidth(), clibase.MaxOutputWidth)-1))
 		t.drawn = true
 		return
 	}
-	a.eprintf("%s\n", t.statusLine(p, now, 0))
+	a.Eprintf("%s\n", t.statusLine(p, now, 0))
 }
 
-// statusLine formats the current progress. If width is 0, the line has no bar and is not truncated.
+// StatusLine formats the current progress. If width is 0, the line has no bar and is not truncated.
 func (b *batchProgress) statusLine(p batch.Progress, now time.Time, width int) string {
 	parts := []string{fmt.Sprintf("%d/%d", p.Finished(), p.Requests)}
 	if took := now.Sub(b.startTime); took > time.Second && p.Finished() > p.Resumed {
 		rate := float64(p.Finished()-p.Resumed) / took.Seconds()
-		parts = append(parts, formatMetricValue(roundForDisplay(rate))+"/s")
+		parts = append(parts, clibase.FormatMetricValue(roundForDisplay(rate))+"/s")
 		if left := p.Requests - p.Finished(); left > 0 {
-			parts = append(parts, "eta "+formatDuration(time.Duration(float64(left)/rate*float64(time.Second))))
+			parts = append(parts, "eta "+clibase.FormatDuration(time.Duration(float64(left)/rate*float64(time.Second))))
 		}
 	}
 	if p.Draining {
@@ -213,8 +214,8 @@ func (b *batchProgress) statusLine(p batch.Progress, now time.Time, width int) s
 	}
 	done := progressBarWidth * p.Finished() / max(p.Requests, 1)
 	head := fmt.Sprintf("%s %3d%%  ", b.name, 100*p.Finished()/max(p.Requests, 1))
-	tail := truncateText("  "+strings.Join(parts, "  "), max(width-utf8.RuneCountInString(head)-progressBarWidth, 1))
-	return head + b.colors.colorize(colorGreen, strings.Repeat("━", done)) + b.colors.colorize(styleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
+	tail := clibase.TruncateText("  "+strings.Join(parts, "  "), max(width-utf8.RuneCountInString(head)-progressBarWidth, 1))
+	return head + b.colors.Colorize(clibase.ColorGreen, strings.Repeat("━", done)) + b.colors.Colorize(clibase.StyleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
 }
 
 // batchResultJSON is the output of `llmos batch -o json`.
@@ -228,32 +229,32 @@ type batchResultJSON struct {
 }
 
 // reportBatchResult prints the outcome of a batch and returns the error that sets the exit code.
-func reportBatchResult(ctx context.Context, a *app, o *batchFlags, t *batchProgress, cfg batch.Config, at batch.Progress, err error) error {
+func reportBatchResult(ctx context.Context, a *clibase.App, o *batchFlags, t *batchProgress, cfg batch.Config, at batch.Progress, err error) error {
 	var bad *batch.InputErrors
 	switch {
 	case errors.As(err, &bad):
 		errs := jobspec.ErrorList(bad.Lines)
 		if bad.Omitted > 0 {
-			errs = append(errs, invalidInputf("%d more lines are not valid requests", bad.Omitted))
+			errs = append(errs, clibase.InvalidInputf("%d more lines are not valid requests", bad.Omitted))
 		}
-		return &specErrors{file: cfg.Input, errs: errs, consequence: "no requests were sent"}
+		return &clibase.SpecErrors{File: cfg.Input, Errs: errs, Consequence: "no requests were sent"}
 	case ctx.Err() != nil && at.Requests > 0:
-		a.eprintf("%d of %s finished; to resume the batch, run the same command again\n", at.Finished(), humanize.Plural(at.Requests, "request"))
-		return exitStatus(exitInterrupted)
+		a.Eprintf("%d of %s finished; to resume the batch, run the same command again\n", at.Finished(), humanize.Plural(at.Requests, "request"))
+		return clibase.ExitStatus(clibase.ExitInterrupted)
 	case err != nil:
 		if at.Finished() > 0 {
-			a.eprintf("%d of %s finished\n", at.Finished(), humanize.Plural(at.Requests, "request"))
+			a.Eprintf("%d of %s finished\n", at.Finished(), humanize.Plural(at.Requests, "request"))
 		}
 		return err
 	}
-	if o.output.json {
-		err = json.NewEncoder(a.out).Encode(batchResultJSON{at.Requests, at.Succeeded, at.Failed, at.PromptTokens, at.CompletionTokens, cfg.Output})
+	if o.output.JSON {
+		err = json.NewEncoder(a.Out).Encode(batchResultJSON{at.Requests, at.Succeeded, at.Failed, at.PromptTokens, at.CompletionTokens, cfg.Output})
 	} else {
-		a.printf("%s\n", t.summaryLine(at, a.now()))
-		a.printf("  %s\n", cfg.Output)
+		a.Printf("%s\n", t.summaryLine(at, a.Now()))
+		a.Printf("  %s\n", cfg.Output)
 	}
 	if err == nil && at.Failed > 0 {
-		return exitStatus(exitFailed)
+		return clibase.ExitStatus(clibase.ExitFailed)
 	}
 	return err
 }
@@ -262,14 +263,14 @@ func reportBatchResult(ctx context.Context, a *app, o *batchFlags, t *batchProgr
 func (b *batchProgress) summaryLine(p batch.Progress, now time.Time) string {
 	text := fmt.Sprintf("%d of %s succeeded", p.Succeeded, humanize.Plural(p.Requests, "request"))
 	if p.Failed > 0 {
-		text += fmt.Sprintf(", %s", b.colors.colorize(colorRed, fmt.Sprintf("%d failed", p.Failed)))
+		text += fmt.Sprintf(", %s", b.colors.Colorize(clibase.ColorRed, fmt.Sprintf("%d failed", p.Failed)))
 	}
 	if p.Finished() == p.Resumed {
 		return text + " (all results are from an earlier run)"
 	}
-	text += " in " + formatDuration(now.Sub(b.startTime))
+	text += " in " + clibase.FormatDuration(now.Sub(b.startTime))
 	if p.PromptTokens+p.CompletionTokens > 0 {
-		text += fmt.Sprintf(", using %s prompt tokens and %s completion tokens", formatCount(p.PromptTokens), formatCount(p.CompletionTokens))
+		text += fmt.Sprintf(", using %s prompt tokens and %s completion tokens", clibase.FormatCount(p.PromptTokens), clibase.FormatCount(p.CompletionTokens))
 	}
 	return text
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -48,12 +49,12 @@ func TestBatchCommandUsesTemporaryAPIKey(t *testing.T) {
 		out   string
 		err   string
 	}{
-		{[]string{requestLine("1", "x"), requestLine("2", "x")}, "batch FILE", exitNotFound, "", "no service serves the model gpt\nhint: the available models are smollm2"},
-		{[]string{requestLine("1", "x"), requestLine("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests succeeded in 0s, using 3k prompt tokens and 40 completion tokens\n", ""},
-		{[]string{requestLine("1", "x"), requestLine("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests succeeded (all results are from an earlier run)\n", ""},
-		{[]string{requestLine("1", "x"), requestLine("2", "x"), requestLine("3", "bad")}, "batch FILE --model smollm2 -o json", exitFailed, `{"requests":3,"answered":2,"failed":1,`, ""},
-		{[]string{requestLine("1", "x"), "", "hello", requestLine("1", "x")}, "batch FILE", exitInvalid, "", "ask.jsonl:4: duplicate custom_id \"1\": already used on line 1\nllmos: no requests were sent: the file has 2 errors"},
-		{[]string{requestLine("1", "x")}, "batch missing.jsonl", exitInvalid, "", "no such file"},
+		{[]string{requestLine("1", "x"), requestLine("2", "x")}, "batch FILE", clibase.ExitNotFound, "", "no service serves the model gpt\nhint: the available models are smollm2"},
+		{[]string{requestLine("1", "x"), requestLine("2", "x")}, "batch FILE --model smollm2", clibase.ExitOK, "2 of 2 requests succeeded in 0s, using 3k prompt tokens and 40 completion tokens\n", ""},
+		{[]string{requestLine("1", "x"), requestLine("2", "x")}, "batch FILE --model smollm2", clibase.ExitOK, "2 of 2 requests succeeded (all results are from an earlier run)\n", ""},
+		{[]string{requestLine("1", "x"), requestLine("2", "x"), requestLine("3", "bad")}, "batch FILE --model smollm2 -o json", clibase.ExitFailed, `{"requests":3,"answered":2,"failed":1,`, ""},
+		{[]string{requestLine("1", "x"), "", "hello", requestLine("1", "x")}, "batch FILE", clibase.ExitInvalid, "", "ask.jsonl:4: duplicate custom_id \"1\": already used on line 1\nllmos: no requests were sent: the file has 2 errors"},
+		{[]string{requestLine("1", "x")}, "batch missing.jsonl", clibase.ExitInvalid, "", "no such file"},
 	} {
 		write(c.lines...)
 		out.Reset()

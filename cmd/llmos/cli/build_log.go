@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -14,17 +15,17 @@ import (
 // This file shows the progress of the jobs that build environments.
 
 // followBuild copies the log of a build job to standard error, and returns the job once it has finished.
-func followBuild(ctx context.Context, a *app, s *session, id string) (*pb.Job, error) {
+func followBuild(ctx context.Context, a *clibase.App, s *clibase.Session, id string) (*pb.Job, error) {
 	job, err := streamBuild(ctx, a, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true})
 	if ctx.Err() != nil {
-		a.eprintf("detached; job %s continues to install the dependencies\n", id)
-		return nil, exitStatus(exitInterrupted)
+		a.Eprintf("detached; job %s continues to install the dependencies\n", id)
+		return nil, clibase.ExitStatus(clibase.ExitInterrupted)
 	}
-	return job, s.diagnoseError(err)
+	return job, s.DiagnoseError(err)
 }
 
 // printBuildLogs copies the logs of the jobs that build a job's environments to standard error.
-func printBuildLogs(ctx context.Context, a *app, s *session, spec *pb.JobSpec, req *pb.ReadLogsRequest) {
+func printBuildLogs(ctx context.Context, a *clibase.App, s *clibase.Session, spec *pb.JobSpec, req *pb.ReadLogsRequest) {
 	for _, id := range jobspec.EnvironmentBuilds(spec) {
 		// The job's own log matters more, and the build may have been deleted.
 		_, _ = streamBuild(ctx, a, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: req.Follow, TailLines: req.TailLines, SinceMs: req.SinceMs})
@@ -33,10 +34,10 @@ func printBuildLogs(ctx context.Context, a *app, s *session, spec *pb.JobSpec, r
 
 // streamBuild prints the log of a build job. If req follows the log, streamBuild also reports what the
 // build does outside its log, and returns the finished job.
-func streamBuild(ctx context.Context, a *app, s *session, req *pb.ReadLogsRequest) (job *pb.Job, err error) {
+func streamBuild(ctx context.Context, a *clibase.App, s *clibase.Session, req *pb.ReadLogsRequest) (job *pb.Job, err error) {
 	to := *a
-	to.errOut = &lockedWriter{w: a.errOut}
-	to.out, to.outTTY = to.errOut, a.errTTY
+	to.ErrOut = &lockedWriter{w: a.ErrOut}
+	to.Out, to.OutTTY = to.ErrOut, a.ErrTTY
 	var watching sync.WaitGroup
 	if req.Follow {
 		watching.Go(func() { job, err = reportBuildProgress(ctx, &to, s, req.JobId) })
@@ -48,13 +49,13 @@ func streamBuild(ctx context.Context, a *app, s *session, req *pb.ReadLogsReques
 
 // reportBuildProgress prints why a build is pending and how much of its result is stored, until the build
 // has finished.
-func reportBuildProgress(ctx context.Context, a *app, s *session, id string) (job *pb.Job, err error) {
+func reportBuildProgress(ctx context.Context, a *clibase.App, s *clibase.Session, id string) (job *pb.Job, err error) {
 	var mu sync.Mutex
 	var status string
 	ctx, cancel := context.WithCancel(ctx)
 	var printing sync.WaitGroup
 	printing.Go(func() {
-		ticker := time.NewTicker(pendingReasonDelay)
+		ticker := time.NewTicker(clibase.PendingReasonDelay)
 		defer ticker.Stop()
 		var previous, printed string
 		var printedAt time.Time
@@ -67,9 +68,9 @@ func reportBuildProgress(ctx context.Context, a *app, s *session, id string) (jo
 			mu.Lock()
 			current := status
 			mu.Unlock()
-			isNew := maskDigits(current) != maskDigits(printed) || current != printed && time.Since(printedAt) >= plainProgressInterval
+			isNew := clibase.MaskDigits(current) != clibase.MaskDigits(printed) || current != printed && time.Since(printedAt) >= clibase.PlainProgressInterval
 			if current != "" && current == previous && isNew {
-				a.eprintf("%s\n", current)
+				a.Eprintf("%s\n", current)
 				printed, printedAt = current, time.Now()
 			}
 			previous = current
@@ -89,11 +90,11 @@ func reportBuildProgress(ctx context.Context, a *app, s *session, id string) (jo
 // buildStatus describes a phase in which a build writes nothing to its log, or returns "".
 func buildStatus(v *pb.JobView) string {
 	if v.GetWaitingReason() != "" {
-		return v.Job.GetId() + " is " + jobStateName(v.Job) + ": " + sanitizeLine(v.WaitingReason)
+		return v.Job.GetId() + " is " + jobStateName(v.Job) + ": " + clibase.SanitizeLine(v.WaitingReason)
 	}
 	for _, p := range v.GetProgress() {
 		if !client.Finished(v.Job.GetState()) {
-			return sanitizeLine(p.GetWarning())
+			return clibase.SanitizeLine(p.GetWarning())
 		}
 	}
 	return ""

@@ -8,17 +8,18 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
 
-func checkpointsCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func checkpointsCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var store storeFlags
 	cmd := &cobra.Command{
-		Use: "checkpoints JOB", Short: "List a job's checkpoints", Args: requireArgCount(1, 1, "the name or ID of one job"),
+		Use: "checkpoints JOB", Short: "List a job's checkpoints", Args: clibase.RequireArgCount(1, 1, "the name or ID of one job"),
 		Long: `List a job's checkpoints, newest first. Each row shows the training step, the number of ranks that
 saved the step, and the nodes that store the checkpoint on disk or in memory. Rejected checkpoints
 are listed with the reason. The line after the list names the newest step that would survive the
@@ -43,20 +44,20 @@ mark a save as complete in one of these ways, so that llmos records it immediate
 			return listCheckpoints(a, cmd, &c, &f, args[0])
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	store.addFlags(cmd)
 	cmd.AddCommand(checkpointsPullCommand(a))
 	return cmd
 }
 
-func listCheckpoints(a *app, cmd *cobra.Command, c *connectionFlags, f *outputFormat, job string) error {
-	return a.withSession(cmd, c, func(ctx context.Context, s *session) error {
+func listCheckpoints(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, f *clibase.OutputFormat, job string) error {
+	return a.WithSession(cmd, c, func(ctx context.Context, s *clibase.Session) error {
 		list, err := s.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: job})
 		if err != nil {
 			return err
 		}
-		return a.printResult(f, list, func() {
+		return a.PrintResult(f, list, func() {
 			view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: list.JobId}) // only for attempt numbers
 			showCheckpoints(a, view.GetJob(), list)
 			showStoreStatus(a, list)
@@ -65,58 +66,58 @@ func listCheckpoints(a *app, cmd *cobra.Command, c *connectionFlags, f *outputFo
 	})
 }
 
-func showCheckpointProtection(a *app, p *pb.CheckpointProtection) {
+func showCheckpointProtection(a *clibase.App, p *pb.CheckpointProtection) {
 	if p != nil {
-		a.printf("%s\n", sanitizeLine(p.Summary))
+		a.Printf("%s\n", clibase.SanitizeLine(p.Summary))
 	}
 }
 
-func showStoreStatus(a *app, list *pb.ListCheckpointsResponse) {
+func showStoreStatus(a *clibase.App, list *pb.ListCheckpointsResponse) {
 	switch newest := list.StoreStatus.GetNewest(); {
 	case newest != nil && list.StoredStepOutdated:
-		a.printf("store %s has only an earlier save of step %d; the later changes are not uploaded yet\n", sanitizeLine(newest.Location), newest.Number)
+		a.Printf("store %s has only an earlier save of step %d; the later changes are not uploaded yet\n", clibase.SanitizeLine(newest.Location), newest.Number)
 	case newest != nil:
-		a.printf("store %s has step %d of job %s, saved %s ago\n", sanitizeLine(newest.Location), newest.Number, sanitizeLine(newest.JobId), formatDuration(a.sinceUnixMilli(newest.TimeMs)))
+		a.Printf("store %s has step %d of job %s, saved %s ago\n", clibase.SanitizeLine(newest.Location), newest.Number, clibase.SanitizeLine(newest.JobId), clibase.FormatDuration(a.SinceUnixMilli(newest.TimeMs)))
 	case list.Store != "":
-		a.printf("store %s has no checkpoint of this job yet\n", sanitizeLine(list.Store))
+		a.Printf("store %s has no checkpoint of this job yet\n", clibase.SanitizeLine(list.Store))
 	}
 	if failure := list.StoreStatus.GetError(); failure != "" && list.Store != "" {
-		a.eprintf("%s; llmos keeps the copies on the nodes and retries\n", sanitizeLine(failure))
+		a.Eprintf("%s; llmos keeps the copies on the nodes and retries\n", clibase.SanitizeLine(failure))
 	}
 }
 
-func showCheckpoints(a *app, job *pb.Job, list *pb.ListCheckpointsResponse) {
+func showCheckpoints(a *clibase.App, job *pb.Job, list *pb.ListCheckpointsResponse) {
 	defer func() {
 		for _, e := range list.Refused {
-			a.eprintf("%s ago: %s\n", formatDuration(a.sinceUnixMilli(e.TimeMs)), sanitizeLine(e.Message))
+			a.Eprintf("%s ago: %s\n", clibase.FormatDuration(a.SinceUnixMilli(e.TimeMs)), clibase.SanitizeLine(e.Message))
 		}
 		for _, warning := range list.Warnings {
-			a.eprintf("warning: %s\n", sanitizeLine(warning))
+			a.Eprintf("warning: %s\n", clibase.SanitizeLine(warning))
 		}
 	}()
 	if len(list.Checkpoints) == 0 && (len(list.Refused) > 0 || list.StoreStatus.GetNewest() != nil) {
 		return
 	}
 	if len(list.Checkpoints) == 0 {
-		a.eprintf("job %s has no checkpoints yet; to enable checkpoints, the job file needs a line such as: checkpoint: {path: out}\n", list.JobId)
+		a.Eprintf("job %s has no checkpoints yet; to enable checkpoints, the job file needs a line such as: checkpoint: {path: out}\n", list.JobId)
 		return
 	}
-	a.printTable(checkpointTable(a, job, list))
+	a.PrintTable(checkpointTable(a, job, list))
 }
 
-func checkpointTable(a *app, job *pb.Job, list *pb.ListCheckpointsResponse) *table {
-	t := &table{header: []string{"STEP", "ATTEMPT", "SAVED", "SIZE", "RANKS", "STATE", "NODES"}, rightAligned: map[int]bool{0: true, 1: true, 3: true, 4: true}}
+func checkpointTable(a *clibase.App, job *pb.Job, list *pb.ListCheckpointsResponse) *clibase.Table {
+	t := &clibase.Table{Header: []string{"STEP", "ATTEMPT", "SAVED", "SIZE", "RANKS", "STATE", "NODES"}, RightAligned: map[int]bool{0: true, 1: true, 3: true, 4: true}}
 	for _, v := range list.Checkpoints {
 		attempt := strconv.FormatUint(compat.AttemptNumber(job, v.Epoch), 10)
 		if v.Epoch == 0 {
 			attempt = "-"
 		}
-		state, color := enumDisplayName(v.State.String(), "CHECKPOINT_STATE_"), colorGreen
+		state, color := clibase.EnumDisplayName(v.State.String(), "CHECKPOINT_STATE_"), clibase.ColorGreen
 		if v.State != pb.CheckpointState_CHECKPOINT_STATE_GOOD {
-			color = colorYellow
+			color = clibase.ColorYellow
 		}
 		if v.State == pb.CheckpointState_CHECKPOINT_STATE_BROKEN {
-			color = colorRed
+			color = clibase.ColorRed
 		}
 		where := strings.Join(v.NodeNames, ", ")
 		if len(v.MemoryNames) == len(v.NodeNames) && where != "" {
@@ -130,8 +131,8 @@ func checkpointTable(a *app, job *pb.Job, list *pb.ListCheckpointsResponse) *tab
 		if v.Reason != "" {
 			where += ": " + v.Reason
 		}
-		t.addRow(plainCell(strconv.FormatInt(v.Step, 10)), plainCell(attempt), plainCell(formatDuration(a.sinceUnixMilli(v.SavedMs))+" ago"), plainCell(humanize.CompactBytes(v.SizeBytes)),
-			plainCell(fmt.Sprintf("%d/%d", v.RanksSaved, v.RanksNeeded)), tableCell{text: state, color: color}, plainCell(where))
+		t.AddRow(clibase.PlainCell(strconv.FormatInt(v.Step, 10)), clibase.PlainCell(attempt), clibase.PlainCell(clibase.FormatDuration(a.SinceUnixMilli(v.SavedMs))+" ago"), clibase.PlainCell(humanize.CompactBytes(v.SizeBytes)),
+			clibase.PlainCell(fmt.Sprintf("%d/%d", v.RanksSaved, v.RanksNeeded)), clibase.TableCell{Text: state, Color: color}, clibase.PlainCell(where))
 	}
 	return t
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -21,17 +22,17 @@ import (
 
 // checkpointPullFlags holds the flags of `llmos checkpoints pull`.
 type checkpointPullFlags struct {
-	conn   connectionFlags
+	conn   clibase.ConnectionFlags
 	store  storeFlags
 	force  bool
 	tree   bool
-	output outputFormat
+	output clibase.OutputFormat
 }
 
-func checkpointsPullCommand(a *app) *cobra.Command {
+func checkpointsPullCommand(a *clibase.App) *cobra.Command {
 	var o checkpointPullFlags
 	cmd := &cobra.Command{
-		Use: "pull JOB[@STEP] [DIR]", Short: "Download a checkpoint to this machine", Args: requireArgCount(0, 2, "a job and an optional directory"),
+		Use: "pull JOB[@STEP] [DIR]", Short: "Download a checkpoint to this machine", Args: clibase.RequireArgCount(0, 2, "a job and an optional directory"),
 		Long: `Download a checkpoint into the directory DIR, or into the current directory if you omit DIR. Without
 @STEP, the command downloads the newest checkpoint that is on disk. The result has the shards of all
 ranks. If each rank saved a checkpoint of its own, each rank's part goes into a subdirectory such as
@@ -50,7 +51,7 @@ command reads from a store and needs no cluster.`,
 			if err != nil {
 				return err
 			}
-			dest, err := a.absPath(append(args, ".")[1])
+			dest, err := a.AbsPath(append(args, ".")[1])
 			if err != nil {
 				return err
 			}
@@ -60,26 +61,26 @@ command reads from a store and needs no cluster.`,
 			return pullCheckpoint(cmd.Context(), a, &o, ref, dest)
 		},
 	}
-	o.conn.addFlags(cmd)
+	o.conn.AddFlags(cmd)
 	o.store.addFlags(cmd)
-	o.output.addFlag(cmd)
-	a.reportDownloadsAs(cmd, &o.output)
+	o.output.AddFlag(cmd)
+	a.ReportDownloadsAs(cmd, &o.output)
 	cmd.Flags().BoolVar(&o.force, "force", false, "update an existing local copy by overwriting the files that differ")
 	cmd.Flags().BoolVar(&o.tree, "tree", false, "download the whole checkpoint directory, with earlier saves and pointer files")
 	return cmd
 }
 
-func pullCheckpoint(ctx context.Context, a *app, o *checkpointPullFlags, ref *pb.ResumeSpec, dest string) error {
-	s, err := a.openSession(ctx, &o.conn)
+func pullCheckpoint(ctx context.Context, a *clibase.App, o *checkpointPullFlags, ref *pb.ResumeSpec, dest string) error {
+	s, err := a.OpenSession(ctx, &o.conn)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	callCtx, cancel := context.WithTimeout(ctx, o.conn.timeout) // the transfer itself has no time limit
+	defer s.SaveAndClose()
+	callCtx, cancel := context.WithTimeout(ctx, o.conn.Timeout) // the transfer itself has no time limit
 	list, err := s.ListCheckpoints(callCtx, &pb.ListCheckpointsRequest{JobId: ref.Job})
 	cancel()
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	checkpoint, err := findCheckpointOnDisk(list, ref.Step)
 	if err != nil {
@@ -93,7 +94,7 @@ func pullCheckpoint(ctx context.Context, a *app, o *checkpointPullFlags, ref *pb
 		}
 		parts = append(parts, p)
 	}
-	return s.diagnoseError(pullParts(ctx, a, parts, &dataPullFlags{force: o.force, tree: o.tree}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
+	return s.DiagnoseError(pullParts(ctx, a, parts, &dataPullFlags{force: o.force, tree: o.tree}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
 		return func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 			return s.ReadContent(ctx, &pb.ReadContentRequest{CheckpointJob: list.JobId, ManifestSha256: p.ManifestSha256, Index: list.Index, Manifest: manifest, Chunks: chunks})
 		}
@@ -101,12 +102,12 @@ func pullCheckpoint(ctx context.Context, a *app, o *checkpointPullFlags, ref *pb
 }
 
 // pullParts downloads the parts of a checkpoint into dest, and prints their paths.
-func pullParts(ctx context.Context, a *app, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+func pullParts(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
 	if parts[0].Tree != nil {
 		return pullTree(ctx, a, parts, flags, dest, reader)
 	}
 	if flags.tree {
-		return invalidInputf("the checkpoint is a single file or directory, because its job set no checkpoint.path or ran on an earlier release").Hint("omit --tree")
+		return clibase.InvalidInputf("the checkpoint is a single file or directory, because its job set no checkpoint.path or ran on an earlier release").Hint("omit --tree")
 	}
 	for _, p := range parts {
 		dir := dest
@@ -124,15 +125,15 @@ func rankDir(dest string, rank int32) string {
 	return filepath.Join(dest, "rank-"+strconv.Itoa(int(rank)))
 }
 
-func pullCheckpointContent(ctx context.Context, a *app, digest []byte, read clienttransfer.OpenStreamFunc, flags *dataPullFlags, dir, name string) error {
+func pullCheckpointContent(ctx context.Context, a *clibase.App, digest []byte, read clienttransfer.OpenStreamFunc, flags *dataPullFlags, dir, name string) error {
 	if err := chunk.CheckLocalName(name); err != nil || filepath.Base(name) != name { // anyone with access to a store can write the name
-		return invalidInputf("the name %q is not valid on this machine", name)
+		return clibase.InvalidInputf("the name %q is not valid on this machine", name)
 	}
 	return pullContent(ctx, a, digest, contentSource{read: read}, flags, dir, name, "name another directory")
 }
 
 // pullTree implements pullParts for a checkpoint directory.
-func pullTree(ctx context.Context, a *app, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+func pullTree(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
 	var readers []clienttransfer.TreePart
 	for _, p := range parts {
 		readers = append(readers, clienttransfer.TreePart{Digest: p.ManifestSha256, Read: reader(p)})
@@ -175,9 +176,9 @@ func pullTree(ctx context.Context, a *app, parts []*pb.StoredPart, flags *dataPu
 }
 
 // reportOmittedLinks lists the links that a download cannot represent as files.
-func reportOmittedLinks(a *app, merged *savetree.Index) {
+func reportOmittedLinks(a *clibase.App, merged *savetree.Index) {
 	for _, f := range merged.OtherLinks() {
-		a.eprintf("the download omits the symbolic link %s, which points to %s\n", sanitizeLine(f.Path), sanitizeLine(f.Link))
+		a.Eprintf("the download omits the symbolic link %s, which points to %s\n", clibase.SanitizeLine(f.Path), clibase.SanitizeLine(f.Link))
 	}
 }
 

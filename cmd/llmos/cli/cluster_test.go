@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -126,7 +127,7 @@ func (s *fakeServer) CreateJoinToken(_ context.Context, r *pb.CreateJoinTokenReq
 
 // startFakeServer serves s over mutual TLS on loopback. It returns an app whose client directory
 // has the address of s and credentials for it.
-func startFakeServer(t *testing.T, s *fakeServer) (a *app, out, errOut *lockedBuffer, dir string) {
+func startFakeServer(t *testing.T, s *fakeServer) (a *clibase.App, out, errOut *lockedBuffer, dir string) {
 	t.Helper()
 	server := grpc.NewServer(transport.GRPCServerOptions()...)
 	pb.RegisterClusterServiceServer(server, s)
@@ -139,7 +140,7 @@ func startFakeServer(t *testing.T, s *fakeServer) (a *app, out, errOut *lockedBu
 
 // serveOverTLS starts server on loopback, and returns an app that has the credentials of member in
 // dir. It passes the server's address to setAddr.
-func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func(string)) (a *app, out, errOut *lockedBuffer, dir string) {
+func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func(string)) (a *clibase.App, out, errOut *lockedBuffer, dir string) {
 	t.Helper()
 	now := time.Now()
 	authority, err := keyring.NewCA("c-1", now)
@@ -179,8 +180,8 @@ func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func
 		t.Fatal(err)
 	}
 	a, out, errOut = newTestApp()
-	a.now = time.Now
-	a.lookupEnv = func(name string) (string, bool) { return dir, name == "LLMOS_CLIENT_DIR" }
+	a.Now = time.Now
+	a.LookupEnv = func(name string) (string, bool) { return dir, name == "LLMOS_CLIENT_DIR" }
 	return a, out, errOut, dir
 }
 
@@ -201,18 +202,18 @@ func TestCommandsGiveExpectedOutputAndExitCode(t *testing.T) {
 		{"ps -o json", 0, `"jobs":[{`, ""},
 		{"nodes", 0, "gpu-1  ready", ""},
 		{"nodes rm gpu-2", 0, "removed node gpu-2", "the node rejoins the cluster if its agent reconnects; to prevent a node from rejoining, use: llmos nodes rm NODE --revoke"},
-		{"nodes rm gpu-9", exitNotFound, "", "llmos: there is no node gpu-9"},
+		{"nodes rm gpu-9", clibase.ExitNotFound, "", "llmos: there is no node gpu-9"},
 		{"status", 0, "cluster   c-1", ""},
 		{"why train", 0, "train-1 is pending: no node has 9 devices", ""},
 		{"why -o json train", 0, `"reason":"no node has 9 devices"`, ""},
 		{"stop train --reason enough", 0, "stop requested for train-1", ""},
-		{"stop nobody", exitNotFound, "", "llmos: there is no job nobody\nhint: llmos ps -a lists all"},
+		{"stop nobody", clibase.ExitNotFound, "", "llmos: there is no job nobody\nhint: llmos ps -a lists all"},
 		{"logs train", 0, "[1] hello\n", ""},
 		{"__complete logs train-", 0, "train-1\trunning", "ShellCompDirectiveNoFileComp"},
-		{"logs --rank 2 train", exitNotFound, "", "train-1 has no rank 2: its ranks are 0 to 1"},
+		{"logs --rank 2 train", clibase.ExitNotFound, "", "train-1 has no rank 2: its ranks are 0 to 1"},
 		{"token create --role agent", 0, "llmos1.c-1.pin.t-1.secret\n", "llmos agent --join " + s.addr},
 		{"token create --role agent -q", 0, "llmos1.c-1.pin.t-1.secret\n", ""},
-		{"token create --role server", exitDenied, "", "llmos: you may not admit servers"},
+		{"token create --role server", clibase.ExitDenied, "", "llmos: you may not admit servers"},
 	} {
 		out.Reset()
 		errOut.Reset()
@@ -233,9 +234,9 @@ func TestCommandsGiveExpectedOutputAndExitCode(t *testing.T) {
 		t.Errorf("the CLI submitted %v and %v, want train running python train.py in /here, then the generated name \"true\"",
 			first, second)
 	}
-	if len(first.RequestId) != 2*requestIDBytes || first.RequestId == second.RequestId {
+	if len(first.RequestId) != 2*clibase.RequestIDBytes || first.RequestId == second.RequestId {
 		t.Errorf("the request IDs are %q and %q, want two different IDs of %d characters",
-			first.RequestId, second.RequestId, 2*requestIDBytes)
+			first.RequestId, second.RequestId, 2*clibase.RequestIDBytes)
 	}
 }
 
@@ -272,8 +273,8 @@ func TestInterruptDetachesWithoutStoppingJob(t *testing.T) {
 			<-s.watching
 			cancel(signalError{})
 		}()
-		if code := run(ctx, a, []string{"run", follow, "--", "x"}); code != exitInterrupted {
-			t.Errorf("llmos run %s exited with code %d after an interrupt, want %d", follow, code, exitInterrupted)
+		if code := run(ctx, a, []string{"run", follow, "--", "x"}); code != clibase.ExitInterrupted {
+			t.Errorf("llmos run %s exited with code %d after an interrupt, want %d", follow, code, clibase.ExitInterrupted)
 		}
 		if len(s.stopped) > 0 || !strings.Contains(errOut.String(), "llmos stop train-1") {
 			t.Errorf("llmos run %s stopped the jobs %v and printed %q, want no stopped job and a hint to run llmos stop",
@@ -285,8 +286,8 @@ func TestInterruptDetachesWithoutStoppingJob(t *testing.T) {
 func TestRejectedSubmitPrintsErrorAndHint(t *testing.T) {
 	s := &fakeServer{refuse: fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, `a job named "x" is still running as x-3`).Hint("stop it with llmos stop x-3")}
 	a, out, errOut, _ := startFakeServer(t, s)
-	if code := run(t.Context(), a, []string{"run", "--wait", "--", "x"}); code != exitConflict || out.Len() > 0 {
-		t.Errorf("llmos run exited with code %d and printed %q for a rejected job, want code %d and no stdout", code, out, exitConflict)
+	if code := run(t.Context(), a, []string{"run", "--wait", "--", "x"}); code != clibase.ExitConflict || out.Len() > 0 {
+		t.Errorf("llmos run exited with code %d and printed %q for a rejected job, want code %d and no stdout", code, out, clibase.ExitConflict)
 	}
 	if want := "llmos: a job named \"x\" is still running as x-3\nhint: stop it with llmos stop x-3\n"; errOut.String() != want {
 		t.Errorf("llmos run printed %q to stderr, want %q", errOut, want)
@@ -298,16 +299,16 @@ func TestRejectedSubmitPrintsErrorAndHint(t *testing.T) {
 func TestClientDiscoversAndSavesServerAddresses(t *testing.T) {
 	s := &fakeServer{}
 	a, _, _, dir := startFakeServer(t, s)
-	session, err := a.openSession(t.Context(), &connectionFlags{timeout: defaultCallTimeout})
+	session, err := a.OpenSession(t.Context(), &clibase.ConnectionFlags{Timeout: clibase.DefaultCallTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
-	named := <-session.discoveredServers
-	session.discoveredServers <- named
+	named := <-session.DiscoveredServers
+	session.DiscoveredServers <- named
 	if got := strings.Join(session.Servers(), " "); got != s.addr+" 127.0.0.1:9" {
 		t.Errorf("session.Servers() = %q, want %s and the discovered address 127.0.0.1:9", got, s.addr)
 	}
-	session.close()
+	session.SaveAndClose()
 	f, err := credentials.ReadClientConfig(dir)
 	if err != nil || strings.Join(f.Servers, " ") != s.addr+" 127.0.0.1:9" {
 		t.Errorf("ReadClientConfig() = %v, %v; want the servers %s and 127.0.0.1:9", f, err, s.addr)
@@ -319,8 +320,8 @@ func TestUnreachableClusterExitsAsUnavailable(t *testing.T) {
 	if err := (&credentials.ClientConfig{ClusterID: "c-1", Servers: []string{"127.0.0.1:1"}}).Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	if code := run(t.Context(), a, []string{"ps", "--timeout", "300ms"}); code != exitUnavailable {
-		t.Errorf("llmos ps exited with code %d for an unreachable cluster, want %d", code, exitUnavailable)
+	if code := run(t.Context(), a, []string{"ps", "--timeout", "300ms"}); code != clibase.ExitUnavailable {
+		t.Errorf("llmos ps exited with code %d for an unreachable cluster, want %d", code, clibase.ExitUnavailable)
 	}
 	if got := errOut.String(); !strings.Contains(got, "127.0.0.1:1") || !strings.Contains(got, "hint: start llmos server") {
 		t.Errorf("llmos ps printed %q, want the address 127.0.0.1:1 and a hint to start llmos server", got)
@@ -329,8 +330,8 @@ func TestUnreachableClusterExitsAsUnavailable(t *testing.T) {
 	if err := (&credentials.ClientConfig{ClusterID: "c-2", Servers: []string{"127.0.0.1:1"}}).Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	if code := run(t.Context(), a, []string{"ps"}); code != exitInvalid || !strings.Contains(errOut.String(), "is for cluster c-2, but the saved certificate is for cluster c-1") {
-		t.Errorf("llmos ps exited with code %d and printed %q, want code %d and a cluster mismatch error", code, errOut, exitInvalid)
+	if code := run(t.Context(), a, []string{"ps"}); code != clibase.ExitInvalid || !strings.Contains(errOut.String(), "is for cluster c-2, but the saved certificate is for cluster c-1") {
+		t.Errorf("llmos ps exited with code %d and printed %q, want code %d and a cluster mismatch error", code, errOut, clibase.ExitInvalid)
 	}
 }
 
@@ -340,9 +341,9 @@ func TestExpiredCertificateErrorExplainsRenewal(t *testing.T) {
 		"login-1": "llmos: your login to cluster c-1 expired on .*\nhint: to log in again, run: llmos login\n",
 	} {
 		a, _, errOut, _ := startFakeServer(t, &fakeServer{member: member})
-		a.now = func() time.Time { return time.Now().Add(1000 * time.Hour) }
-		if code := run(t.Context(), a, []string{"ps"}); code != exitDenied || !regexp.MustCompile("^"+want).MatchString(errOut.String()) {
-			t.Errorf("llmos ps as %s exited with code %d and printed %q, want code %d and %q", member, code, errOut, exitDenied, want)
+		a.Now = func() time.Time { return time.Now().Add(1000 * time.Hour) }
+		if code := run(t.Context(), a, []string{"ps"}); code != clibase.ExitDenied || !regexp.MustCompile("^"+want).MatchString(errOut.String()) {
+			t.Errorf("llmos ps as %s exited with code %d and printed %q, want code %d and %q", member, code, errOut, clibase.ExitDenied, want)
 		}
 	}
 }

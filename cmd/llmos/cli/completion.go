@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -127,18 +128,18 @@ func fetchCompletions(cmd *cobra.Command, ask completionDialer, find completionS
 func trimCompletionDescription(name string) string { return strings.SplitN(name, "\t", 2)[0] }
 
 // dialForCompletion is the completionDialer of the CLI.
-func dialForCompletion(a *app, cmd *cobra.Command) (pb.ClusterServiceClient, func(), error) {
-	quiet, c := *a, &connectionFlags{}
-	quiet.errOut = io.Discard
+func dialForCompletion(a *clibase.App, cmd *cobra.Command) (pb.ClusterServiceClient, func(), error) {
+	quiet, c := *a, &clibase.ConnectionFlags{}
+	quiet.ErrOut = io.Discard
 	if err := applyEnvToFlags(&quiet, cmd); err != nil {
 		return nil, nil, err
 	}
-	c.clientDir, _ = cmd.Flags().GetString("client-dir") // commands without these flags use the defaults
-	c.context, _ = cmd.Flags().GetString("context")
-	c.servers, _ = cmd.Flags().GetStringSlice("server")
-	s, err := quiet.openSession(cmd.Context(), c)
+	c.ClientDir, _ = cmd.Flags().GetString("client-dir") // commands without these flags use the defaults
+	c.Context, _ = cmd.Flags().GetString("context")
+	c.Servers, _ = cmd.Flags().GetStringSlice("server")
+	s, err := quiet.OpenSession(cmd.Context(), c)
 	if err != nil {
 		return nil, nil, err
 	}
-	return s.ClusterServiceClient, s.close, nil
+	return s.ClusterServiceClient, s.SaveAndClose, nil
 }

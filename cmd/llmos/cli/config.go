@@ -6,13 +6,14 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
 
-func configCommand(a *app) *cobra.Command {
+func configCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "config", Short: "Show or change scheduler settings", Args: requireArgCount(0, 0, "the subcommand get or set"),
+		Use: "config", Short: "Show or change scheduler settings", Args: clibase.RequireArgCount(0, 0, "the subcommand get or set"),
 		Long: `Show or change the cluster-wide scheduler settings, such as backfill and preemption. The servers
 store the settings. A change applies from the next scheduling decision, without a restart.
 
@@ -24,11 +25,11 @@ To show the settings of a daemon, run "llmos server config" or "llmos agent conf
 	return cmd
 }
 
-func configGetCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func configGetCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "get [KEY...]", Short: "Show scheduler settings", Args: requireArgCount(0, -1, "zero or more setting names"),
+		Use: "get [KEY...]", Short: "Show scheduler settings", Args: clibase.RequireArgCount(0, -1, "zero or more setting names"),
 		Long: `List all scheduler settings with their values and descriptions. If you name one or more settings,
 the command prints only their values.`,
 		Example: "  llmos config get\n  llmos config get scheduler.backfill",
@@ -37,17 +38,17 @@ the command prints only their values.`,
 			if err != nil {
 				return err
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				config, err := s.GetSchedulerConfig(ctx, &pb.GetSchedulerConfigRequest{})
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, config, func() { showSchedulerSettings(a, config, asked) })
+				return a.PrintResult(&f, config, func() { showSchedulerSettings(a, config, asked) })
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
@@ -64,31 +65,31 @@ func lookupSchedulerSettings(keys []string) (asked []*jobspec.SchedulerSetting, 
 
 // showSchedulerSettings prints the bare values of the requested settings, for use in scripts. If no
 // setting was requested, it prints a table of all settings.
-func showSchedulerSettings(a *app, config *pb.SchedulerConfig, asked []*jobspec.SchedulerSetting) {
+func showSchedulerSettings(a *clibase.App, config *pb.SchedulerConfig, asked []*jobspec.SchedulerSetting) {
 	for _, s := range asked {
 		value, _ := s.Get(config)
-		a.printData("%s\n", value)
+		a.PrintData("%s\n", value)
 	}
 	if len(asked) > 0 {
 		return
 	}
-	t := &table{header: []string{"SETTING", "VALUE", "", "MEANING"}}
+	t := &clibase.Table{Header: []string{"SETTING", "VALUE", "", "MEANING"}}
 	for _, s := range jobspec.SchedulerSettings {
 		value, set := s.Get(config)
 		origin := "default"
 		if set {
 			origin = "set"
 		}
-		t.addRow(plainCell(s.Key), plainCell(value), tableCell{origin, styleFaint}, plainCell(s.Description))
+		t.AddRow(clibase.PlainCell(s.Key), clibase.PlainCell(value), clibase.TableCell{Text: origin, Color: clibase.StyleFaint}, clibase.PlainCell(s.Description))
 	}
-	a.printTable(t)
+	a.PrintTable(t)
 }
 
-func configSetCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func configSetCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "set KEY=VALUE...", Short: "Change scheduler settings", Args: requireArgCount(1, -1, "one or more KEY=VALUE arguments"),
+		Use: "set KEY=VALUE...", Short: "Change scheduler settings", Args: clibase.RequireArgCount(1, -1, "one or more KEY=VALUE arguments"),
 		Long: `Change one or more scheduler settings. If any value is invalid, no setting changes. Use KEY=default
 to reset a setting. The "scheduler." prefix of a key is optional.
 
@@ -103,7 +104,7 @@ Run "llmos config get" to list the available settings.`,
 					return err
 				}
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				now, err := s.GetSchedulerConfig(ctx, &pb.GetSchedulerConfigRequest{})
 				if err != nil {
 					return err
@@ -118,31 +119,31 @@ Run "llmos config get" to list the available settings.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() {
+				return a.PrintResult(&f, resp, func() {
 					showConfigChanges(a, now, config)
-					a.printWarnings(resp.Warnings)
+					a.PrintWarnings(resp.Warnings)
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
-func showConfigChanges(a *app, before, after *pb.SchedulerConfig) {
+func showConfigChanges(a *clibase.App, before, after *pb.SchedulerConfig) {
 	changed := false
 	for _, s := range jobspec.SchedulerSettings {
 		old, _ := s.Get(before)
 		if value, set := s.Get(after); value != old {
 			changed = true
-			a.printf("%s changed to %s (was %s)\n", s.Key, value, old)
+			a.Printf("%s changed to %s (was %s)\n", s.Key, value, old)
 		} else if _, was := s.Get(before); was != set {
 			changed = true
-			a.printf("%s is still %s\n", s.Key, value)
+			a.Printf("%s is still %s\n", s.Key, value)
 		}
 	}
 	if !changed {
-		a.printf("no changes\n")
+		a.Printf("no changes\n")
 	}
 }

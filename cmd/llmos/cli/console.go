@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/consoleproxy"
 	"llmos/proto/fault"
@@ -25,23 +26,23 @@ its port over SSH:
   ssh -L 7382:127.0.0.1:7382 HOST llmos console`
 
 // consoleCommand returns the `llmos console` command.
-func consoleCommand(a *app) *cobra.Command {
+func consoleCommand(a *clibase.App) *cobra.Command {
 	listen, readOnly := "", false
-	cmd := &cobra.Command{Use: "console", Short: "Open the web console", Long: consoleLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "console", Short: "Open the web console", Long: consoleLong, Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos console\n  llmos console --read-only"}
-	var c connectionFlags
-	c.addFlags(cmd)
+	var c clibase.ConnectionFlags
+	c.AddFlags(cmd)
 	cmd.Flags().StringVar(&listen, "listen", "", "serve the console on this loopback `HOST:PORT` (default: 127.0.0.1:"+consoleproxy.DefaultPort+", or a free port if that port is in use)")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "serve a read-only console that cannot change the cluster or open shells")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return withReachableCluster(cmd.Context(), a, &c, func(s *session) error {
+		return withReachableCluster(cmd.Context(), a, &c, func(s *clibase.Session) error {
 			l, err := consoleproxy.ListenLoopback(listen)
 			if err != nil {
 				return err
 			}
-			proxy := consoleproxy.New(consoleproxy.Config{Creds: s.creds, Servers: s.Servers, ReadOnly: readOnly, Now: time.Now})
-			a.stopIfOutputFails()
-			a.printf("%s\nOpen this link to sign in to the console. The link works once and expires in 10 minutes. Press Ctrl-C to stop the console.\n", proxy.NewLoginURL(l.Addr()))
+			proxy := consoleproxy.New(consoleproxy.Config{Creds: s.Creds, Servers: s.Servers, ReadOnly: readOnly, Now: time.Now})
+			a.StopIfOutputFails()
+			a.Printf("%s\nOpen this link to sign in to the console. The link works once and expires in 10 minutes. Press Ctrl-C to stop the console.\n", proxy.NewLoginURL(l.Addr()))
 			return proxy.Serve(cmd.Context(), l)
 		})
 	}
@@ -73,12 +74,12 @@ type consoleLinkFlags struct {
 }
 
 // consoleLinkCommand returns the `llmos console link` command.
-func consoleLinkCommand(a *app) *cobra.Command {
+func consoleLinkCommand(a *clibase.App) *cobra.Command {
 	o := &consoleLinkFlags{}
-	cmd := &cobra.Command{Use: "link", Short: "Create a console login link for a user without the CLI", Long: consoleLinkLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "link", Short: "Create a console login link for a user without the CLI", Long: consoleLinkLong, Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos console link\n  llmos console link --for alice --role member --queue vision\n  llmos console link --at https://llmos.example.com"}
-	var c connectionFlags
-	c.addFlags(cmd)
+	var c clibase.ConnectionFlags
+	c.AddFlags(cmd)
 	cmd.Flags().StringVar(&o.name, "for", "guest", "create the link for the user `NAME`")
 	cmd.Flags().StringVar(&o.role, "role", "viewer", "grant the user this `ROLE`: viewer, member, operator or admin; with --for but no --role, the user keeps their current roles")
 	cmd.Flags().StringVar(&o.queue, "queue", "/", "grant the role in `QUEUE` and its child queues; / means all queues")
@@ -91,7 +92,7 @@ func consoleLinkCommand(a *app) *cobra.Command {
 			}
 			o.role, o.queue = "", ""
 		}
-		return withReachableCluster(cmd.Context(), a, &c, func(s *session) error {
+		return withReachableCluster(cmd.Context(), a, &c, func(s *clibase.Session) error {
 			to, err := o.resolveBaseURL(s.Servers())
 			if err != nil {
 				return err
@@ -100,9 +101,9 @@ func consoleLinkCommand(a *app) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a.printf("%s/#%s\nThis link works once, expires in %s, and signs in to the console as %s.\n", to, code, o.ttl, o.name)
-			if isLoopbackURL(to.String()) {
-				a.printf("The link works only on this machine. To use an address that other machines can reach, set --at.\n")
+			a.Printf("%s/#%s\nThis link works once, expires in %s, and signs in to the console as %s.\n", to, code, o.ttl, o.name)
+			if clibase.IsLoopbackURL(to.String()) {
+				a.Printf("The link works only on this machine. To use an address that other machines can reach, set --at.\n")
 			}
 			return nil
 		})
@@ -127,7 +128,7 @@ func (f *consoleLinkFlags) resolveBaseURL(servers []string) (*url.URL, error) {
 }
 
 // createLoginCode creates the single-use join token that signs the user in.
-func (f *consoleLinkFlags) createLoginCode(ctx context.Context, s *session) (code string, err error) {
+func (f *consoleLinkFlags) createLoginCode(ctx context.Context, s *clibase.Session) (code string, err error) {
 	role := "ACCESS_ROLE_" + strings.ToUpper(cmp.Or(f.role, "unspecified"))
 	if pb.AccessRole_value[role] == 0 && f.role != "" {
 		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown role %s", fault.Quoted(f.role)).Hint("use viewer, member, operator or admin").At("--role", 0)
@@ -139,16 +140,16 @@ func (f *consoleLinkFlags) createLoginCode(ctx context.Context, s *session) (cod
 
 // withReachableCluster opens a session, checks within the timeout that a server responds, and calls
 // do without a timeout.
-func withReachableCluster(ctx context.Context, a *app, c *connectionFlags, do func(*session) error) error {
-	s, err := a.openSession(ctx, c)
+func withReachableCluster(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, do func(*clibase.Session) error) error {
+	s, err := a.OpenSession(ctx, c)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer s.SaveAndClose()
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	if _, err := s.GetStatus(ctx, &pb.GetStatusRequest{Local: true}); err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	return do(s)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -17,8 +18,8 @@ import (
 )
 
 // contextCommand returns the `llmos context` command.
-func contextCommand(a *app) *cobra.Command {
-	cmd := newParentCommand("context", "Switch between the clusters that you are logged in to",
+func contextCommand(a *clibase.App) *cobra.Command {
+	cmd := clibase.NewParentCommand("context", "Switch between the clusters that you are logged in to",
 		contextListCommand(a), contextUseCommand(a), contextRenameCommand(a), contextRemoveCommand(a), contextSetServersCommand(a), contextQueueCommand(a))
 	cmd.Long = `A context is a named login to one cluster. "llmos login" adds a context for each cluster.
 
@@ -28,15 +29,15 @@ Commands use the current context. To use another context for one command or one 
 }
 
 // withContexts adds --client-dir to cmd, and makes cmd call run with that directory's contexts.
-func withContexts(a *app, cmd *cobra.Command, run func(contexts *credentials.Contexts, args []string) error) *cobra.Command {
+func withContexts(a *clibase.App, cmd *cobra.Command, run func(contexts *credentials.Contexts, args []string) error) *cobra.Command {
 	var dir string
 	cmd.Flags().StringVar(&dir, "client-dir", "", "use the contexts in `DIR` (default: "+credentials.DefaultClientDirHelp+")")
-	bindFlagToEnv(cmd.Flags(), "client-dir", "LLMOS_CLIENT_DIR")
+	clibase.BindFlagToEnv(cmd.Flags(), "client-dir", "LLMOS_CLIENT_DIR")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		if slices.Contains(args, "") { // an unset shell variable must not select the current context
-			return invalidInputf("an argument of %s is empty", cmd.CommandPath())
+			return clibase.InvalidInputf("an argument of %s is empty", cmd.CommandPath())
 		}
-		contexts, err := a.listContexts(dir)
+		contexts, err := a.ListContexts(dir)
 		if err != nil {
 			return err
 		}
@@ -45,10 +46,10 @@ func withContexts(a *app, cmd *cobra.Command, run func(contexts *credentials.Con
 	return cmd
 }
 
-func contextListCommand(a *app) *cobra.Command {
-	var output outputFormat
-	cmd := &cobra.Command{Use: "ls", Short: "List your contexts", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos context ls"}
-	output.addFlag(cmd)
+func contextListCommand(a *clibase.App) *cobra.Command {
+	var output clibase.OutputFormat
+	cmd := &cobra.Command{Use: "ls", Short: "List your contexts", Args: clibase.RequireArgCount(0, 0, "no arguments"), Example: "  llmos context ls"}
+	output.AddFlag(cmd)
 	return withContexts(a, cmd, func(contexts *credentials.Contexts, _ []string) error {
 		type row struct {
 			Name      string   `json:"name"`
@@ -58,36 +59,36 @@ func contextListCommand(a *app) *cobra.Command {
 			Dir       string   `json:"dir"`
 		}
 		rows := []row{}
-		current, _ := contexts.Find(a.getenv(contextEnvVar)) // nil if no context is selected
+		current, _ := contexts.Find(a.Getenv(clibase.ContextEnvVar)) // nil if no context is selected
 		for _, c := range contexts.All {
 			if c.Err != nil {
-				a.eprintf("llmos: warning: context %s: %s\n", c.Name, fault.From(c.Err).Fault.Message)
+				a.Eprintf("llmos: warning: context %s: %s\n", c.Name, fault.From(c.Err).Fault.Message)
 			}
 			rows = append(rows, row{c.Name, current != nil && c.Dir == current.Dir, c.Config.ClusterID, append([]string{}, c.Config.Servers...), c.Dir})
 		}
 		slices.SortStableFunc(rows, func(x, y row) int { return strings.Compare(x.Name, y.Name) })
-		if output.json {
-			return json.NewEncoder(a.out).Encode(map[string]any{"contexts": rows})
+		if output.JSON {
+			return json.NewEncoder(a.Out).Encode(map[string]any{"contexts": rows})
 		}
 		if len(rows) == 0 {
-			a.eprintf("no contexts; to add a context, run: llmos login TOKEN --server ADDR\n")
+			a.Eprintf("no contexts; to add a context, run: llmos login TOKEN --server ADDR\n")
 			return nil
 		}
-		t := &table{header: []string{"NAME", "CURRENT", "CLUSTER", "SERVERS"}}
+		t := &clibase.Table{Header: []string{"NAME", "CURRENT", "CLUSTER", "SERVERS"}}
 		for _, r := range rows {
 			mark := ""
 			if r.Current {
 				mark = "*"
 			}
-			t.addRow(plainCell(r.Name), plainCell(mark), plainCell(r.ClusterID), plainCell(strings.Join(r.Servers, ",")))
+			t.AddRow(clibase.PlainCell(r.Name), clibase.PlainCell(mark), clibase.PlainCell(r.ClusterID), clibase.PlainCell(strings.Join(r.Servers, ",")))
 		}
-		a.printTable(t)
+		a.PrintTable(t)
 		return nil
 	})
 }
 
-func contextUseCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "use NAME", Short: "Select the context that commands use", Args: requireArgCount(1, 1, "one context"), Example: "  llmos context use prod"}
+func contextUseCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "use NAME", Short: "Select the context that commands use", Args: clibase.RequireArgCount(1, 1, "one context"), Example: "  llmos context use prod"}
 	return withContexts(a, cmd, func(contexts *credentials.Contexts, args []string) error {
 		c, err := contexts.Find(args[0])
 		if err != nil {
@@ -96,16 +97,16 @@ func contextUseCommand(a *app) *cobra.Command {
 		if err := contexts.Use(c.Dir); err != nil {
 			return err
 		}
-		a.printf("switched to context %s\n", c.Name)
-		if name := a.getenv(contextEnvVar); name != "" && name != c.Name && name != c.Config.ClusterID {
-			a.eprintf("llmos: warning: %s=%s overrides the current context in this shell\n", contextEnvVar, name)
+		a.Printf("switched to context %s\n", c.Name)
+		if name := a.Getenv(clibase.ContextEnvVar); name != "" && name != c.Name && name != c.Config.ClusterID {
+			a.Eprintf("llmos: warning: %s=%s overrides the current context in this shell\n", clibase.ContextEnvVar, name)
 		}
 		return nil
 	})
 }
 
-func contextRenameCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "rename NAME NEW_NAME", Short: "Rename a context", Args: requireArgCount(2, 2, "a context and its new name"), Example: "  llmos context rename default prod"}
+func contextRenameCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "rename NAME NEW_NAME", Short: "Rename a context", Args: clibase.RequireArgCount(2, 2, "a context and its new name"), Example: "  llmos context rename default prod"}
 	return withContexts(a, cmd, func(contexts *credentials.Contexts, args []string) error {
 		c, err := contexts.Find(args[0])
 		if err != nil {
@@ -120,13 +121,13 @@ func contextRenameCommand(a *app) *cobra.Command {
 		if err := credentials.SetContextName(c.Dir, c.Config.ClusterID, args[1]); err != nil {
 			return err
 		}
-		a.printf("renamed context %s to %s\n", c.Name, args[1])
+		a.Printf("renamed context %s to %s\n", c.Name, args[1])
 		return nil
 	})
 }
 
-func contextRemoveCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "rm NAME", Short: "Delete a context and its credentials", Args: requireArgCount(1, 1, "one context"), Example: "  llmos context rm staging",
+func contextRemoveCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "rm NAME", Short: "Delete a context and its credentials", Args: clibase.RequireArgCount(1, 1, "one context"), Example: "  llmos context rm staging",
 		Long: `Delete a context and its credentials without contacting the cluster. To log in again, you need a new
 token or single sign-on. To also revoke the login, run "llmos logout --context NAME" instead.
 
@@ -139,22 +140,22 @@ If you delete the current context, no context is selected until you run "llmos c
 		if err := credentials.Remove(c.Dir); err != nil {
 			return err
 		}
-		a.printf("removed context %s\n", c.Name)
+		a.Printf("removed context %s\n", c.Name)
 		return nil
 	})
 }
 
-func contextSetServersCommand(a *app) *cobra.Command {
+func contextSetServersCommand(a *clibase.App) *cobra.Command {
 	var name string
 	var timeout time.Duration
-	cmd := &cobra.Command{Use: "set-servers HOST:PORT...", Short: "Replace the server addresses of a context", Args: requireArgCount(1, -1, "one or more server addresses"),
+	cmd := &cobra.Command{Use: "set-servers HOST:PORT...", Short: "Replace the server addresses of a context", Args: clibase.RequireArgCount(1, -1, "one or more server addresses"),
 		Example: "  llmos context set-servers 10.0.0.9:7300\n  llmos context set-servers --context prod 10.0.0.1:7300 10.0.0.2:7300",
 		Long: `Replace the saved server addresses of a context, for example after the servers moved or the cluster
 was restored on another host. The command saves the addresses only if every address is reachable
 and presents a server certificate of the context's cluster.`}
 	cmd.Flags().StringVar(&name, "context", "", "change the context `NAME` (default: the current context)")
-	cmd.Flags().DurationVar(&timeout, "timeout", defaultCallTimeout, "wait at most `DURATION` for each server to respond")
-	bindFlagToEnv(cmd.Flags(), "context", contextEnvVar)
+	cmd.Flags().DurationVar(&timeout, "timeout", clibase.DefaultCallTimeout, "wait at most `DURATION` for each server to respond")
+	clibase.BindFlagToEnv(cmd.Flags(), "context", clibase.ContextEnvVar)
 	return withContexts(a, cmd, func(contexts *credentials.Contexts, args []string) error {
 		c, err := contexts.Find(name)
 		if err != nil {
@@ -176,7 +177,7 @@ and presents a server certificate of the context's cluster.`}
 		if err := config.Write(c.Dir); err != nil {
 			return err
 		}
-		a.printf("context %s now uses %s\n", c.Name, strings.Join(config.Servers, ", "))
+		a.Printf("context %s now uses %s\n", c.Name, strings.Join(config.Servers, ", "))
 		return nil
 	})
 }
@@ -184,7 +185,7 @@ and presents a server certificate of the context's cluster.`}
 // verifyServer returns an error unless addr is a server of the cluster that issued creds.
 func verifyServer(ctx context.Context, addr string, creds *transport.Credentials, timeout time.Duration) error {
 	if _, _, err := net.SplitHostPort(addr); err != nil {
-		return invalidInputf("invalid server address %s", fault.Quoted(addr)).Hint("use HOST:PORT, such as 10.0.0.1:7300")
+		return clibase.InvalidInputf("invalid server address %s", fault.Quoted(addr)).Hint("use HOST:PORT, such as 10.0.0.1:7300")
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
@@ -17,21 +18,21 @@ func isInteractiveSpec(spec *pb.JobSpec) bool {
 }
 
 // waitUntilFilesAreStored waits for the job with the given ID, if it is a shell or notebook that is stopping.
-func waitUntilFilesAreStored(ctx context.Context, a *app, s *session, r *runFlags, id string) error {
-	callCtx, cancel := context.WithTimeout(ctx, r.conn.timeout)
+func waitUntilFilesAreStored(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, id string) error {
+	callCtx, cancel := context.WithTimeout(ctx, r.conn.Timeout)
 	defer cancel()
 	view, err := s.GetJob(callCtx, &pb.GetJobRequest{JobId: id}, client.DiscardNotices())
 	job := view.GetJob()
 	if job.GetState() != pb.JobState_JOB_STATE_STOPPING || !isInteractiveSpec(job.Spec) {
 		return err
 	}
-	a.eprintf("waiting for %s to stop and store its files\n", job.Id)
+	a.Eprintf("waiting for %s to stop and store its files\n", job.Id)
 	return s.WatchJob(ctx, job.Id, func(*pb.JobView) error { return nil })
 }
 
 // continueFrom makes spec start where the job with the given ID ended. A shell or notebook gets the
 // job's files, and a job with checkpoints resumes from them.
-func continueFrom(ctx context.Context, a *app, s *session, id string, spec *pb.JobSpec) error {
+func continueFrom(ctx context.Context, a *clibase.App, s *clibase.Session, id string, spec *pb.JobSpec) error {
 	if !isInteractiveSpec(spec) {
 		return submit.ContinueFrom(ctx, s, id, spec)
 	}
@@ -48,9 +49,9 @@ func continueFrom(ctx context.Context, a *app, s *session, id string, spec *pb.J
 	if err != nil {
 		return err
 	}
-	a.printWarnings(files.Warnings)
+	a.PrintWarnings(files.Warnings)
 	if !taskconventions.IsWrittenFilesArtifact(files.Artifact.GetName()) { // older servers cannot restore files
-		a.eprintf("note: the cluster has stored no files that %s wrote; to check its node, run: llmos pull %[1]s\n", id)
+		a.Eprintf("note: the cluster has stored no files that %s wrote; to check its node, run: llmos pull %[1]s\n", id)
 		return nil
 	}
 	removeWrittenFilesInput(role)
@@ -64,9 +65,9 @@ func removeWrittenFilesInput(role *pb.RoleSpec) {
 
 // prepareInteractiveJob returns the spec that `llmos shell` or `llmos notebook` submits: fresh with
 // its code uploaded, or with --continue the earlier job with the program of fresh.
-func prepareInteractiveJob(a *app, cmd *cobra.Command, s *session, r *runFlags, fresh *pb.JobSpec) (*pb.JobSpec, error) {
+func prepareInteractiveJob(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *runFlags, fresh *pb.JobSpec) (*pb.JobSpec, error) {
 	if r.continued == "" {
-		p := newJobPreparer(a, s, &r.spec, r.conn.timeout)
+		p := newJobPreparer(a, s, &r.spec, r.conn.Timeout)
 		p.WaitForBuilds = true
 		return fresh, p.PrepareJobs(cmd.Context(), fresh)
 	}
@@ -78,7 +79,7 @@ func prepareInteractiveJob(a *app, cmd *cobra.Command, s *session, r *runFlags, 
 		return nil, err
 	}
 	if !isInteractiveSpec(spec) {
-		return nil, invalidInputf("job %s is not a shell or a notebook", r.continued).Hint("to resume the job from its checkpoint, run: llmos run --continue %s", r.continued)
+		return nil, clibase.InvalidInputf("job %s is not a shell or a notebook", r.continued).Hint("to resume the job from its checkpoint, run: llmos run --continue %s", r.continued)
 	}
 	role, program := spec.Roles[0], fresh.Roles[0]
 	if cmd.Flags().Changed("idle") || !slices.Equal(role.Ports, program.Ports) {

@@ -3,6 +3,7 @@ package cli
 import (
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/daemon"
 	"llmos/cmd/llmos/daemon/daemonconfig"
@@ -10,69 +11,69 @@ import (
 
 // This file connects the commands of package daemon to the CLI.
 
-func devCommand(a *app) *cobra.Command     { return daemons(a).Dev() }
-func agentCommand(a *app) *cobra.Command   { return daemons(a).Agent() }
-func gatewayCommand(a *app) *cobra.Command { return daemons(a).Gateway() }
-func serviceCommand(a *app) *cobra.Command { return daemons(a).Service() }
+func devCommand(a *clibase.App) *cobra.Command     { return daemons(a).Dev() }
+func agentCommand(a *clibase.App) *cobra.Command   { return daemons(a).Agent() }
+func gatewayCommand(a *clibase.App) *cobra.Command { return daemons(a).Gateway() }
+func serviceCommand(a *clibase.App) *cobra.Command { return daemons(a).Service() }
 
-func serverCommand(a *app) *cobra.Command {
+func serverCommand(a *clibase.App) *cobra.Command {
 	cmd := daemons(a).Server()
 	cmd.AddCommand(serverRemoveCommand(a), serverReplaceCommand(a))
 	return cmd
 }
 
-func process(a *app) cmdutil.Process {
+func process(a *clibase.App) cmdutil.Process {
 	return cmdutil.Process{
-		In:            a.in,
-		Out:           a.out,
-		ErrOut:        a.errOut,
-		MessageOut:    a.messageOut(),
-		MessageErrOut: a.messageErrOut(),
-		Getenv:        a.getenv,
-		AbsPath:       a.absPath,
+		In:            a.In,
+		Out:           a.Out,
+		ErrOut:        a.ErrOut,
+		MessageOut:    a.MessageOut(),
+		MessageErrOut: a.MessageErrOut(),
+		Getenv:        a.Getenv,
+		AbsPath:       a.AbsPath,
 		Version:       func() string { return readBuildInfo(version).Version },
-		ListContexts:  a.listContexts,
+		ListContexts:  a.ListContexts,
 	}
 }
 
-func daemons(a *app) *daemon.Commands {
-	color := a.stdoutColorizer()
+func daemons(a *clibase.App) *daemon.Commands {
+	color := a.StdoutColorizer()
 	return &daemon.Commands{
 		Process: process(a),
-		ErrTTY:  a.errTTY,
+		ErrTTY:  a.ErrTTY,
 		Color:   bool(color),
-		Bold:    func(text string) string { return color.colorize(styleBold, text) },
-		Faint:   func(text string) string { return color.colorize(styleFaint, text) },
+		Bold:    func(text string) string { return color.Colorize(clibase.StyleBold, text) },
+		Faint:   func(text string) string { return color.Colorize(clibase.StyleFaint, text) },
 		OutputWidth: func() int {
-			if a.outTTY {
-				return min(a.terminalWidth(), maxOutputWidth)
+			if a.OutTTY {
+				return min(a.TerminalWidth(), clibase.MaxOutputWidth)
 			}
-			return maxOutputWidth
+			return clibase.MaxOutputWidth
 		},
 		PrintSettings: func(settings []daemonconfig.EffectiveSetting) { printDaemonSettings(a, settings) },
 		AddOutputFlag: func(cmd *cobra.Command) func() bool {
-			var format outputFormat
-			format.addFlag(cmd)
-			return func() bool { return format.json }
+			var format clibase.OutputFormat
+			format.AddFlag(cmd)
+			return func() bool { return format.JSON }
 		},
 		AddConnectionFlags: func(cmd *cobra.Command) daemon.ClusterSelector {
-			var flags connectionFlags
-			flags.addFlags(cmd)
+			var flags clibase.ConnectionFlags
+			flags.AddFlags(cmd)
 			return func() (string, []string, error) {
-				dir, err := a.contextDir(&flags)
-				return dir, flags.servers, err
+				dir, err := a.ContextDir(&flags)
+				return dir, flags.Servers, err
 			}
 		},
-		EnsureValidCertificate: a.ensureValidCertificate,
+		EnsureValidCertificate: a.EnsureValidCertificate,
 		JobIDsInStopOrder:      jobIDsInStopOrder,
 		HideTokensError:        errHideTokens,
 	}
 }
 
-func printDaemonSettings(a *app, settings []daemonconfig.EffectiveSetting) {
-	t := &table{header: []string{"SETTING", "VALUE", "FROM"}}
+func printDaemonSettings(a *clibase.App, settings []daemonconfig.EffectiveSetting) {
+	t := &clibase.Table{Header: []string{"SETTING", "VALUE", "FROM"}}
 	for _, s := range settings {
-		t.addRow(plainCell(s.Name), plainCell(s.Value), plainCell(s.Source))
+		t.AddRow(clibase.PlainCell(s.Name), clibase.PlainCell(s.Value), clibase.PlainCell(s.Source))
 	}
-	a.printTable(t)
+	a.PrintTable(t)
 }

@@ -6,7 +6,7 @@ import "testing"
 // variables, then defaults.
 func TestFlagsOverrideEnvironmentVariables(t *testing.T) {
 	a, _, _ := newTestApp()
-	a.lookupEnv = func(name string) (string, bool) { return "10.0.0.1:7300,10.0.0.2:7300", name == "LLMOS_JOIN" }
+	a.LookupEnv = func(name string) (string, bool) { return "10.0.0.1:7300,10.0.0.2:7300", name == "LLMOS_JOIN" }
 	for _, args := range [][]string{nil, {"--join", "h:1"}} {
 		cmd := agentCommand(a)
 		if err := cmd.ParseFlags(args); err != nil {
@@ -20,7 +20,7 @@ func TestFlagsOverrideEnvironmentVariables(t *testing.T) {
 			t.Errorf("the arguments %v selected the servers %v, want %d servers", args, got, want)
 		}
 	}
-	a.lookupEnv = func(name string) (string, bool) { return "soon", name == "LLMOS_PORT_RANGE" || name == "LLMOS_SERVER" }
+	a.LookupEnv = func(name string) (string, bool) { return "soon", name == "LLMOS_PORT_RANGE" || name == "LLMOS_SERVER" }
 	if cmd := psCommand(a); applyEnvToFlags(a, cmd) != nil {
 		t.Error("applyEnvToFlags() rejected the server addresses in the environment, want success")
 	}

@@ -6,36 +6,40 @@ import (
 	"runtime"
 
 	"github.com/spf13/cobra"
+
+	"llmos/cmd/llmos/cli/clibase"
 )
 
 // This file replaces the commands that run or install a daemon or run on a node, which need Linux.
 
-func devCommand(a *app) *cobra.Command {
+func devCommand(a *clibase.App) *cobra.Command {
 	return linuxOnlyCommand("dev", "Run a single-machine cluster for development")
 }
 
-func agentCommand(a *app) *cobra.Command { return linuxOnlyCommand("agent", "Run a node agent") }
+func agentCommand(a *clibase.App) *cobra.Command {
+	return linuxOnlyCommand("agent", "Run a node agent")
+}
 
-func gatewayCommand(a *app) *cobra.Command {
+func gatewayCommand(a *clibase.App) *cobra.Command {
 	return linuxOnlyCommand("gateway", "Run a standalone model gateway")
 }
 
-func serviceCommand(a *app) *cobra.Command {
+func serviceCommand(a *clibase.App) *cobra.Command {
 	return linuxOnlyCommand("service", "Install a server or agent as a systemd service")
 }
 
-func slurmCommand(a *app) *cobra.Command {
+func slurmCommand(a *clibase.App) *cobra.Command {
 	return linuxOnlyCommand("slurm", "Run Slurm scripts on llmos, or llmos on a Slurm cluster")
 }
 
-func buildEnvCommand(a *app) *cobra.Command {
+func buildEnvCommand(a *clibase.App) *cobra.Command {
 	cmd := linuxOnlyCommand("build-env", "Build a job's environment")
 	cmd.Hidden = true
 	return cmd
 }
 
 // serverCommand keeps the subcommands that only send requests to a cluster.
-func serverCommand(a *app) *cobra.Command {
+func serverCommand(a *clibase.App) *cobra.Command {
 	cmd := linuxOnlyCommand("server", "Run a control plane server")
 	cmd.AddCommand(serverRemoveCommand(a), serverReplaceCommand(a))
 	return cmd
@@ -45,7 +49,7 @@ func serverCommand(a *app) *cobra.Command {
 func linuxOnlyCommand(name, short string) *cobra.Command {
 	return &cobra.Command{Use: name, Short: short + " (needs Linux)", Args: cobra.ArbitraryArgs, FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return invalidInputf("%s needs Linux; the %s build of llmos is only a client", cmd.CommandPath(), runtime.GOOS).
+			return clibase.InvalidInputf("%s needs Linux; the %s build of llmos is only a client", cmd.CommandPath(), runtime.GOOS).
 				Hint("run the command on a Linux host or virtual machine, and then connect with: llmos login TOKEN --server ADDR")
 		}}
 }

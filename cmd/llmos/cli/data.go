@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 	"llmos/transport/chunk"
@@ -30,10 +31,10 @@ A job file declares the artifacts that the job reads and creates:
 If you push an artifact with --queue, only jobs in that queue and its child queues can use the
 artifact.`
 
-func dataCommand(a *app) *cobra.Command {
+func dataCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "data", Short: "Manage artifacts (versioned models and datasets)", Long: dataLong,
-		Args:    requireArgCount(0, 0, "one of the subcommands push, pull, ls, tag, pin, unpin, share, rm, du, quarantine or adopt"),
+		Args:    clibase.RequireArgCount(0, 0, "one of the subcommands push, pull, ls, tag, pin, unpin, share, rm, du, quarantine or adopt"),
 		Example: "  llmos data push ./llama llama:v3\n  llmos data ls\n  llmos data pull my-model",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -47,89 +48,89 @@ type asQueueFlag struct{ queue string }
 
 func (q *asQueueFlag) addFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&q.queue, "as-queue", "", "access artifacts with the permissions of jobs in `QUEUE` (default: the queue named \"default\", or a queue in which you have the permission)")
-	bindFlagToEnv(cmd.Flags(), "as-queue", "LLMOS_QUEUE")
+	clibase.BindFlagToEnv(cmd.Flags(), "as-queue", "LLMOS_QUEUE")
 }
 
-func dataListCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func dataListCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var as asQueueFlag
 	cmd := &cobra.Command{
-		Use: "ls [NAME]", Short: "List artifacts, or the versions of an artifact", Args: requireArgCount(0, 1, "at most one artifact name"),
+		Use: "ls [NAME]", Short: "List artifacts, or the versions of an artifact", Args: clibase.RequireArgCount(0, 1, "at most one artifact name"),
 		Long:    "List the artifacts that you can access. With NAME, list the versions of that artifact, newest first.",
 		Example: "  llmos data ls\n  llmos data ls llama",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				name := strings.TrimPrefix(strings.Join(args, ""), jobspec.ArtifactScheme)
 				list, err := listArtifacts(ctx, s, name, as.queue)
 				if err != nil {
 					return err
 				}
-				if f.json || name == "" {
-					return a.printResult(&f, list, func() { showArtifacts(a, list) })
+				if f.JSON || name == "" {
+					return a.PrintResult(&f, list, func() { showArtifacts(a, list) })
 				}
-				replaceUserIDs(ctx, s, list.Artifacts[0].Versions, func(v *pb.ArtifactVersion) *string { return &v.User })
-				a.printTable(artifactVersionTable(a, list.Artifacts[0], fetchNodeNames(ctx, s)))
+				clibase.ReplaceUserIDs(ctx, s, list.Artifacts[0].Versions, func(v *pb.ArtifactVersion) *string { return &v.User })
+				a.PrintTable(artifactVersionTable(a, list.Artifacts[0], clibase.FetchNodeNames(ctx, s)))
 				return nil
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	as.addFlag(cmd)
 	return cmd
 }
 
 // changeArtifact applies a metadata change to the named artifact version and prints the version
 // followed by done.
-func changeArtifact(a *app, cmd *cobra.Command, c *connectionFlags, f *outputFormat, change *pb.ChangeArtifact, name, done string) error {
+func changeArtifact(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, f *clibase.OutputFormat, change *pb.ChangeArtifact, name, done string) error {
 	ref, err := parseArtifactArg(name)
 	if err != nil {
 		return err
 	}
 	change.Artifact = ref
-	return a.withSession(cmd, c, func(ctx context.Context, s *session) error {
+	return a.WithSession(cmd, c, func(ctx context.Context, s *clibase.Session) error {
 		resp, err := s.ChangeArtifact(ctx, &pb.ChangeArtifactRequest{Change: change})
 		if err != nil {
 			return err
 		}
-		return a.printResult(f, resp, func() { a.printf("%s@%d %s\n", ref.Name, resp.Version, done) })
+		return a.PrintResult(f, resp, func() { a.Printf("%s@%d %s\n", ref.Name, resp.Version, done) })
 	})
 }
 
-func dataTagCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func dataTagCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var as asQueueFlag
 	var drop bool
 	cmd := &cobra.Command{
-		Use: "tag NAME[:TAG|@VERSION] TAG...", Short: "Add or remove tags on an artifact version", Args: requireArgCount(2, -1, "an artifact and at least one tag"),
+		Use: "tag NAME[:TAG|@VERSION] TAG...", Short: "Add or remove tags on an artifact version", Args: clibase.RequireArgCount(2, -1, "an artifact and at least one tag"),
 		Long: `Add tags to an artifact version. If another version of the artifact has the same tag, the tag moves
 to the version that you name. Use --drop to remove tags.`,
 		Example: "  llmos data tag llama@7 prod\n  llmos data tag --drop llama old",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			change, done := &pb.ChangeArtifact{AsQueue: as.queue, Tags: args[1:]}, "is now tagged "+joinWithAnd(args[1:])
+			change, done := &pb.ChangeArtifact{AsQueue: as.queue, Tags: args[1:]}, "is now tagged "+clibase.JoinWithAnd(args[1:])
 			if drop {
-				change.Tags, change.DropTags, done = nil, args[1:], "and all other versions are no longer tagged "+joinWithAnd(args[1:])
+				change.Tags, change.DropTags, done = nil, args[1:], "and all other versions are no longer tagged "+clibase.JoinWithAnd(args[1:])
 			}
 			return changeArtifact(a, cmd, &c, &f, change, args[0], done)
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	as.addFlag(cmd)
 	cmd.Flags().BoolVar(&drop, "drop", false, "remove the tags instead of adding them")
 	return cmd
 }
 
-func dataPinCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func dataPinCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var as asQueueFlag
 	var copies int32
 	var reason string
 	cmd := &cobra.Command{
-		Use: "pin NAME[:TAG|@VERSION]", Short: "Protect an artifact version from deletion", Args: requireArgCount(1, 1, "one artifact"),
+		Use: "pin NAME[:TAG|@VERSION]", Short: "Protect an artifact version from deletion", Args: clibase.RequireArgCount(1, 1, "one artifact"),
 		Long: `Pin an artifact version. No user can delete a pinned version until you run "llmos data unpin". Use
 --copies to set how many nodes store the version.`,
 		Example: "  llmos data pin llama:v3 --copies 3 --reason \"in production\"",
@@ -138,38 +139,38 @@ func dataPinCommand(a *app) *cobra.Command {
 			return changeArtifact(a, cmd, &c, &f, change, args[0], "is now pinned")
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	as.addFlag(cmd)
 	cmd.Flags().Int32Var(&copies, "copies", 0, "store the artifact version on `N` nodes (default: 2)")
 	cmd.Flags().StringVar(&reason, "reason", "", "record `TEXT` as the reason for the pin, for users who try to delete the version")
 	return cmd
 }
 
-func dataUnpinCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func dataUnpinCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var as asQueueFlag
 	cmd := &cobra.Command{
-		Use: "unpin NAME[:TAG|@VERSION]", Short: "Allow a pinned artifact version to be deleted", Args: requireArgCount(1, 1, "one artifact"),
+		Use: "unpin NAME[:TAG|@VERSION]", Short: "Allow a pinned artifact version to be deleted", Args: clibase.RequireArgCount(1, 1, "one artifact"),
 		Example: "  llmos data unpin llama:v3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Unpin: true}, args[0], "is now unpinned and can be deleted")
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	as.addFlag(cmd)
 	return cmd
 }
 
-func dataShareCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func dataShareCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var as asQueueFlag
 	var queue string
 	cmd := &cobra.Command{
-		Use: "share NAME", Short: "Set which queue's jobs can use an artifact", Args: requireArgCount(1, 1, "one artifact"),
+		Use: "share NAME", Short: "Set which queue's jobs can use an artifact", Args: clibase.RequireArgCount(1, 1, "one artifact"),
 		Long: `Set which jobs can use an artifact. With --queue, only jobs in that queue and its child queues can
 use the artifact. Without --queue, all jobs can use the artifact. The sharing setting applies to all
 versions of the artifact.`,
@@ -182,19 +183,19 @@ versions of the artifact.`,
 			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Scope: &pb.ArtifactScope{Queue: queue}}, args[0], done)
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	as.addFlag(cmd)
 	cmd.Flags().StringVar(&queue, "queue", "", "restrict the artifact to jobs in `QUEUE` and its child queues (default: allow all jobs)")
 	return cmd
 }
 
-func dataUsageCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func dataUsageCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	var as asQueueFlag
-	var format outputFormat
+	var format clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "du", Short: "Show the disk usage of artifacts and volumes", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "du", Short: "Show the disk usage of artifacts and volumes", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Show the disk usage of the artifacts that you can access, by artifact and by node. If you can
 see volumes, also show their usage by queue.
 
@@ -205,7 +206,7 @@ Checkpoints and the rounds of jobs that train across sites belong to their jobs,
 To see the size of a job's rounds, run llmos why JOB.`,
 		Example: "  llmos data du",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: as.queue})
 				if err != nil {
 					return err
@@ -215,7 +216,7 @@ To see the size of a job's rounds, run llmos why JOB.`,
 					return err
 				}
 				slices.SortFunc(nodes.Nodes, func(x, y *pb.NodeView) int { return strings.Compare(x.GetNode().GetName(), y.GetNode().GetName()) })
-				replaceUserIDs(ctx, s, list.Artifacts, func(v *pb.ArtifactView) *string { return &v.Artifact.Owner })
+				clibase.ReplaceUserIDs(ctx, s, list.Artifacts, func(v *pb.ArtifactView) *string { return &v.Artifact.Owner })
 				used := computeDiskUsage(ctx, list.Artifacts, func(ctx context.Context, v *pb.ArtifactVersion) ([]clienttransfer.FileFingerprint, error) {
 					exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
 					return clienttransfer.FetchFingerprints(ctx, chunk.Digest(v.ManifestSha256), func(ctx context.Context, manifest bool) (grpc.ServerStreamingClient[pb.ContentPart], error) {
@@ -225,8 +226,8 @@ To see the size of a job's rounds, run llmos why JOB.`,
 				if used.Volumes, err = fetchVolumeUsage(ctx, s); err != nil {
 					return err
 				}
-				if format.json {
-					return a.printJSONValue(used)
+				if format.JSON {
+					return a.PrintJSONValue(used)
 				}
 				showDataUsage(a, used, nodes)
 				showVolumeUsage(a, used.Volumes)
@@ -234,8 +235,8 @@ To see the size of a job's rounds, run llmos why JOB.`,
 			})
 		},
 	}
-	format.addFlag(cmd)
-	c.addFlags(cmd)
+	format.AddFlag(cmd)
+	c.AddFlags(cmd)
 	as.addFlag(cmd)
 	return cmd
 }

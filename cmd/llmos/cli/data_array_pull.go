@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/arrayoutput"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -28,7 +29,7 @@ const maxConcurrentIndexPulls = 8
 
 // outputPull is a download of an array's output.
 type outputPull struct {
-	a      *app
+	a      *clibase.App
 	flags  *dataPullFlags
 	output arrayoutput.Output
 	source func(*pb.ArtifactVersion) contentSource
@@ -59,10 +60,10 @@ func checkOutputReachable(output arrayoutput.Output, unreachable []uint64) error
 
 // pullArrayOutput downloads an output into the directory dest, and prints the new path. It downloads an
 // incomplete output too, and then fails.
-func pullArrayOutput(ctx context.Context, a *app, output arrayoutput.Output, source func(*pb.ArtifactVersion) contentSource, flags *dataPullFlags, dest string) error {
+func pullArrayOutput(ctx context.Context, a *clibase.App, output arrayoutput.Output, source func(*pb.ArtifactVersion) contentSource, flags *dataPullFlags, dest string) error {
 	newest := output.Newest
 	if newest.ArrayPart == nil {
-		return invalidInputf("version %d of artifact %s is not from a job array, or is from a sweep", newest.Version, newest.Artifact).Hint("omit --by-index")
+		return clibase.InvalidInputf("version %d of artifact %s is not from a job array, or is from a sweep", newest.Version, newest.Artifact).Hint("omit --by-index")
 	}
 	output.Parts = slices.DeleteFunc(output.Parts, func(p arrayoutput.Part) bool { return arrayoutput.IsLost(p.Version) })
 	missing := output.Missing(nil)
@@ -76,7 +77,7 @@ func pullArrayOutput(ctx context.Context, a *app, output arrayoutput.Output, sou
 		return err
 	}
 	if conflicts := p.merger.Conflicts.Describe(); conflicts != "" {
-		a.eprintf("warning: %s; to get a directory for each index, add --by-index\n", sanitizeLine(conflicts))
+		a.Eprintf("warning: %s; to get a directory for each index, add --by-index\n", clibase.SanitizeLine(conflicts))
 	}
 	if missing != "" {
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the download is incomplete: it lacks the output of %s of job array %s", missing, newest.ArrayPart.Array).
@@ -140,7 +141,7 @@ func (p *outputPull) download(ctx context.Context, dest string) error {
 		name = path.Base(newest.Artifact)
 	}
 	if err := chunk.CheckLocalName(name); err != nil {
-		return invalidInputf("the name %q is not valid on this machine", name)
+		return clibase.InvalidInputf("the name %q is not valid on this machine", name)
 	}
 	to := filepath.Join(dest, name)
 	if _, err := os.Lstat(to); err == nil && !p.flags.force {
@@ -156,7 +157,7 @@ func (p *outputPull) download(ctx context.Context, dest string) error {
 	if err = cmp.Or(err, os.RemoveAll(stagingRoot)); err != nil {
 		return err
 	}
-	p.a.reportDownload(to)
+	p.a.ReportDownload(to)
 	return nil
 }
 

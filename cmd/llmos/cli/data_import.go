@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobinput"
@@ -12,9 +13,9 @@ import (
 
 // importArtifactFromURL makes a node download the --from URL, and records the node, manifest digest
 // and source in req.
-func importArtifactFromURL(ctx context.Context, a *app, s *session, p *dataPushFlags, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
+func importArtifactFromURL(ctx context.Context, a *clibase.App, s *clibase.Session, p *dataPushFlags, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
 	fetch := &pb.FetchContentRequest{Url: p.sourceURL, Sha256: p.sha256, Secret: p.secret, AsQueue: req.AsQueue}
-	report := &importReporter{bar: bar, print: func(text string) { a.eprintf("%s\n", sanitizeLine(text)) }}
+	report := &importReporter{bar: bar, print: func(text string) { a.Eprintf("%s\n", clibase.SanitizeLine(text)) }}
 	resolver := &jobinput.Resolver{API: s.ClusterServiceClient, Reporter: report}
 	use := func(last *pb.FetchProgress) error {
 		if notice := jobinput.DescribeOmittedFiles(p.sourceURL, last); notice != "" {
@@ -29,7 +30,7 @@ func importArtifactFromURL(ctx context.Context, a *app, s *session, p *dataPushF
 	if !importsource.IsHub(p.sourceURL) {
 		return resolver.FetchOnNode(ctx, req.Name, req.Queue, fetch, 1, use)
 	}
-	fetch.HubEndpoint = a.getenv(importsource.EndpointEnv)
+	fetch.HubEndpoint = a.Getenv(importsource.EndpointEnv)
 	return resolver.FetchOnNode(ctx, req.Name, req.Queue, fetch, jobinput.MaxImportAttempts, use)
 }
 

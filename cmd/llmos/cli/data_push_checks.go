@@ -8,6 +8,7 @@ import (
 	"errors"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
@@ -39,7 +40,7 @@ func verifyLocalChecksum(ctx context.Context, path string, files *chunk.LocalFil
 	}
 	m := files.Manifest()
 	if m.Entries[0].Dir {
-		return invalidInputf("--sha256 checks a single file, and %s is a directory", path).Hint("push one file, or omit --sha256")
+		return clibase.InvalidInputf("--sha256 checks a single file, and %s is a directory", path).Hint("push one file, or omit --sha256")
 	}
 	sum := sha256.New()
 	var data []byte
@@ -54,7 +55,7 @@ func verifyLocalChecksum(ctx context.Context, path string, files *chunk.LocalFil
 		sum.Write(data)
 	}
 	if got := sum.Sum(nil); !bytes.Equal(got, want) {
-		return invalidInputf("the SHA-256 checksum of %s is %x, but --sha256 is %x", path, got, want).Hint("nothing was pushed; check that the file is complete and is the intended version")
+		return clibase.InvalidInputf("the SHA-256 checksum of %s is %x, but --sha256 is %x", path, got, want).Hint("nothing was pushed; check that the file is complete and is the intended version")
 	}
 	return nil
 }
@@ -65,7 +66,7 @@ func rejectExcludedFile(path string, files *chunk.LocalFiles, exclude []string) 
 	top := files.Manifest().Entries[0]
 	skip, err := chunk.NewExcludeFilter(exclude)
 	if skip != nil && !top.Dir && skip(top.Path, false) {
-		return invalidInputf("--exclude matches %s, which is the only file to push", path).Hint("push another path, or change --exclude")
+		return clibase.InvalidInputf("--exclude matches %s, which is the only file to push", path).Hint("push another path, or change --exclude")
 	}
 	return err
 }
@@ -73,7 +74,7 @@ func rejectExcludedFile(path string, files *chunk.LocalFiles, exclude []string) 
 // checkArtifactQueue returns an error if queue is set and the artifact exists with another sharing
 // setting. The servers apply the queue only to a new artifact, so the new version would not be
 // restricted as requested.
-func checkArtifactQueue(ctx context.Context, s *session, timeout time.Duration, name, asQueue, queue string) error {
+func checkArtifactQueue(ctx context.Context, s *clibase.Session, timeout time.Duration, name, asQueue, queue string) error {
 	// Every release of the Python SDK pushes QUEUE/functions with --queue, also after a user has
 	// shared that artifact.
 	if queue == "" || name == queue+"/functions" {
@@ -82,13 +83,13 @@ func checkArtifactQueue(ctx context.Context, s *session, timeout time.Duration, 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	list, err := listArtifacts(ctx, s, name, asQueue)
-	if exitCodeByKind[fault.Kind(err)] == exitUnavailable {
-		return s.diagnoseError(err)
+	if clibase.ExitCodeByKind[fault.Kind(err)] == clibase.ExitUnavailable {
+		return s.DiagnoseError(err)
 	}
 	// After any other error, the artifact is new or the servers reject the new version.
 	for _, view := range list.GetArtifacts() {
 		if view.GetArtifact().GetQueue() != queue {
-			return invalidInputf("--queue applies only to a new artifact, and %s exists with another sharing setting", name).
+			return clibase.InvalidInputf("--queue applies only to a new artifact, and %s exists with another sharing setting", name).
 				Hint("omit --queue, or first run: llmos data share %s --queue %s", name, queue)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -17,11 +18,11 @@ import (
 // content.
 const quarantineIDDigits = 12
 
-func dataQuarantineCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func dataQuarantineCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "quarantine", Short: "List content on nodes that the servers have no record of", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "quarantine", Short: "List content on nodes that the servers have no record of", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `List the checkpoints and artifact versions that nodes have quarantined. A node quarantines content
 that the servers have no record of, for example after a restore from a backup. The node deletes
 quarantined content after 14 days. To keep the content, run "llmos data adopt".
@@ -29,20 +30,20 @@ quarantined content after 14 days. To keep the content, run "llmos data adopt".
 Only administrators can list quarantined content.`,
 		Example: "  llmos data quarantine",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				found, err := pb.NewRecoveryServiceClient(s).Resume(ctx, &pb.ResumeRequest{Look: true})
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, &pb.ListQuarantineResponse{Contents: found.Quarantined}, func() {
-					replaceUserIDs(ctx, s, found.Quarantined, quarantineOwnerField)
+				return a.PrintResult(&f, &pb.ListQuarantineResponse{Contents: found.Quarantined}, func() {
+					clibase.ReplaceUserIDs(ctx, s, found.Quarantined, quarantineOwnerField)
 					showQuarantine(a, found)
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
@@ -54,20 +55,20 @@ func quarantineOwnerField(q *pb.QuarantinedContent) *string {
 	return nil
 }
 
-func showQuarantine(a *app, found *pb.ResumeResponse) {
-	t := &table{header: []string{"ID", "NODE", "CONTENT", "OWNER", "QUEUE", "SIZE", "EXPIRES"}}
+func showQuarantine(a *clibase.App, found *pb.ResumeResponse) {
+	t := &clibase.Table{Header: []string{"ID", "NODE", "CONTENT", "OWNER", "QUEUE", "SIZE", "EXPIRES"}}
 	for _, q := range found.Quarantined {
 		c := q.GetContent()
-		t.addRow(plainCell(quarantineID(q)), plainCell(q.Node), plainCell(describeQuarantined(c)), plainCell(c.GetProvenance().GetOwner()),
-			plainCell(c.GetProvenance().GetQueue()), plainCell(formatMeasuredSize(c.GetSizeBytes())), plainCell(a.formatFutureTime(q.ExpiresMs)))
+		t.AddRow(clibase.PlainCell(quarantineID(q)), clibase.PlainCell(q.Node), clibase.PlainCell(describeQuarantined(c)), clibase.PlainCell(c.GetProvenance().GetOwner()),
+			clibase.PlainCell(c.GetProvenance().GetQueue()), clibase.PlainCell(clibase.FormatMeasuredSize(c.GetSizeBytes())), clibase.PlainCell(a.FormatFutureTime(q.ExpiresMs)))
 	}
 	if len(found.Quarantined) == 0 {
-		a.printf("no content is quarantined\n")
+		a.Printf("no content is quarantined\n")
 	} else {
-		a.printTable(t)
+		a.PrintTable(t)
 	}
 	if missing := slices.Concat(found.Silent, found.QuarantineUnlisted); len(missing) > 0 {
-		a.printf("the list may be incomplete for these nodes: %s\n", strings.Join(missing, ", "))
+		a.Printf("the list may be incomplete for these nodes: %s\n", strings.Join(missing, ", "))
 	}
 }
 
@@ -86,12 +87,12 @@ func describeQuarantined(c *pb.Checkpoint) string {
 	return fmt.Sprintf("output %s of job %s", c.Artifact, c.JobId)
 }
 
-func dataAdoptCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func dataAdoptCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var queue string
 	cmd := &cobra.Command{
-		Use: "adopt ID NAME[:TAG]", Short: "Store quarantined content as an artifact version", Args: requireArgCount(2, 2, "an ID and an artifact name"),
+		Use: "adopt ID NAME[:TAG]", Short: "Store quarantined content as an artifact version", Args: clibase.RequireArgCount(2, 2, "an ID and an artifact name"),
 		Long: `Store quarantined content as a new version of the artifact NAME. "llmos data quarantine" lists the
 IDs. You become the owner of a new artifact. To delete quarantined content before it expires, adopt
 the content and then run "llmos data rm".
@@ -106,7 +107,7 @@ Only administrators can adopt quarantined content.`,
 			if ref.Version != 0 || len(ref.ManifestSha256) > 0 {
 				return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the artifact name %s includes a version", args[1]).Hint("omit the version; llmos numbers the new version")
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				found, err := pb.NewRecoveryServiceClient(s).Resume(ctx, &pb.ResumeRequest{Look: true})
 				if err != nil {
 					return err
@@ -117,7 +118,7 @@ Only administrators can adopt quarantined content.`,
 						Hint("to list the IDs, run: llmos data quarantine")
 				}
 				q := found.Quarantined[i]
-				if err := checkArtifactQueue(ctx, s, c.timeout, ref.Name, "", queue); err != nil {
+				if err := checkArtifactQueue(ctx, s, c.Timeout, ref.Name, "", queue); err != nil {
 					return err
 				}
 				if queue == "" {
@@ -128,12 +129,12 @@ Only administrators can adopt quarantined content.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() { a.printf("%s@%d\n", ref.Name, resp.Version) })
+				return a.PrintResult(&f, resp, func() { a.Printf("%s@%d\n", ref.Name, resp.Version) })
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().StringVar(&queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: the queue that llmos data quarantine shows)")
 	return cmd
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -12,7 +13,7 @@ import (
 func parseArtifactArg(arg string) (*pb.ArtifactRef, error) {
 	arg = strings.TrimPrefix(arg, jobspec.ArtifactScheme)
 	if strings.Contains(arg, "://") {
-		return nil, invalidInputf("the argument is a URL, but this command requires an artifact").Hint("use a reference such as llama:v3 or artifact://llama@7; to list the artifacts, run: llmos data ls")
+		return nil, clibase.InvalidInputf("the argument is a URL, but this command requires an artifact").Hint("use a reference such as llama:v3 or artifact://llama@7; to list the artifacts, run: llmos data ls")
 	}
 	return jobspec.ParseArtifact(arg)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -19,10 +20,10 @@ import (
 
 // dataRemoveFlags holds the flags of `llmos data rm`.
 type dataRemoveFlags struct {
-	conn      connectionFlags
-	output    outputFormat
+	conn      clibase.ConnectionFlags
+	output    clibase.OutputFormat
 	as        asQueueFlag
-	olderThan ageFlag
+	olderThan clibase.AgeFlag
 	match     string
 	user      string
 	all       bool
@@ -40,7 +41,7 @@ type versionRemoval struct {
 
 func (r *versionRemoval) String() string { return fmt.Sprintf("%s@%d", r.Artifact, r.Version) }
 
-func dataRemoveCommand(a *app) *cobra.Command {
+func dataRemoveCommand(a *clibase.App) *cobra.Command {
 	o := &dataRemoveFlags{}
 	cmd := &cobra.Command{
 		Use:   "rm NAME[:TAG|@VERSION]",
@@ -56,16 +57,16 @@ and are selected only by a pattern that starts with "_".`,
 		Example: "  llmos data rm llama@3\n  llmos data rm --all llama\n  llmos data rm --match 'sweep-*' --older-than 30d --dry-run",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if o.selects() {
-				return requireArgCount(0, 0, "no artifact argument when --match or --older-than is set")(cmd, args)
+				return clibase.RequireArgCount(0, 0, "no artifact argument when --match or --older-than is set")(cmd, args)
 			}
-			return requireArgCount(1, 1, "one artifact")(cmd, args)
+			return clibase.RequireArgCount(1, 1, "one artifact")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := o.validate(cmd); err != nil {
 				return err
 			}
 			if o.selects() {
-				return a.withUntimedSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+				return a.WithUntimedSession(cmd, &o.conn, func(ctx context.Context, s *clibase.Session) error {
 					return removeSelectedVersions(ctx, a, s, o)
 				})
 			}
@@ -73,36 +74,36 @@ and are selected only by a pattern that starts with "_".`,
 			if err != nil {
 				return err
 			}
-			return a.withUntimedSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+			return a.WithUntimedSession(cmd, &o.conn, func(ctx context.Context, s *clibase.Session) error {
 				return removeNamedArtifact(ctx, a, s, o, ref)
 			})
 		},
 	}
-	o.conn.addFlags(cmd)
-	o.output.addFlag(cmd)
+	o.conn.AddFlags(cmd)
+	o.output.AddFlag(cmd)
 	o.as.addFlag(cmd)
 	f := cmd.Flags()
 	f.BoolVar(&o.all, "all", false, "delete the artifact and all its versions; with --match or --older-than, also delete tagged versions")
 	f.StringVar(&o.match, "match", "", "delete your versions of the artifacts whose names match `PATTERN`, in which * does not match /")
-	f.StringVar(&o.olderThan.text, "older-than", "", "delete your versions that were created more than `DURATION` ago, such as 30d or 12h")
+	f.StringVar(&o.olderThan.Text, "older-than", "", "delete your versions that were created more than `DURATION` ago, such as 30d or 12h")
 	f.StringVar(&o.user, "user", "", "with --match or --older-than, delete the versions of `USER` instead of your own")
 	f.BoolVar(&o.dryRun, "dry-run", false, "print the versions without deleting them")
 	f.BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd
 }
 
-func (f *dataRemoveFlags) selects() bool { return f.match != "" || f.olderThan.text != "" }
+func (f *dataRemoveFlags) selects() bool { return f.match != "" || f.olderThan.Text != "" }
 
 func (f *dataRemoveFlags) validate(cmd *cobra.Command) error {
-	if err := f.olderThan.parse(cmd); err != nil {
+	if err := f.olderThan.Parse(cmd); err != nil {
 		return err
 	}
 	if _, err := path.Match(f.match, ""); err != nil || f.match == "" && cmd.Flags().Changed("match") {
-		return invalidInputf("invalid pattern %q for --match", f.match).
+		return clibase.InvalidInputf("invalid pattern %q for --match", f.match).
 			Hint("use a name with the wildcards *, ? or [a-z], such as 'sweep-*'")
 	}
 	if f.user == "" && cmd.Flags().Changed("user") {
-		return invalidInputf("--user is empty").Hint("specify a user, or omit --user to delete your own versions")
+		return clibase.InvalidInputf("--user is empty").Hint("specify a user, or omit --user to delete your own versions")
 	}
 	if !f.selects() {
 		return cmdutil.RejectFlags(cmd.Flags(), "with an artifact argument", "remove the flag", "user")
@@ -116,28 +117,28 @@ func (f *dataRemoveFlags) parseArgument(arg string) (*pb.ArtifactRef, error) {
 		return nil, err
 	}
 	if !f.all && ref.Tag == "" && ref.Version == 0 && len(ref.ManifestSha256) == 0 {
-		return nil, invalidInputf("no version of artifact %s was specified", arg).
+		return nil, clibase.InvalidInputf("no version of artifact %s was specified", arg).
 			Hint("add --all to delete all versions, or run: llmos data rm %s@VERSION", arg)
 	}
 	return ref, nil
 }
 
-func (f *dataRemoveFlags) remove(ctx context.Context, s *session, ref *pb.ArtifactRef, all bool) (*pb.RemoveArtifactResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+func (f *dataRemoveFlags) remove(ctx context.Context, s *clibase.Session, ref *pb.ArtifactRef, all bool) (*pb.RemoveArtifactResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
 	return s.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref, All: all, AsQueue: f.as.queue})
 }
 
-func removeNamedArtifact(ctx context.Context, a *app, s *session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
+func removeNamedArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
 	if f.dryRun {
 		return previewNamedArtifact(ctx, a, s, f, ref)
 	}
-	if !f.yes && canPrompt(a.in, a.errTTY) {
+	if !f.yes && clibase.CanPrompt(a.In, a.ErrTTY) {
 		cost, err := describeOthersData(ctx, a, s, f, ref)
 		if err != nil {
 			return err
 		}
-		if cost != "" && !promptToContinue(a.in, a.messageErrOut(), cost) {
+		if cost != "" && !clibase.PromptToContinue(a.In, a.MessageErrOut(), cost) {
 			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "nothing was deleted from artifact %s", ref.Name)
 		}
 	}
@@ -145,17 +146,17 @@ func removeNamedArtifact(ctx context.Context, a *app, s *session, f *dataRemoveF
 	if err != nil {
 		return err
 	}
-	return a.printResult(&f.output, resp, func() {
+	return a.PrintResult(&f.output, resp, func() {
 		if f.all {
-			a.printf("deleted artifact %s and all its versions\n", ref.Name)
+			a.Printf("deleted artifact %s and all its versions\n", ref.Name)
 			return
 		}
-		a.printf("deleted %s@%d\n", ref.Name, resp.Version)
+		a.Printf("deleted %s@%d\n", ref.Name, resp.Version)
 	})
 }
 
 // findNamedVersions returns an artifact with only the versions that ref and --all select.
-func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *session, ref *pb.ArtifactRef) (*pb.ArtifactView, error) {
+func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *clibase.Session, ref *pb.ArtifactRef) (*pb.ArtifactView, error) {
 	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: f.as.queue, ReportUse: true})
 	if err != nil {
 		return nil, err
@@ -188,14 +189,14 @@ func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *session, ref
 
 // describeOthersData returns the text of the prompt if another user owns the artifact or created one of
 // the selected versions. Otherwise it returns "".
-func describeOthersData(ctx context.Context, a *app, s *session, f *dataRemoveFlags, ref *pb.ArtifactRef) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+func describeOthersData(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags, ref *pb.ArtifactRef) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
 	view, err := f.findNamedVersions(ctx, s, ref)
 	if err != nil {
 		return "", err
 	}
-	caller, err := a.callerID(ctx, s)
+	caller, err := a.CallerID(ctx, s)
 	if err != nil {
 		return "", err
 	}
@@ -212,7 +213,7 @@ func describeOthersData(ctx context.Context, a *app, s *session, f *dataRemoveFl
 	for _, id := range slices.Compact(users) {
 		names = append(names, &id)
 	}
-	replaceUserIDs(ctx, s, names, func(name *string) *string { return name })
+	clibase.ReplaceUserIDs(ctx, s, names, func(name *string) *string { return name })
 	users = nil
 	for _, name := range names {
 		users = append(users, *name)
@@ -221,12 +222,12 @@ func describeOthersData(ctx context.Context, a *app, s *session, f *dataRemoveFl
 	if f.all {
 		what = "all versions of artifact " + ref.Name
 	}
-	return fmt.Sprintf("This deletes %s, with data that belongs to %s", what, summarizeNames(users)), nil
+	return fmt.Sprintf("This deletes %s, with data that belongs to %s", what, clibase.SummarizeNames(users)), nil
 }
 
 // previewNamedArtifact implements --dry-run for an artifact argument.
-func previewNamedArtifact(ctx context.Context, a *app, s *session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
-	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+func previewNamedArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
+	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
 	view, err := f.findNamedVersions(ctx, s, ref)
 	if err != nil {
@@ -266,8 +267,8 @@ func (f *dataRemoveFlags) matchesName(name string) bool {
 }
 
 // selectVersions returns the versions that --match, --older-than and --user select, oldest version first.
-func selectVersions(ctx context.Context, a *app, s *session, f *dataRemoveFlags) (removals []*versionRemoval, err error) {
-	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+func selectVersions(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags) (removals []*versionRemoval, err error) {
+	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
 	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: f.as.queue, ReportUse: true})
 	if err != nil {
@@ -280,18 +281,18 @@ func selectVersions(ctx context.Context, a *app, s *session, f *dataRemoveFlags)
 	}
 	isOwned := func(v *pb.ArtifactVersion) bool { return v.User == owner }
 	if owner == "" {
-		if owner, err = a.callerID(ctx, s); err != nil {
+		if owner, err = a.CallerID(ctx, s); err != nil {
 			return nil, err
 		}
 	} else if !slices.ContainsFunc(versions, isOwned) { // --user is a name
-		replaceUserIDs(ctx, s, versions, func(v *pb.ArtifactVersion) *string { return &v.User })
+		clibase.ReplaceUserIDs(ctx, s, versions, func(v *pb.ArtifactVersion) *string { return &v.User })
 	}
 	for _, view := range list.Artifacts {
 		if !f.matchesName(view.Artifact.Name) {
 			continue
 		}
 		for _, v := range slices.Backward(view.Versions) {
-			if !isOwned(v) || !f.olderThan.accepts(a.sinceUnixMilli(v.CreatedMs)) {
+			if !isOwned(v) || !f.olderThan.Accepts(a.SinceUnixMilli(v.CreatedMs)) {
 				continue
 			}
 			removal := newVersionRemoval(view, v)
@@ -307,13 +308,13 @@ func selectVersions(ctx context.Context, a *app, s *session, f *dataRemoveFlags)
 
 // removeSelectedVersions deletes a selection. It continues after a version that the servers reject, because
 // the user cannot exclude that version from the selection.
-func removeSelectedVersions(ctx context.Context, a *app, s *session, f *dataRemoveFlags) error {
+func removeSelectedVersions(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags) error {
 	removals, err := selectVersions(ctx, a, s, f)
 	if err != nil {
 		return err
 	}
 	if len(removals) == 0 {
-		a.eprintf("no artifact versions match the selection; to list the owners, run: llmos data du\n")
+		a.Eprintf("no artifact versions match the selection; to list the owners, run: llmos data du\n")
 	}
 	var deletable []*versionRemoval
 	var names []string
@@ -326,7 +327,7 @@ func removeSelectedVersions(ctx context.Context, a *app, s *session, f *dataRemo
 	if f.dryRun || len(deletable) == 0 {
 		return printVersionRemovals(a, f, removals)
 	}
-	if !a.confirmDeletion(f.yes, "This deletes "+summarizeNames(names)) {
+	if !a.ConfirmDeletion(f.yes, "This deletes "+clibase.SummarizeNames(names)) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no versions were deleted")
 	}
 	var last *pb.Fault
@@ -339,7 +340,7 @@ func removeSelectedVersions(ctx context.Context, a *app, s *session, f *dataRemo
 				continue
 			}
 			last = fault.From(err).Fault
-			isUnavailable = ctx.Err() != nil || exitCodeByKind[last.Kind] == exitUnavailable
+			isUnavailable = ctx.Err() != nil || clibase.ExitCodeByKind[last.Kind] == clibase.ExitUnavailable
 		}
 		removal.Kept = last.Message
 		failed++
@@ -350,15 +351,15 @@ func removeSelectedVersions(ctx context.Context, a *app, s *session, f *dataRemo
 	return fault.New(last.Kind, "cannot delete %d of the %d selected versions", failed, len(deletable)).Hint("%s", last.Hint)
 }
 
-func printVersionRemovals(a *app, f *dataRemoveFlags, removals []*versionRemoval) error {
-	if f.output.json {
-		return a.printJSONValue(map[string][]*versionRemoval{"versions": append([]*versionRemoval{}, removals...)})
+func printVersionRemovals(a *clibase.App, f *dataRemoveFlags, removals []*versionRemoval) error {
+	if f.output.JSON {
+		return a.PrintJSONValue(map[string][]*versionRemoval{"versions": append([]*versionRemoval{}, removals...)})
 	}
 	for _, removal := range removals {
 		if removal.Kept != "" {
-			a.printf("kept %s: %s\n", removal.String(), removal.Kept)
+			a.Printf("kept %s: %s\n", removal.String(), removal.Kept)
 		} else {
-			a.printf("%s %s (%s)\n", deletedVerb(f.dryRun), removal.String(), humanize.Bytes(removal.SizeBytes))
+			a.Printf("%s %s (%s)\n", clibase.DeletedVerb(f.dryRun), removal.String(), humanize.Bytes(removal.SizeBytes))
 		}
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/arrayoutput"
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
@@ -39,9 +40,9 @@ type dataPushFlags struct {
 	replicaCount     int32
 }
 
-func dataPushCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func dataPushCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var p dataPushFlags
 	cmd := &cobra.Command{
 		Use: "push PATH NAME[:TAG]", Short: "Upload a file or directory as a new artifact version",
@@ -65,20 +66,20 @@ a cluster operator, the S3 objects must be public.`,
 			"  llmos data push --from https://example.com/corpus.txt corpus",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if p.sourceURL != "" && len(p.exclude) > 0 {
-				return invalidInputf("--exclude applies only to local files and cannot be used with --from").Hint("to download fewer objects, use a longer prefix in the --from URL")
+				return clibase.InvalidInputf("--exclude applies only to local files and cannot be used with --from").Hint("to download fewer objects, use a longer prefix in the --from URL")
 			}
 			if p.secret != "" && !importsource.IsHub(p.sourceURL) {
-				return invalidInputf("--secret applies only to a Hugging Face import").Hint("omit --secret, or use --from hf://ORG/NAME")
+				return clibase.InvalidInputf("--secret applies only to a Hugging Face import").Hint("omit --secret, or use --from hf://ORG/NAME")
 			}
 			if p.sourceURL != "" {
-				return requireArgCount(1, 1, "only the artifact name when --from is set")(cmd, args)
+				return clibase.RequireArgCount(1, 1, "only the artifact name when --from is set")(cmd, args)
 			}
-			return requireArgCount(2, 2, "a file or directory, and an artifact name")(cmd, args)
+			return clibase.RequireArgCount(2, 2, "a file or directory, and an artifact name")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error { return pushArtifact(cmd.Context(), a, &c, &f, &p, args) },
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	p.addFlag(cmd)
 	cmd.Flags().StringVar(&p.queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: all jobs if you are a member of the whole cluster, otherwise the queue that you act in)")
 	cmd.Flags().StringVar(&p.sourceURL, "from", "", "have a node download the data from this HTTP, HTTPS, S3 or Hugging Face `URL` instead of uploading local files")
@@ -89,23 +90,23 @@ a cluster operator, the S3 objects must be public.`,
 	return cmd
 }
 
-func pushArtifact(ctx context.Context, a *app, c *connectionFlags, f *outputFormat, p *dataPushFlags, args []string) error {
+func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, f *clibase.OutputFormat, p *dataPushFlags, args []string) error {
 	ref, err := parseArtifactArg(args[len(args)-1])
 	if err != nil {
 		return err
 	}
 	if ref.Version != 0 || len(ref.ManifestSha256) > 0 {
-		return invalidInputf("cannot push to %s: artifact versions are immutable", args[len(args)-1]).Hint("push to %s or %s:TAG; llmos numbers the new version", ref.Name, ref.Name)
+		return clibase.InvalidInputf("cannot push to %s: artifact versions are immutable", args[len(args)-1]).Hint("push to %s or %s:TAG; llmos numbers the new version", ref.Name, ref.Name)
 	}
-	s, err := a.openSession(ctx, c)
+	s, err := a.OpenSession(ctx, c)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	if err := s.checkReachable(ctx, c.timeout); err != nil {
+	defer s.SaveAndClose()
+	if err := s.CheckReachable(ctx, c.Timeout); err != nil {
 		return err
 	}
-	if err := checkArtifactQueue(ctx, s, c.timeout, ref.Name, p.asQueueFlag.queue, p.queue); err != nil {
+	if err := checkArtifactQueue(ctx, s, c.Timeout, ref.Name, p.asQueueFlag.queue, p.queue); err != nil {
 		return err
 	}
 	bar := newTransferProgressBar(a)
@@ -117,20 +118,20 @@ func pushArtifact(ctx context.Context, a *app, c *connectionFlags, f *outputForm
 		err = uploadLocalFiles(ctx, a, s, p, args[0], req, bar)
 	}
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	resp, err := s.PublishArtifact(ctx, req)
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	bar.clear()
-	return a.printResult(f, resp, func() { a.printf("%s@%d\n", ref.Name, resp.Version) })
+	return a.PrintResult(f, resp, func() { a.Printf("%s@%d\n", ref.Name, resp.Version) })
 }
 
 // uploadLocalFiles uploads the files at path to a node, and records the node, manifest digest and
 // source in req.
-func uploadLocalFiles(ctx context.Context, a *app, s *session, p *dataPushFlags, path string, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
-	path, err := a.absPath(path)
+func uploadLocalFiles(ctx context.Context, a *clibase.App, s *clibase.Session, p *dataPushFlags, path string, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
+	path, err := a.AbsPath(path)
 	if err != nil {
 		return err
 	}
@@ -151,7 +152,7 @@ func uploadLocalFiles(ctx context.Context, a *app, s *session, p *dataPushFlags,
 
 // sendLocalFiles sends the files that were read from path to a node, and records the node, manifest
 // digest and source in req. It returns the number of bytes of file data that it sent.
-func sendLocalFiles(ctx context.Context, s *session, path string, files *chunk.LocalFiles, req *pb.PublishArtifactRequest, bar *transferProgressBar) (sent int64, err error) {
+func sendLocalFiles(ctx context.Context, s *clibase.Session, path string, files *chunk.LocalFiles, req *pb.PublishArtifactRequest, bar *transferProgressBar) (sent int64, err error) {
 	d := files.Manifest().Digest()
 	host, _ := os.Hostname()
 	req.ManifestSha256, req.Source = d[:], strings.ToValidUTF8(host+":"+path, "?")
@@ -171,19 +172,19 @@ func sendLocalFiles(ctx context.Context, s *session, path string, files *chunk.L
 			return err
 		}
 		var moved atomic.Int64
-		_, err = clienttransfer.SendContent(ctx, stream, to.NodeId, files, s.creds, func(p clienttransfer.Progress) { moved.Store(p.Moved); bar.update(p) })
+		_, err = clienttransfer.SendContent(ctx, stream, to.NodeId, files, s.Creds, func(p clienttransfer.Progress) { moved.Store(p.Moved); bar.update(p) })
 		sent += moved.Load()
 		return clienttransfer.WrapPushError(path, err)
 	})
 	return sent, err
 }
 
-func dataPullCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func dataPullCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	var p dataPullFlags
-	var format outputFormat
+	var format clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "pull NAME[:TAG|@VERSION] [DIR]", Short: "Download an artifact to this machine", Args: requireArgCount(1, 2, "an artifact and an optional directory"),
+		Use: "pull NAME[:TAG|@VERSION] [DIR]", Short: "Download an artifact to this machine", Args: clibase.RequireArgCount(1, 2, "an artifact and an optional directory"),
 		Long: `Download an artifact into the directory DIR, or into the current directory if you omit DIR. The
 downloaded file or directory appears only after the download is complete. To resume an interrupted
 download, run the same command again.
@@ -204,29 +205,29 @@ indices. NAME@VERSION selects the files of one index.`,
 			if len(args) == 2 {
 				dest = args[1]
 			}
-			if dest, err = a.absPath(dest); err != nil {
+			if dest, err = a.AbsPath(dest); err != nil {
 				return err
 			}
 			if p.delete && !p.force {
-				return invalidInputf("--delete cannot be used without --force").Hint("add --force to update an existing local copy")
+				return clibase.InvalidInputf("--delete cannot be used without --force").Hint("add --force to update an existing local copy")
 			}
 			if p.store == "" {
 				return pullArtifact(cmd.Context(), a, &c, &p, ref, dest)
 			}
 			if p.byIndex {
-				return invalidInputf("--by-index cannot be used with --store").Hint("download each version with %s@VERSION", ref.Name)
+				return clibase.InvalidInputf("--by-index cannot be used with --store").Hint("download each version with %s@VERSION", ref.Name)
 			}
 			if ref.Tag != "" || len(ref.ManifestSha256) > 0 {
-				return invalidInputf("a store identifies versions only by number").Hint("use %s for the newest version, or %s@VERSION", ref.Name, ref.Name)
+				return clibase.InvalidInputf("a store identifies versions only by number").Hint("use %s for the newest version, or %s@VERSION", ref.Name, ref.Name)
 			}
 			return pullFromStore(cmd.Context(), a, p.store, extstore.Query{Queue: p.queue, Artifact: ref.Name, Number: int64(ref.Version)}, &p, dest)
 		},
 	}
 	cmd.Flags().StringVar(&p.store, "store", "", storeFlagUsage)
-	c.addFlags(cmd)
+	c.AddFlags(cmd)
 	p.addFlag(cmd)
-	format.addFlag(cmd)
-	a.reportDownloadsAs(cmd, &format)
+	format.AddFlag(cmd)
+	a.ReportDownloadsAs(cmd, &format)
 	cmd.Flags().BoolVar(&p.force, "force", false, "update an existing local copy by overwriting the files that differ")
 	cmd.Flags().BoolVar(&p.delete, "delete", false, "with --force, delete local files that are not part of the artifact")
 	cmd.Flags().BoolVar(&p.byIndex, "by-index", false, "download the output of a job array with a directory for each index")
@@ -244,22 +245,22 @@ type dataPullFlags struct {
 	include       func(path string) bool // see clienttransfer.PullRequest.Include
 }
 
-func pullArtifact(ctx context.Context, a *app, c *connectionFlags, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
-	s, err := a.openSession(ctx, c)
+func pullArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
+	s, err := a.OpenSession(ctx, c)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	return downloadArtifact(ctx, a, s, c.timeout, p, ref, dest)
+	defer s.SaveAndClose()
+	return downloadArtifact(ctx, a, s, c.Timeout, p, ref, dest)
 }
 
 // downloadArtifact downloads an artifact version into the directory dest, and prints the new path.
-func downloadArtifact(ctx context.Context, a *app, s *session, timeout time.Duration, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
+func downloadArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
 	callCtx, cancel := context.WithTimeout(ctx, timeout) // the transfer itself has no time limit
 	list, err := listArtifacts(callCtx, s, ref.Name, p.queue)
 	cancel()
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	v := findArtifactVersion(list.Artifacts[0], ref)
 	if v == nil {
@@ -271,18 +272,18 @@ func downloadArtifact(ctx context.Context, a *app, s *session, timeout time.Dura
 		if err := checkOutputReachable(output, list.UnreachableVersions); err != nil {
 			return err
 		}
-		return s.diagnoseError(pullArrayOutput(ctx, a, output, source, p, dest))
+		return s.DiagnoseError(pullArrayOutput(ctx, a, output, source, p, dest))
 	}
 	if ref.Tag != "" && arrayoutput.HasSeveralParts(v) {
-		a.eprintf("warning: the tag %s names only the output of job %s, which is one index of a job array\n", sanitizeLine(ref.Tag), sanitizeLine(v.JobId))
+		a.Eprintf("warning: the tag %s names only the output of job %s, which is one index of a job array\n", clibase.SanitizeLine(ref.Tag), clibase.SanitizeLine(v.JobId))
 	}
-	return s.diagnoseError(pullContent(ctx, a, v.ManifestSha256, source(v), p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
+	return s.DiagnoseError(pullContent(ctx, a, v.ManifestSha256, source(v), p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
 }
 
 // artifactSource returns the source of a version that exists at the given state index.
-func artifactSource(s *session, v *pb.ArtifactVersion, queue string, index uint64) contentSource {
+func artifactSource(s *clibase.Session, v *pb.ArtifactVersion, queue string, index uint64) contentSource {
 	exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
-	source := contentSource{creds: s.creds}
+	source := contentSource{creds: s.Creds}
 	source.read = func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: queue, Index: index, Manifest: manifest, Chunks: chunks})
 	}
@@ -301,7 +302,7 @@ type contentSource struct {
 
 // pullContent downloads content to dest/name, and prints that path. alternative completes the hint for an
 // existing destination.
-func pullContent(ctx context.Context, a *app, digest []byte, source contentSource, p *dataPullFlags, dest, name, alternative string) error {
+func pullContent(ctx context.Context, a *clibase.App, digest []byte, source contentSource, p *dataPullFlags, dest, name, alternative string) error {
 	d, err := chunk.DigestFromBytes(digest)
 	if err != nil {
 		return err
@@ -321,7 +322,7 @@ func pullContent(ctx context.Context, a *app, digest []byte, source contentSourc
 		return err
 	}
 	bar.clear()
-	a.reportDownload(to)
+	a.ReportDownload(to)
 	return nil
 }
 
@@ -346,21 +347,21 @@ func findArtifactVersion(view *pb.ArtifactView, ref *pb.ArtifactRef) *pb.Artifac
 
 // transferProgressBar shows the progress of a transfer if standard error is a terminal.
 type transferProgressBar struct {
-	a         *app
+	a         *clibase.App
 	mu        sync.Mutex
 	lastDraw  time.Time
 	startTime time.Time // time of the first progress update
 	visible   bool
 }
 
-func newTransferProgressBar(a *app) *transferProgressBar { return &transferProgressBar{a: a} }
+func newTransferProgressBar(a *clibase.App) *transferProgressBar { return &transferProgressBar{a: a} }
 
 func (b *transferProgressBar) update(p clienttransfer.Progress) {
 	b.mu.Lock()
 	if b.startTime.IsZero() {
-		b.startTime = b.a.now()
+		b.startTime = b.a.Now()
 	}
-	took := b.a.now().Sub(b.startTime)
+	took := b.a.Now().Sub(b.startTime)
 	b.mu.Unlock()
 	b.setText(formatTransferProgress(p, took))
 }
@@ -381,9 +382,9 @@ func (b *transferProgressBar) readCounter() func(bytes int64) {
 func (b *transferProgressBar) setText(text string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if now := b.a.now(); b.a.errTTY && now.Sub(b.lastDraw) >= transferRedrawInterval {
+	if now := b.a.Now(); b.a.ErrTTY && now.Sub(b.lastDraw) >= transferRedrawInterval {
 		b.lastDraw, b.visible = now, true
-		b.a.eprintf("\r\x1b[K%s", truncateText(text, b.a.terminalWidth()-1))
+		b.a.Eprintf("\r\x1b[K%s", clibase.TruncateText(text, b.a.TerminalWidth()-1))
 	}
 }
 
@@ -392,7 +393,7 @@ func (b *transferProgressBar) clear() {
 	defer b.mu.Unlock()
 	if b.visible {
 		b.visible = false
-		b.a.eprintf("\r\x1b[K")
+		b.a.Eprintf("\r\x1b[K")
 	}
 }
 
@@ -401,18 +402,18 @@ func (b *transferProgressBar) clear() {
 func formatTransferProgress(p clienttransfer.Progress, took time.Duration) string {
 	text := humanize.CompactBytes(p.Bytes)
 	if p.Total > 0 {
-		text = renderGauge(p.Bytes, p.Total) + " " + text + " of " + humanize.CompactBytes(p.Total)
+		text = clibase.RenderGauge(p.Bytes, p.Total) + " " + text + " of " + humanize.CompactBytes(p.Total)
 	}
 	if took < time.Second || p.Moved == 0 {
 		return text
 	}
 	rate := float64(p.Moved) / took.Seconds()
-	text += ", " + formatByteRate(int64(rate)) + "/s"
+	text += ", " + clibase.FormatByteRate(int64(rate)) + "/s"
 	if p.Wire < p.Moved {
 		text += fmt.Sprintf(", compressed to %d%%", 100*p.Wire/p.Moved)
 	}
 	if p.Total > p.Bytes {
-		text += ", " + formatDuration(time.Duration(float64(p.Total-p.Bytes)/rate*float64(time.Second))) + " left"
+		text += ", " + clibase.FormatDuration(time.Duration(float64(p.Total-p.Bytes)/rate*float64(time.Second))) + " left"
 	}
 	return text
 }

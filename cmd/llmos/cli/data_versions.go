@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -11,7 +12,7 @@ const versionPageSize = 1000
 // listArtifacts returns the named artifact with all its versions, or all artifacts if name is empty.
 // It requests the versions of a named artifact in pages, because the outputs of large arrays can
 // exceed the size limit of a message.
-func listArtifacts(ctx context.Context, s *session, name, queue string) (*pb.ListArtifactsResponse, error) {
+func listArtifacts(ctx context.Context, s *clibase.Session, name, queue string) (*pb.ListArtifactsResponse, error) {
 	req := &pb.ListArtifactsRequest{Name: name, AsQueue: queue, VersionLimit: versionPageSize}
 	list, err := s.ListArtifacts(ctx, req)
 	if err != nil {

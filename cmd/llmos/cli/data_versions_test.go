@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 )
@@ -32,7 +33,7 @@ func TestPagesOfVersionsAreJoined(t *testing.T) {
 		"three pages":                    {0: {5, 4}, 4: {3, 2}, 2: {1}},
 		"failover to an earlier release": {0: {5, 4}, 4: want},
 	} {
-		s := &session{Client: &client.Client{ClusterServiceClient: versionPages{pages: pages}}}
+		s := &clibase.Session{Client: &client.Client{ClusterServiceClient: versionPages{pages: pages}}}
 		list, err := listArtifacts(t.Context(), s, "tokens", "")
 		if err != nil {
 			t.Fatal(err)

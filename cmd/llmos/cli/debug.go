@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -19,27 +20,27 @@ import (
 const profileTimeout = 2 * time.Minute // longer than the maximum profile duration
 
 // debugCommand returns the `llmos debug` command.
-func debugCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "debug", Short: "Debug a running server or agent", Args: requireArgCount(0, 0, "the subcommand profile"),
+func debugCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "debug", Short: "Debug a running server or agent", Args: clibase.RequireArgCount(0, 0, "the subcommand profile"),
 		Long: "Collect diagnostic data from a running server or agent.", Example: "  llmos debug profile gpu-7",
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
 	cmd.AddCommand(debugProfileCommand(a))
 	return cmd
 }
 
-func debugProfileCommand(a *app) *cobra.Command {
+func debugProfileCommand(a *clibase.App) *cobra.Command {
 	var span time.Duration
 	var out string
 	req := &pb.TakeProfileRequest{}
-	cmd := &cobra.Command{Use: "profile [SERVER|NODE]", Short: "Save a Go pprof profile of a server or agent", Args: requireArgCount(0, 1, "at most one server or node"),
+	cmd := &cobra.Command{Use: "profile [SERVER|NODE]", Short: "Save a Go pprof profile of a server or agent", Args: clibase.RequireArgCount(0, 1, "at most one server or node"),
 		Long: `Save a CPU profile or another Go runtime profile of an llmos server or agent. Open the file with
 "go tool pprof". If you name no server or node, llmos profiles the server that receives the request.
 
 The profile contains function names of llmos and no job data.`,
 		Example: "  llmos debug profile\n  llmos debug profile gpu-7 --kind heap --out gpu-7.pprof"}
-	var c connectionFlags
-	c.addFlags(cmd)
-	c.setDefaultTimeout(cmd, profileTimeout)
+	var c clibase.ConnectionFlags
+	c.AddFlags(cmd)
+	c.SetDefaultTimeout(cmd, profileTimeout)
 	f := cmd.Flags()
 	f.StringVar(&req.Kind, "kind", "cpu", "collect this `TYPE` of profile: cpu, heap, allocs, goroutine, block or mutex")
 	f.DurationVar(&span, "for", 0, "collect the profile for `DURATION`, at most 1m (default: 10s)")
@@ -51,12 +52,12 @@ The profile contains function names of llmos and no job data.`,
 		if req.SpanMs = span.Milliseconds(); out == "" {
 			out = req.Kind + ".pprof"
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error { return saveProfile(ctx, a, s, req, out) })
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error { return saveProfile(ctx, a, s, req, out) })
 	}
 	return cmd
 }
 
-func saveProfile(ctx context.Context, a *app, s *session, req *pb.TakeProfileRequest, out string) error {
+func saveProfile(ctx context.Context, a *clibase.App, s *clibase.Session, req *pb.TakeProfileRequest, out string) error {
 	stream, err := pb.NewProfileServiceClient(s).TakeProfile(ctx, req)
 	if err != nil {
 		return err
@@ -74,7 +75,7 @@ func saveProfile(ctx context.Context, a *app, s *session, req *pb.TakeProfileReq
 	if err := os.WriteFile(out, text, 0o600); err != nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot write the profile: %w", err).At("--out", 0)
 	}
-	_, err = io.WriteString(a.out, out+"\n")
-	a.eprintf("  go tool pprof -top %s\n", out)
+	_, err = io.WriteString(a.Out, out+"\n")
+	a.Eprintf("  go tool pprof -top %s\n", out)
 	return err
 }

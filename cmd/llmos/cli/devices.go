@@ -10,21 +10,22 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/health"
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
 
-func devicesCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func devicesCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "devices [NODE]", Short: "List GPUs with their health and usage", Args: requireArgCount(0, 1, "at most one node name or ID"),
+		Use: "devices [NODE]", Short: "List GPUs with their health and usage", Args: clibase.RequireArgCount(0, 1, "at most one node name or ID"),
 		Long: `List the GPUs and other accelerators of all nodes, or of one node. Each row shows a device's health,
 allocated share (GRANTED), utilization (BUSY), memory usage, temperature, power and tasks. The ECC
 column shows the number of corrected and uncorrected memory errors.`,
 		Example: "  llmos devices\n  llmos devices gpu-17",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{Detail: true})
 				if err != nil {
 					return err
@@ -32,49 +33,49 @@ column shows the number of corrected and uncorrected memory errors.`,
 				if err := filterToNode(nodes, cmp.Or(args...)); err != nil {
 					return err
 				}
-				return a.printResult(&f, nodes, func() { showDevices(a, nodes) })
+				return a.PrintResult(&f, nodes, func() { showDevices(a, nodes) })
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
-func showDevices(a *app, nodes *pb.ListNodesResponse) {
-	t := &table{header: []string{"NODE", "DEVICE", "MODEL", "STATE", "GRANTED", "BUSY", "MEMORY", "TEMP", "POWER", "ECC", "TASKS"}}
+func showDevices(a *clibase.App, nodes *pb.ListNodesResponse) {
+	t := &clibase.Table{Header: []string{"NODE", "DEVICE", "MODEL", "STATE", "GRANTED", "BUSY", "MEMORY", "TEMP", "POWER", "ECC", "TASKS"}}
 	for _, n := range nodes.Nodes {
 		samples := map[string]*pb.DeviceSample{}
 		for _, s := range n.GetSample().GetDevices() {
 			samples[s.DeviceId] = s
 		}
 		for _, d := range n.GetNode().GetDevices() {
-			health := enumDisplayName(d.Health.String(), "DEVICE_HEALTH_")
+			health := clibase.EnumDisplayName(d.Health.String(), "DEVICE_HEALTH_")
 			color := ""
 			if d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
-				color = colorYellow
+				color = clibase.ColorYellow
 			}
 			model := d.Model
 			if d.MigProfile != "" {
 				model += " " + d.MigProfile
 			}
-			row := []tableCell{plainCell(cmp.Or(n.Node.Name, n.Node.Id)), plainCell(fmt.Sprintf("%s %d %s", cmp.Or(d.Kind, "device"), d.Index, d.Id)), plainCell(model),
-				{health, color}, plainCell(formatAllocatedShare(n, d.Id))}
+			row := []clibase.TableCell{clibase.PlainCell(cmp.Or(n.Node.Name, n.Node.Id)), clibase.PlainCell(fmt.Sprintf("%s %d %s", cmp.Or(d.Kind, "device"), d.Index, d.Id)), clibase.PlainCell(model),
+				{Text: health, Color: color}, clibase.PlainCell(formatAllocatedShare(n, d.Id))}
 			row = append(row, deviceMetricCells(samples[d.Id], d)...)
-			t.addRow(append(row, plainCell(cmp.Or(strings.Join(tasksUsingDevice(n, d.Id), ", "), "-")))...)
+			t.AddRow(append(row, clibase.PlainCell(cmp.Or(strings.Join(tasksUsingDevice(n, d.Id), ", "), "-")))...)
 		}
 	}
-	if len(t.rows) == 0 {
-		a.eprintf("no devices found; to list the nodes, run: llmos nodes\n")
+	if len(t.Rows) == 0 {
+		a.Eprintf("no devices found; to list the nodes, run: llmos nodes\n")
 		return
 	}
-	a.printTable(t)
+	a.PrintTable(t)
 	for _, n := range nodes.Nodes {
 		if why := n.GetNode().GetUnfit(); why != "" {
-			a.printf("%s: not accepting new tasks: %s\n", n.Node.Name, sanitizeLine(why))
+			a.Printf("%s: not accepting new tasks: %s\n", n.Node.Name, clibase.SanitizeLine(why))
 		}
 		for _, trouble := range health.DescribeDeviceProblems(n.GetNode()) {
-			a.printf("%s\n", sanitizeLine(trouble))
+			a.Printf("%s\n", clibase.SanitizeLine(trouble))
 		}
 	}
 }
@@ -91,24 +92,24 @@ func formatAllocatedShare(n *pb.NodeView, id string) string {
 
 // deviceMetricCells returns the utilization, memory, temperature, power and ECC cells of a device.
 // Unknown values are shown as "-".
-func deviceMetricCells(s *pb.DeviceSample, d *pb.Device) []tableCell {
+func deviceMetricCells(s *pb.DeviceSample, d *pb.Device) []clibase.TableCell {
 	if s == nil {
-		return []tableCell{plainCell("-"), plainCell(humanize.CompactBytes(d.MemoryBytes)), plainCell("-"), plainCell("-"), plainCell("-")}
+		return []clibase.TableCell{clibase.PlainCell("-"), clibase.PlainCell(humanize.CompactBytes(d.MemoryBytes)), clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-")}
 	}
-	known := func(n int64, text string) tableCell {
+	known := func(n int64, text string) clibase.TableCell {
 		if n < 0 {
-			return plainCell("-")
+			return clibase.PlainCell("-")
 		}
-		return plainCell(text)
+		return clibase.PlainCell(text)
 	}
-	ecc := plainCell("-")
+	ecc := clibase.PlainCell("-")
 	if s.EccCorrected >= 0 && s.EccUncorrected >= 0 {
-		ecc = plainCell(fmt.Sprintf("%d/%d", s.EccCorrected, s.EccUncorrected))
+		ecc = clibase.PlainCell(fmt.Sprintf("%d/%d", s.EccCorrected, s.EccUncorrected))
 		if s.EccUncorrected > 0 {
-			ecc.color = colorRed
+			ecc.Color = clibase.ColorRed
 		}
 	}
-	return []tableCell{known(int64(s.Percent), fmt.Sprintf("%d%%", s.Percent)), known(s.MemoryUsedBytes, humanize.CompactBytes(s.MemoryUsedBytes)+"/"+humanize.CompactBytes(d.MemoryBytes)),
+	return []clibase.TableCell{known(int64(s.Percent), fmt.Sprintf("%d%%", s.Percent)), known(s.MemoryUsedBytes, humanize.CompactBytes(s.MemoryUsedBytes)+"/"+humanize.CompactBytes(d.MemoryBytes)),
 		known(int64(s.Celsius), fmt.Sprintf("%d C", s.Celsius)), known(s.Milliwatt, fmt.Sprintf("%d W", (s.Milliwatt+500)/1000)), ecc}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -39,24 +40,24 @@ func TestClusterOutageDiagnosisNamesCauseAndFix(t *testing.T) {
 		"nobody on a machine of its own": {make([]*pb.ClusterStatus, 3), true,
 			"cannot reach any llmos server at 10.0.0.1:7300, 10.0.0.2:7300, 10.0.0.3:7300 | specify another server with --server, or restart the local cluster with: llmos dev"},
 	} {
-		if missing, remedy := diagnoseQuorum(addrs, c.answers, c.dev); missing+" | "+remedy != c.want {
+		if missing, remedy := clibase.DiagnoseQuorum(addrs, c.answers, c.dev); missing+" | "+remedy != c.want {
 			t.Errorf("%s: diagnoseQuorum() = %s | %s, want %s", name, missing, remedy, c.want)
 		}
 	}
 }
 
-// TestOutageErrorWarnsWriteMayHaveSucceeded checks that explainClusterUnavailable keeps the
+// TestOutageErrorWarnsWriteMayHaveSucceeded checks that ExplainClusterUnavailable keeps the
 // warning that a write may have succeeded, and returns unrelated errors unchanged.
 func TestOutageErrorWarnsWriteMayHaveSucceeded(t *testing.T) {
 	nobody := func(string) (*grpc.ClientConn, error) { return nil, errors.New("nobody is there") }
 	unsure := fault.New(pb.ErrorKind_ERROR_KIND_UNKNOWN, "given up").Hint("the same command submits it once")
-	f := fault.From(explainClusterUnavailable(context.Background(), unsure, []string{"10.0.0.1:7300"}, nobody, false)).Fault
+	f := fault.From(clibase.ExplainClusterUnavailable(context.Background(), unsure, []string{"10.0.0.1:7300"}, nobody, false)).Fault
 	if f.Kind != pb.ErrorKind_ERROR_KIND_UNKNOWN || !strings.HasSuffix(f.Message, "the request may or may not have been applied") || !strings.HasSuffix(f.Hint, "the same command submits it once") {
 		t.Errorf("explainClusterUnavailable() = %q with the hint %q, want a warning that the request may have been applied",
 			f.Message, f.Hint)
 	}
 	other := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job x")
-	if err := explainClusterUnavailable(context.Background(), other, []string{"10.0.0.1:7300"}, nobody, false); err != error(other) {
+	if err := clibase.ExplainClusterUnavailable(context.Background(), other, []string{"10.0.0.1:7300"}, nobody, false); err != error(other) {
 		t.Errorf("explainClusterUnavailable() = %v, want the unrelated error %v unchanged", err, other)
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -12,13 +13,13 @@ import (
 	"llmos/server/jobspec"
 )
 
-func drainCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func drainCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var undo, now, yes bool
 	var stopAfter, reason string
 	cmd := &cobra.Command{
-		Use: "drain NODE", Short: "Stop scheduling new tasks on a node", Args: requireArgCount(1, 1, "the name or ID of one node"),
+		Use: "drain NODE", Short: "Stop scheduling new tasks on a node", Args: clibase.RequireArgCount(1, 1, "the name or ID of one node"),
 		Long: `Stop scheduling new tasks on a node, for example before maintenance. By default, running tasks
 continue until they finish.
 
@@ -41,21 +42,21 @@ Use --undo to return the node to service.`,
 					return err
 				}
 			case now && stopAfter != "":
-				return invalidInputf("--now cannot be used with --stop-after").Hint("omit one of the flags")
+				return clibase.InvalidInputf("--now cannot be used with --stop-after").Hint("omit one of the flags")
 			case now:
 				req.StopAfterMs = -1
 			case stopAfter != "":
 				ms, err := jobspec.ParseDuration(stopAfter)
 				if err != nil {
-					return errorAtField(err, "--stop-after")
+					return clibase.ErrorAtField(err, "--stop-after")
 				}
 				req.StopAfterMs = ms
 			}
 			return runDrain(a, cmd, &c, &f, req, yes)
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().BoolVar(&undo, "undo", false, "end the drain, so that the node accepts new tasks again")
 	cmd.Flags().BoolVar(&now, "now", false, "stop the node's running tasks immediately and reschedule their jobs")
 	cmd.Flags().StringVar(&stopAfter, "stop-after", "", "stop the tasks that are still running on the node after `DURATION`, such as 10m")
@@ -65,47 +66,47 @@ Use --undo to return the node to service.`,
 }
 
 // runDrain drains a node. If a service would lose replicas, it first prompts or warns the user.
-func runDrain(a *app, cmd *cobra.Command, c *connectionFlags, f *outputFormat, req *pb.DrainNodeRequest, confirmed bool) error {
-	send := func(ctx context.Context, s *session) error { return sendDrain(ctx, a, s, f, req) }
+func runDrain(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, f *clibase.OutputFormat, req *pb.DrainNodeRequest, confirmed bool) error {
+	send := func(ctx context.Context, s *clibase.Session) error { return sendDrain(ctx, a, s, f, req) }
 	req.ProtectServices = req.StopAfterMs != 0
-	err := a.withSession(cmd, c, send)
-	cost := conflictAt(err, "protect_services")
+	err := a.WithSession(cmd, c, send)
+	cost := clibase.ConflictAt(err, "protect_services")
 	switch {
 	case cost == "":
 		return err
-	case confirmed || !canPrompt(a.in, a.errTTY):
-		a.printWarnings([]string{cost})
-	case !promptToContinue(a.in, a.messageErrOut(), cost):
+	case confirmed || !clibase.CanPrompt(a.In, a.ErrTTY):
+		a.PrintWarnings([]string{cost})
+	case !clibase.PromptToContinue(a.In, a.MessageErrOut(), cost):
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the drain of %s was cancelled", req.NodeId).
 			Hint("to keep the replicas ready, free capacity or quota for their replacements first")
 	}
 	req.ProtectServices = false
-	return a.withSession(cmd, c, send)
+	return a.WithSession(cmd, c, send)
 }
 
-func sendDrain(ctx context.Context, a *app, s *session, f *outputFormat, req *pb.DrainNodeRequest) error {
+func sendDrain(ctx context.Context, a *clibase.App, s *clibase.Session, f *clibase.OutputFormat, req *pb.DrainNodeRequest) error {
 	resp, err := s.DrainNode(ctx, req)
 	if err != nil {
 		return err
 	}
-	return a.printResult(f, resp, func() {
+	return a.PrintResult(f, resp, func() {
 		if resp.HookFailure != nil {
-			a.printf("%s stays drained, because %s\n", req.NodeId, sanitizeLine(resp.HookFailure.Message))
+			a.Printf("%s stays drained, because %s\n", req.NodeId, clibase.SanitizeLine(resp.HookFailure.Message))
 			return
 		}
-		a.printf("%s\n", formatDrainResult(req))
+		a.Printf("%s\n", formatDrainResult(req))
 		if resp.ToCopy != nil {
-			a.printf("%s\nkeep the node running until llmos nodes %s shows that the drain is complete\n", formatContentToCopy(req.NodeId, resp.ToCopy), req.NodeId)
+			a.Printf("%s\nkeep the node running until llmos nodes %s shows that the drain is complete\n", formatContentToCopy(req.NodeId, resp.ToCopy), req.NodeId)
 		}
 		if staying := formatStayingData(req.NodeId, resp.RemovalLoss); staying != "" {
-			a.printf("%s\n", staying)
+			a.Printf("%s\n", staying)
 		}
 	})
 }
 
 // formatContentToCopy describes the content that keeps the drain of a node from being complete.
 func formatContentToCopy(node string, content *pb.ContentSummary) string {
-	return node + ": data that must still be copied to another ready node: " + sanitizeLine(humanize.Content(content))
+	return node + ": data that must still be copied to another ready node: " + clibase.SanitizeLine(humanize.Content(content))
 }
 
 func formatDrainResult(r *pb.DrainNodeRequest) string {

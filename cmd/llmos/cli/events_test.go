@@ -19,7 +19,7 @@ func TestNodeAndClusterOutputListsEvents(t *testing.T) {
 		{TimeMs: fixedNow.AddDate(0, 0, -3).UnixMilli(), Kind: "node.registered", Message: "node gpu-1 joined with 4 devices"},
 		{TimeMs: fixedNow.UnixMilli(), Kind: "node.silent", Message: "node gpu-1 does not answer"}}
 	showNodes(a, nodes, false)
-	a.printf("\n")
+	a.Printf("\n")
 	status := exampleClusterStatus()
 	status.Events = []*pb.Event{{TimeMs: fixedNow.UnixMilli(), Kind: "queue.changed", Message: "queue vision was changed by u-1"}}
 	showStatus(a, status)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/taskattach"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -19,12 +20,12 @@ const execStdinChunkSize = 32 << 10
 
 // execFlags holds the flags of `llmos exec`.
 type execFlags struct {
-	conn       connectionFlags
+	conn       clibase.ConnectionFlags
 	noTerminal bool // do not allocate a remote terminal
 	noInput    bool // do not read standard input
 }
 
-func execCommand(a *app) *cobra.Command {
+func execCommand(a *clibase.App) *cobra.Command {
 	e := &execFlags{}
 	cmd := &cobra.Command{
 		Use: "exec JOB[.RANK] [-- COMMAND [ARGUMENT...]]", Short: "Run a command or a shell inside a running task",
@@ -47,22 +48,22 @@ use -n so that the command does not consume the loop's input.`,
 			if err != nil {
 				return err
 			}
-			s, err := a.openSession(cmd.Context(), &e.conn)
+			s, err := a.OpenSession(cmd.Context(), &e.conn)
 			if err != nil {
 				return err
 			}
-			defer s.close()
-			id, err := resolveJobID(cmd.Context(), s, &e.conn, job)
+			defer s.SaveAndClose()
+			id, err := clibase.ResolveJobID(cmd.Context(), s, &e.conn, job)
 			if err != nil {
 				return err
 			}
 			if e.noInput {
-				a.in = strings.NewReader("")
+				a.In = strings.NewReader("")
 			}
 			return execInTask(cmd.Context(), a, s, &pb.ExecStart{JobId: id, Rank: rank, Command: args[1:]}, !e.noTerminal)
 		},
 	}
-	e.conn.addFlags(cmd)
+	e.conn.AddFlags(cmd)
 	cmd.Flags().BoolVarP(&e.noTerminal, "no-terminal", "T", false, "do not allocate a terminal (TTY) for the command")
 	cmd.Flags().BoolVarP(&e.noInput, "no-input", "n", false, "do not forward standard input to the command")
 	return cmd
@@ -70,7 +71,7 @@ use -n so that the command does not consume the loop's input.`,
 
 func validateExecArgs(cmd *cobra.Command, args []string) error {
 	if dash := cmd.ArgsLenAtDash(); len(args) == 0 || (dash >= 0 && dash != 1) || (dash < 0 && len(args) > 1) {
-		return invalidInputf("%s takes one job, optionally followed by -- and a command", cmd.CommandPath()).Hint("for example: llmos exec train-1 -- nvidia-smi")
+		return clibase.InvalidInputf("%s takes one job, optionally followed by -- and a command", cmd.CommandPath()).Hint("for example: llmos exec train-1 -- nvidia-smi")
 	}
 	return nil
 }
@@ -83,15 +84,15 @@ func parseJobAndRank(text string) (job string, rank int32, err error) {
 	}
 	n, err := strconv.ParseInt(number, 10, 32)
 	if err != nil || n < 0 || job == "" {
-		return "", 0, invalidInputf("invalid task %q", text).Hint("use JOB.RANK, such as train-1.3; ranks start at 0")
+		return "", 0, clibase.InvalidInputf("invalid task %q", text).Hint("use JOB.RANK, such as train-1.3; ranks start at 0")
 	}
 	return job, int32(n), nil
 }
 
 // execInTask runs a command inside a task, connected to the CLI's standard streams.
-func execInTask(ctx context.Context, a *app, s *session, start *pb.ExecStart, terminal bool) error {
-	if terminal && taskattach.InteractiveTTY(a.in, a.outTTY) != nil {
-		start.TerminalId = newRequestID()
+func execInTask(ctx context.Context, a *clibase.App, s *clibase.Session, start *pb.ExecStart, terminal bool) error {
+	if terminal && taskattach.InteractiveTTY(a.In, a.OutTTY) != nil {
+		start.TerminalId = clibase.NewRequestID()
 		_, err := attachTerminal(ctx, a, s, start)
 		return err
 	}
@@ -102,55 +103,55 @@ func execInTask(ctx context.Context, a *app, s *session, start *pb.ExecStart, te
 		err = stream.Send(&pb.ExecInput{Input: &pb.ExecInput_Start{Start: start}})
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	end, err := (&execClient{a: a, stream: stream}).copyOutputUntilExit()
 	return reportExecEnd(ctx, a, end, err)
 }
 
 // reportExecEnd prints the reason if the remote command was terminated, and returns a nonzero exit
-// code as an exitStatus.
-func reportExecEnd(ctx context.Context, a *app, end *pb.ExecEnd, err error) error {
+// code as an ExitStatus.
+func reportExecEnd(ctx context.Context, a *clibase.App, end *pb.ExecEnd, err error) error {
 	if end.GetReason() != "" {
-		a.eprintf("llmos: %s\n", end.Reason)
+		a.Eprintf("llmos: %s\n", end.Reason)
 	}
 	switch {
 	case end.GetCut():
-		return taskattach.InterruptedError{Err: exitStatus(end.ExitCode), JobEnding: end.JobEnds}
+		return taskattach.InterruptedError{Err: clibase.ExitStatus(end.ExitCode), JobEnding: end.JobEnds}
 	case end.GetExitCode() != 0:
-		return exitStatus(end.ExitCode)
+		return clibase.ExitStatus(end.ExitCode)
 	case end == nil && ctx.Err() != nil:
-		return exitStatus(exitInterrupted)
+		return clibase.ExitStatus(clibase.ExitInterrupted)
 	}
 	return err
 }
 
 // attachTerminal connects the local terminal to a remote command until the command exits or the CLI
 // detaches.
-func attachTerminal(ctx context.Context, a *app, s *session, start *pb.ExecStart) (*taskattach.Terminal, error) {
-	t := &taskattach.Terminal{OpenStream: func(ctx context.Context) (pb.ClusterService_ExecClient, error) { return s.Exec(ctx) }, TTY: taskattach.InteractiveTTY(a.in, a.outTTY), Out: a.unfilteredOut()}
+func attachTerminal(ctx context.Context, a *clibase.App, s *clibase.Session, start *pb.ExecStart) (*taskattach.Terminal, error) {
+	t := &taskattach.Terminal{OpenStream: func(ctx context.Context) (pb.ClusterService_ExecClient, error) { return s.Exec(ctx) }, TTY: taskattach.InteractiveTTY(a.In, a.OutTTY), Out: a.UnfilteredOut()}
 	if t.TTY == nil {
-		return t, invalidInputf("an interactive session requires a terminal").Hint("to run a command without a terminal, use: llmos exec JOB -- COMMAND")
+		return t, clibase.InvalidInputf("an interactive session requires a terminal").Hint("to run a command without a terminal, use: llmos exec JOB -- COMMAND")
 	}
 	restore, err := taskattach.EnableRawMode(t.TTY)
 	if err != nil {
 		return t, err
 	}
-	start.Terminal, start.Term, start.Visitor = true, a.getenv("TERM"), newRequestID()
+	start.Terminal, start.Term, start.Visitor = true, a.Getenv("TERM"), clibase.NewRequestID()
 	end, err := t.Attach(ctx, start)
 	restore()
 	if end == nil && err == nil {
 		if !start.EndsJob && !t.EndsJob {
-			a.eprintf("\ndetached; the session keeps running. To reconnect, run: llmos attach %s.%d\n", start.JobId, start.Rank)
+			a.Eprintf("\ndetached; the session keeps running. To reconnect, run: llmos attach %s.%d\n", start.JobId, start.Rank)
 		}
-		return t, taskattach.InterruptedError{Err: exitStatus(exitInterrupted)}
+		return t, taskattach.InterruptedError{Err: clibase.ExitStatus(clibase.ExitInterrupted)}
 	}
 	return t, reportExecEnd(ctx, a, end, err)
 }
 
 // execClient is the client side of a remote command that has no terminal.
 type execClient struct {
-	a      *app
+	a      *clibase.App
 	stream pb.ClusterService_ExecClient
 }
 
@@ -158,7 +159,7 @@ type execClient struct {
 // command has exited.
 func (c *execClient) forwardStdin() {
 	for buf := make([]byte, execStdinChunkSize); ; {
-		n, err := c.a.in.Read(buf)
+		n, err := c.a.In.Read(buf)
 		if n > 0 && c.stream.Send(&pb.ExecInput{Input: &pb.ExecInput_Stdin{Stdin: append([]byte(nil), buf[:n]...)}}) != nil {
 			return
 		}
@@ -181,9 +182,9 @@ func (c *execClient) copyOutputUntilExit() (*pb.ExecEnd, error) {
 		case *pb.ExecOutput_Started:
 			go c.forwardStdin()
 		case *pb.ExecOutput_Stdout:
-			_, err = c.a.out.Write(out.Stdout)
+			_, err = c.a.Out.Write(out.Stdout)
 		case *pb.ExecOutput_Stderr:
-			_, err = c.a.errOut.Write(out.Stderr)
+			_, err = c.a.ErrOut.Write(out.Stderr)
 		case *pb.ExecOutput_End:
 			return out.End, nil
 		}

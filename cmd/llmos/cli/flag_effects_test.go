@@ -14,6 +14,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"llmos/cmd/llmos/cli/clibase"
 )
 
 // This file checks that every flag of a command that changes something has an effect or is rejected
@@ -132,7 +134,7 @@ var randomTextPattern = regexp.MustCompile(`\b[0-9a-f]{32}\b|\b\d+-[0-9a-f]{8}\b
 // commandRunner runs command lines against one stubServer.
 type commandRunner struct {
 	server      *stubServer
-	app         *app
+	app         *clibase.App
 	out, errOut *lockedBuffer
 	clientDir   string
 }
@@ -172,7 +174,7 @@ func (r *commandRunner) runCommand(t *testing.T, args []string) (o commandResult
 	t.Chdir(dir)
 	t.Setenv("HOME", dir)
 	env := map[string]string{"LLMOS_CLIENT_DIR": clientDir, "VIRTUAL_ENV": "/venv", "PATH": "/venv/bin"}
-	a.getwd, a.lookupEnv = os.Getwd, func(name string) (string, bool) { return env[name], env[name] != "" }
+	a.Getwd, a.LookupEnv = os.Getwd, func(name string) (string, bool) { return env[name], env[name] != "" }
 	_, port, _ := strings.Cut(s.addr, ":")
 	args = slices.Clone(args)
 	for i := range args {
@@ -250,13 +252,13 @@ func describeEffect(flag string, without, with commandResult) string {
 	}
 	added, removed := missing("+", with.requests, without.requests), missing("-", without.requests, with.requests)
 	switch {
-	case with.code == exitInvalid && with.errors != without.errors && strings.Contains(with.errors, "--"+flag):
+	case with.code == clibase.ExitInvalid && with.errors != without.errors && strings.Contains(with.errors, "--"+flag):
 		return "rejected: " + message
 	case len(added) > 0:
 		return strings.Join(added, " ")
-	case with.code == exitInvalid && with.errors != without.errors && len(with.requests) == 0:
+	case with.code == clibase.ExitInvalid && with.errors != without.errors && len(with.requests) == 0:
 		return "" // the error does not name the flag
-	case with.code != without.code && with.code != exitOK:
+	case with.code != without.code && with.code != clibase.ExitOK:
 		return fmt.Sprintf("exit code %d", with.code)
 	case len(removed) > 0:
 		return strings.Join(slices.DeleteFunc(removed, func(field string) bool { return len(removed) > 4 && strings.Contains(field, ".") }), " ")
@@ -305,7 +307,7 @@ func TestEveryFlagHasEffectOrIsRejected(t *testing.T) {
 				}
 				without, flags := plain, []string{arg}
 				if needs := flagPrerequisites[f.Name]; needs != "" {
-					if o := run(t, strings.Fields(needs)...); o.code != exitInvalid {
+					if o := run(t, strings.Fields(needs)...); o.code != clibase.ExitInvalid {
 						without, flags = o, append(strings.Fields(needs), arg)
 					}
 				}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/display"
 	"llmos/proto/util/humanize"
 	"llmos/server/plot"
@@ -41,28 +42,28 @@ type forecastFlags struct {
 	samples string
 	out     string
 	ahead   time.Duration
-	format  outputFormat
+	format  clibase.OutputFormat
 }
 
-func forecastCommand(a *app) *cobra.Command {
+func forecastCommand(a *clibase.App) *cobra.Command {
 	var o forecastFlags
-	var c connectionFlags
+	var c clibase.ConnectionFlags
 	cmd := &cobra.Command{
 		Use: "forecast [JOB]", Short: "Predict a job's future resource usage", Long: forecastLong,
-		Args:    requireArgCount(0, 1, "the ID or name of one job, or --example"),
+		Args:    clibase.RequireArgCount(0, 1, "the ID or name of one job, or --example"),
 		Example: "  llmos forecast train-1\n  llmos forecast train-1 --ahead 6h --out plots\n  llmos forecast train-1 --samples usage.csv\n  llmos forecast --example",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case o.example && (len(args) > 0 || o.samples != ""):
-				return invalidInputf("--example cannot be used with a job or with --samples").Hint("to see the example, run: llmos forecast --example")
+				return clibase.InvalidInputf("--example cannot be used with a job or with --samples").Hint("to see the example, run: llmos forecast --example")
 			case o.example:
 				return runForecastExample(a, &o)
 			case len(args) == 0:
-				return invalidInputf("no job was specified").Hint("%s", "specify a job, or see an example with: llmos forecast --example")
+				return clibase.InvalidInputf("no job was specified").Hint("%s", "specify a job, or see an example with: llmos forecast --example")
 			case o.ahead < 0:
-				return invalidInputf("invalid --ahead %s: must not be negative", o.ahead).Hint("specify how far past the last sample to predict, such as --ahead 2h")
+				return clibase.InvalidInputf("invalid --ahead %s: must not be negative", o.ahead).Hint("specify how far past the last sample to predict, such as --ahead 2h")
 			case o.samples == "":
-				return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+				return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 					return runJobForecast(ctx, a, args[0], clusterSampleSource(s, args[0]), &o)
 				})
 			}
@@ -74,8 +75,8 @@ func forecastCommand(a *app) *cobra.Command {
 	f.StringVar(&o.samples, "samples", "", "read the job's measured usage of CPU, memory and disk from a CSV `FILE` with the columns seconds, resource and value")
 	f.StringVar(&o.out, "out", "", "also save the forecast charts as SVG and PNG files in `DIR`")
 	f.DurationVar(&o.ahead, "ahead", 0, "predict usage up to `DURATION` after the last sample, such as 6h (default: half of the sampled period)")
-	c.addFlags(cmd)
-	o.format.addFlag(cmd)
+	c.AddFlags(cmd)
+	o.format.AddFlag(cmd)
 	return cmd
 }
 
@@ -134,13 +135,13 @@ func fitResourceForecasts(samples []usageSample, ahead time.Duration) []*resourc
 }
 
 // runJobForecast fits the samples from source, prints the forecast and writes any requested plots.
-func runJobForecast(ctx context.Context, a *app, job string, source sampleSource, o *forecastFlags) error {
+func runJobForecast(ctx context.Context, a *clibase.App, job string, source sampleSource, o *forecastFlags) error {
 	samples, err := source(ctx)
 	if err != nil {
 		return err
 	}
 	all := fitResourceForecasts(samples, o.ahead)
-	if o.format.json {
+	if o.format.JSON {
 		if err := printForecastJSON(a, job, all); err != nil {
 			return err
 		}
@@ -150,38 +151,38 @@ func runJobForecast(ctx context.Context, a *app, job string, source sampleSource
 	return writeForecastPlots(a, "Forecast for "+job, all, o.out)
 }
 
-func showForecast(a *app, job string, all []*resourceForecast) {
-	t := a.stdoutColorizer()
-	table := &table{header: []string{"RESOURCE", "SAMPLES", "AT T=0", "PER HOUR", "SURE", "PHASE", "NOW", "AT", "EXPECTED", "AT MOST"},
-		rightAligned: map[int]bool{1: true, 2: true, 3: true, 5: true, 6: true, 7: true, 8: true, 9: true}}
+func showForecast(a *clibase.App, job string, all []*resourceForecast) {
+	t := a.StdoutColorizer()
+	table := &clibase.Table{Header: []string{"RESOURCE", "SAMPLES", "AT T=0", "PER HOUR", "SURE", "PHASE", "NOW", "AT", "EXPECTED", "AT MOST"},
+		RightAligned: map[int]bool{1: true, 2: true, 3: true, 5: true, 6: true, 7: true, 8: true, 9: true}}
 	for _, o := range all {
-		table.addRow(o.tableRow()...)
+		table.AddRow(o.tableRow()...)
 	}
-	a.printf("%s\n\n", t.colorize(styleBold, sanitizeLine(job)))
-	a.printTable(table)
-	columns := defaultTerminalWidth
-	if a.outTTY {
-		columns = min(a.terminalWidth(), maxOutputWidth)
+	a.Printf("%s\n\n", t.Colorize(clibase.StyleBold, clibase.SanitizeLine(job)))
+	a.PrintTable(table)
+	columns := clibase.DefaultTerminalWidth
+	if a.OutTTY {
+		columns = min(a.TerminalWidth(), clibase.MaxOutputWidth)
 	}
 	for _, o := range all {
-		a.printf("\n%s  %s\n", t.colorize(styleBold, o.resource.String()+" ("+resourceUnitName(o.resource)+")"),
-			t.colorize(styleFaint, fmt.Sprintf("%c measured  %c expected  %c 98%% interval  %c now", display.SampleRune, display.MeanRune, display.BandRune, display.NowRune)))
-		a.printf("%s", o.renderTextChart(columns))
-		a.printf("%s\n", o.describeTrend())
+		a.Printf("\n%s  %s\n", t.Colorize(clibase.StyleBold, o.resource.String()+" ("+resourceUnitName(o.resource)+")"),
+			t.Colorize(clibase.StyleFaint, fmt.Sprintf("%c measured  %c expected  %c 98%% interval  %c now", display.SampleRune, display.MeanRune, display.BandRune, display.NowRune)))
+		a.Printf("%s", o.renderTextChart(columns))
+		a.Printf("%s\n", o.describeTrend())
 	}
 }
 
 // tableRow returns the resource's row in the forecast table.
-func (f *resourceForecast) tableRow() []tableCell {
+func (f *resourceForecast) tableRow() []clibase.TableCell {
 	fit, end := f.series.FittedLine(), f.series.Predict(f.horizon)
 	changes, _, _ := f.series.CurrentPhase()
-	text := func(v float64) tableCell { return plainCell(formatResourceAmount(f.resource, v)) }
-	significant := tableCell{"no", styleFaint}
+	text := func(v float64) clibase.TableCell { return clibase.PlainCell(formatResourceAmount(f.resource, v)) }
+	significant := clibase.TableCell{Text: "no", Color: clibase.StyleFaint}
 	if f.series.HasTrend() {
-		significant = tableCell{"yes", colorGreen}
+		significant = clibase.TableCell{Text: "yes", Color: clibase.ColorGreen}
 	}
-	return []tableCell{plainCell(f.resource.String()), plainCell(fmt.Sprint(len(f.values))), text(fit.Intercept), plainCell(formatSignedAmount(f.resource, fit.Slope*secondsPerHour)),
-		significant, plainCell(fmt.Sprint(changes + 1)), text(f.values[len(f.values)-1]), plainCell(formatSeconds(f.horizon)), text(end.Mean), text(end.Hi)}
+	return []clibase.TableCell{clibase.PlainCell(f.resource.String()), clibase.PlainCell(fmt.Sprint(len(f.values))), text(fit.Intercept), clibase.PlainCell(formatSignedAmount(f.resource, fit.Slope*secondsPerHour)),
+		significant, clibase.PlainCell(fmt.Sprint(changes + 1)), text(f.values[len(f.values)-1]), clibase.PlainCell(formatSeconds(f.horizon)), text(end.Mean), text(end.Hi)}
 }
 
 // describeTrend returns a sentence that explains the fitted trend.
@@ -224,7 +225,7 @@ type resourceForecastJSON struct {
 	AtMost       float64 `json:"at_most"`
 }
 
-func printForecastJSON(a *app, job string, all []*resourceForecast) error {
+func printForecastJSON(a *clibase.App, job string, all []*resourceForecast) error {
 	answer := struct {
 		Job       string                 `json:"job"`
 		Resources []resourceForecastJSON `json:"resources"`
@@ -237,21 +238,21 @@ func printForecastJSON(a *app, job string, all []*resourceForecast) error {
 			SlopeError: fit.SlopeError * secondsPerHour, Sigma: fit.Sigma, Now: o.values[len(o.values)-1], At: o.horizon,
 			Expected: end.Mean, AtLeast: end.Lo, AtMost: end.Hi})
 	}
-	return json.NewEncoder(a.out).Encode(answer)
+	return json.NewEncoder(a.Out).Encode(answer)
 }
 
 // writeForecastPlots writes forecast-RESOURCE.svg and forecast-RESOURCE.png to dir. It does nothing
 // if dir is empty.
-func writeForecastPlots(a *app, title string, all []*resourceForecast, dir string) error {
+func writeForecastPlots(a *clibase.App, title string, all []*resourceForecast, dir string) error {
 	if dir == "" {
 		return nil
 	}
-	path, err := a.absPath(dir)
+	path, err := a.AbsPath(dir)
 	if err != nil {
 		return err
 	}
 	if err := os.MkdirAll(path, 0o755); err != nil {
-		return invalidInputf("cannot create the directory for the charts: %w", err).Hint("set --out to a writable directory")
+		return clibase.InvalidInputf("cannot create the directory for the charts: %w", err).Hint("set --out to a writable directory")
 	}
 	for _, o := range all {
 		for _, kind := range []string{".svg", ".png"} {
@@ -259,7 +260,7 @@ func writeForecastPlots(a *app, title string, all []*resourceForecast, dir strin
 			if err := o.writePlotFile(title, file); err != nil {
 				return err
 			}
-			a.eprintf("wrote %s\n", file)
+			a.Eprintf("wrote %s\n", file)
 		}
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 	"math"
 	"strconv"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/server/usageforecast"
 )
 
@@ -31,7 +32,7 @@ var exampleDemandCurves = []struct {
 const exampleDigits = 3
 
 // runForecastExample fits the example's samples and prints the result.
-func runForecastExample(a *app, o *forecastFlags) error {
+func runForecastExample(a *clibase.App, o *forecastFlags) error {
 	var samples []usageSample
 	for T := 0.0; T <= exampleSampledHours; T++ {
 		for _, l := range exampleDemandCurves {
@@ -42,20 +43,20 @@ func runForecastExample(a *app, o *forecastFlags) error {
 	for _, e := range all {
 		e.horizon = exampleHours * secondsPerHour
 	}
-	if o.format.json {
+	if o.format.JSON {
 		if err := printForecastJSON(a, "example", all); err != nil {
 			return err
 		}
 		return writeForecastPlots(a, "Worked example", all, o.out)
 	}
-	a.printf("Fitted incrementally to %d samples of each resource over %d hours. Prediction for T = %d hours:\n\n", exampleSampledHours+1, exampleSampledHours, exampleHours)
+	a.Printf("Fitted incrementally to %d samples of each resource over %d hours. Prediction for T = %d hours:\n\n", exampleSampledHours+1, exampleSampledHours, exampleHours)
 	for _, l := range exampleDemandCurves {
 		for _, e := range all {
 			if e.resource == l.resource {
 				fit, end, scale := e.series.FittedLine(), e.series.Predict(e.horizon), exampleUnitScale(l.unit)
-				a.printf("  %s = %s0 + %s*T = %s + %s*%d = %s %s  %s\n", l.letter, l.letter, l.growth, formatSignificantDigits(fit.Intercept/scale),
+				a.Printf("  %s = %s0 + %s*T = %s + %s*%d = %s %s  %s\n", l.letter, l.letter, l.growth, formatSignificantDigits(fit.Intercept/scale),
 					formatSignificantDigits(fit.Slope*secondsPerHour/scale), exampleHours, formatSignificantDigits(end.Mean/scale), l.unit,
-					a.stdoutColorizer().colorize(styleFaint, fmt.Sprintf("(98%% prediction interval: %s to %s)", formatSignificantDigits(end.Lo/scale), formatSignificantDigits(end.Hi/scale))))
+					a.StdoutColorizer().Colorize(clibase.StyleFaint, fmt.Sprintf("(98%% prediction interval: %s to %s)", formatSignificantDigits(end.Lo/scale), formatSignificantDigits(end.Hi/scale))))
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"math"
 	"strconv"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -40,9 +41,9 @@ var sampleColumns = []string{"seconds", "resource", "value"}
 const sampleHint = "write each line as SECONDS,RESOURCE,VALUE, such as 30,memory,8e9; the resources are cpu (cores), memory, gpu_memory, disk (bytes) and scheduling"
 
 // csvSampleSource returns a source that reads a CSV file with an optional header row.
-func csvSampleSource(a *app, name string) sampleSource {
+func csvSampleSource(a *clibase.App, name string) sampleSource {
 	return func(ctx context.Context) ([]usageSample, error) {
-		f, err := a.openInputFile(ctx, inputFile{name: name, description: "samples file", maxBytes: maxSampleFileBytes, consequence: "no forecast was made", notFoundHint: "set --samples to a CSV file; " + sampleHint})
+		f, err := a.OpenInputFile(ctx, clibase.InputFile{Name: name, Description: "samples file", MaxBytes: maxSampleFileBytes, Consequence: "no forecast was made", NotFoundHint: "set --samples to a CSV file; " + sampleHint})
 		if err != nil {
 			return nil, err
 		}
@@ -53,7 +54,7 @@ func csvSampleSource(a *app, name string) sampleSource {
 
 // clusterSampleSource returns a source that fetches the agents' measurements of a job from the
 // leader.
-func clusterSampleSource(s *session, job string) sampleSource {
+func clusterSampleSource(s *clibase.Session, job string) sampleSource {
 	return func(ctx context.Context) ([]usageSample, error) {
 		answer, err := s.GetForecast(ctx, &pb.GetForecastRequest{JobId: job})
 		if err != nil {
@@ -105,13 +106,13 @@ func readSamplesCSV(name string, from io.Reader) ([]usageSample, error) {
 			return nil, sampleFileError(name, fault.From(err).At("", table.Line()))
 		}
 		if len(out) == maxSamples {
-			return nil, invalidInputf("%s has more than %d samples", name, maxSamples).Hint("downsample the file, for example by removing every second sample")
+			return nil, clibase.InvalidInputf("%s has more than %d samples", name, maxSamples).Hint("downsample the file, for example by removing every second sample")
 		}
 		last[m.resource] = m.seconds
 		out = append(out, m)
 	}
 	if len(out) == 0 {
-		return nil, invalidInputf("%s has no samples", name).Hint(sampleHint)
+		return nil, clibase.InvalidInputf("%s has no samples", name).Hint(sampleHint)
 	}
 	return out, nil
 }
@@ -120,11 +121,11 @@ func readSamplesCSV(name string, from io.Reader) ([]usageSample, error) {
 // resource.
 func parseSampleRow(table *textfile.CSVReader, row []string, last map[usageforecast.Resource]float64) (m usageSample, err error) {
 	if len(row) != len(sampleColumns) {
-		return m, invalidInputf("the line has %s; expected 3", humanize.Plural(len(row), "field"))
+		return m, clibase.InvalidInputf("the line has %s; expected 3", humanize.Plural(len(row), "field"))
 	}
 	resource, known := usageforecast.ParseResource(row[1])
 	if !known {
-		return m, invalidInputf("unknown resource %q", row[1])
+		return m, clibase.InvalidInputf("unknown resource %q", row[1])
 	}
 	m.resource = resource
 	for column, dest := range map[int]*float64{0: &m.seconds, 2: &m.value} {
@@ -134,13 +135,13 @@ func parseSampleRow(table *textfile.CSVReader, row []string, last map[usageforec
 		}
 		switch *dest, err = strconv.ParseFloat(text, 64); {
 		case err != nil || math.IsNaN(*dest) || math.IsInf(*dest, 0):
-			return m, invalidInputf("%q is not a valid number", text)
+			return m, clibase.InvalidInputf("%q is not a valid number", text)
 		case *dest < 0:
-			return m, invalidInputf("invalid value %s: must not be negative", text)
+			return m, clibase.InvalidInputf("invalid value %s: must not be negative", text)
 		}
 	}
 	if before, seen := last[resource]; seen && m.seconds <= before {
-		return m, invalidInputf("sample times must increase, but %g s follows %g s for resource %s", m.seconds, before, resource)
+		return m, clibase.InvalidInputf("sample times must increase, but %g s follows %g s for resource %s", m.seconds, before, resource)
 	}
 	return m, nil
 }
@@ -149,10 +150,10 @@ func parseSampleRow(table *textfile.CSVReader, row []string, last map[usageforec
 func sampleFileError(name string, err error) error {
 	var inputErr *fault.Error
 	if !errors.As(err, &inputErr) {
-		return inputFile{name: name, description: "samples file"}.wrapReadError(err)
+		return clibase.InputFile{Name: name, Description: "samples file"}.WrapReadError(err)
 	}
 	if line := inputErr.Fault.Line; line > 0 {
 		name = fmt.Sprintf("%s:%d", name, line)
 	}
-	return invalidInputf("%s: %s", name, inputErr.Fault.Message).At("samples", int(inputErr.Fault.Line)).Hint("%s", cmp.Or(inputErr.Fault.Hint, sampleHint))
+	return clibase.InvalidInputf("%s: %s", name, inputErr.Fault.Message).At("samples", int(inputErr.Fault.Line)).Hint("%s", cmp.Or(inputErr.Fault.Hint, sampleHint))
 }

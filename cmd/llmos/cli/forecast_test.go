@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/display"
 	"llmos/server/usageforecast"
 )
@@ -36,13 +37,13 @@ func TestUsageForecastOutputMatchesGoldenFile(t *testing.T) {
 }
 
 func TestForecastChartFitsTerminalWidth(t *testing.T) {
-	for _, width := range []int{minTerminalWidth, 60, 200} {
+	for _, width := range []int{clibase.MinTerminalWidth, 60, 200} {
 		a, out, _ := newTestApp()
-		a.outTTY, a.terminalWidth = true, func() int { return width }
-		a.lookupEnv = func(name string) (string, bool) { return "1", name == "NO_COLOR" }
+		a.OutTTY, a.TerminalWidth = true, func() int { return width }
+		a.LookupEnv = func(name string) (string, bool) { return "1", name == "NO_COLOR" }
 		for _, o := range fitResourceForecasts(exampleUsageSamples(200), 0) {
 			out.Reset()
-			a.printf("%s", o.renderTextChart(width))
+			a.Printf("%s", o.renderTextChart(width))
 			for _, line := range strings.Split(out.String(), "\n") {
 				if n := utf8.RuneCountInString(line); n > width {
 					t.Errorf("a chart line has %d columns, want at most %d: %s", n, width, line)

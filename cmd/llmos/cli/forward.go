@@ -9,12 +9,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/taskattach"
 	pb "llmos/proto/llmos/v1"
 )
 
-func forwardCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func forwardCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	address := "127.0.0.1"
 	cmd := &cobra.Command{
 		Use: "forward JOB[.RANK] [LOCAL_PORT:]PORT...", Short: "Forward local ports to a running task",
@@ -27,7 +28,7 @@ until you press Ctrl-C or the job ends. When the job ends, the command exits wit
 code.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) < 2 {
-				return invalidInputf("%s takes a job and at least one port", cmd.CommandPath()).Hint("for example: llmos forward notebook-1 8888")
+				return clibase.InvalidInputf("%s takes a job and at least one port", cmd.CommandPath()).Hint("for example: llmos forward notebook-1 8888")
 			}
 			return nil
 		},
@@ -36,7 +37,7 @@ code.`,
 			return forwardPorts(cmd.Context(), a, &c, address, args)
 		},
 	}
-	c.addFlags(cmd)
+	c.AddFlags(cmd)
 	cmd.Flags().StringVar(&address, "address", address, "local IP `ADDRESS` to listen on")
 	return cmd
 }
@@ -48,17 +49,17 @@ type portMapping struct {
 	local, remote int
 }
 
-func forwardPorts(ctx context.Context, a *app, c *connectionFlags, address string, args []string) error {
+func forwardPorts(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, address string, args []string) error {
 	ports, err := parsePortMappings(args)
 	if err != nil {
 		return err
 	}
-	s, err := a.openSession(ctx, c)
+	s, err := a.OpenSession(ctx, c)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	id, err := resolveJobID(ctx, s, c, ports[0].job)
+	defer s.SaveAndClose()
+	id, err := clibase.ResolveJobID(ctx, s, c, ports[0].job)
 	if err != nil {
 		return err
 	}
@@ -69,12 +70,12 @@ func forwardPorts(ctx context.Context, a *app, c *connectionFlags, address strin
 	for _, p := range ports {
 		l, err := net.Listen("tcp", net.JoinHostPort(address, strconv.Itoa(p.local)))
 		if err != nil {
-			return invalidInputf("cannot listen on local port %d: %w", p.local, err).Hint("to use any free local port, run: llmos forward %s 0:%d", id, p.remote)
+			return clibase.InvalidInputf("cannot listen on local port %d: %w", p.local, err).Hint("to use any free local port, run: llmos forward %s 0:%d", id, p.remote)
 		}
-		a.eprintf("forwarding http://%s to port %d of rank %d of %s\n", l.Addr(), p.remote, p.rank, id)
+		a.Eprintf("forwarding http://%s to port %d of rank %d of %s\n", l.Addr(), p.remote, p.rank, id)
 		t := &taskattach.Tunnel{Listener: l, Start: &pb.ForwardStart{JobId: id, Rank: p.rank, Port: int32(p.remote)},
 			OpenStream: func(ctx context.Context) (pb.ClusterService_ForwardClient, error) { return s.Forward(ctx) },
-			OnError:    func(err error) { _ = a.reportError(context.Background(), err) }, OnStatus: func(text string) { a.eprintf("llmos: %s\n", text) }}
+			OnError:    func(err error) { _ = a.ReportError(context.Background(), err) }, OnStatus: func(text string) { a.Eprintf("llmos: %s\n", text) }}
 		all.Go(func() { t.Serve(ctx) })
 	}
 	var job *pb.Job
@@ -83,10 +84,10 @@ func forwardPorts(ctx context.Context, a *app, c *connectionFlags, address strin
 		return nil
 	}
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
-	a.eprintf("%s has finished: %s\n", id, formatJobOutcome(job)+formatFilesNotice(job))
-	return exitStatus(jobExitCode(job))
+	a.Eprintf("%s has finished: %s\n", id, formatJobOutcome(job)+formatFilesNotice(job))
+	return clibase.ExitStatus(jobExitCode(job))
 }
 
 func parsePortMappings(args []string) ([]*portMapping, error) {
@@ -103,7 +104,7 @@ func parsePortMappings(args []string) ([]*portMapping, error) {
 		from, err1 := strconv.ParseUint(local, 10, 16)
 		to, err2 := strconv.ParseUint(remote, 10, 16)
 		if err1 != nil || err2 != nil || to == 0 {
-			return nil, invalidInputf("invalid port %q", text).Hint("use PORT or LOCAL_PORT:PORT, such as 8888 or 18888:8888")
+			return nil, clibase.InvalidInputf("invalid port %q", text).Hint("use PORT or LOCAL_PORT:PORT, such as 8888 or 18888:8888")
 		}
 		ports = append(ports, &portMapping{job: job, rank: rank, local: int(from), remote: int(to)})
 	}

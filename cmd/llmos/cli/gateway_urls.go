@@ -5,12 +5,13 @@ import (
 	"context"
 	"slices"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
 // gatewayURLs returns the base URLs of the cluster's gateways. Loopback gateways come first,
 // because they may not require an API key.
-func gatewayURLs(ctx context.Context, s *session) []string {
+func gatewayURLs(ctx context.Context, s *clibase.Session) []string {
 	status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
 	if err != nil {
 		return nil
@@ -26,11 +27,13 @@ func sortGatewayURLs(urls []string) []string {
 }
 
 func gatewayPreference(gatewayURL string) int {
-	if isLoopbackURL(gatewayURL) {
+	if clibase.IsLoopbackURL(gatewayURL) {
 		return 0
 	}
 	return 1
 }
 
 // firstGatewayURL returns the base URL of the preferred gateway, or "" if no gateway is known.
-func firstGatewayURL(ctx context.Context, s *session) string { return cmp.Or(gatewayURLs(ctx, s)...) }
+func firstGatewayURL(ctx context.Context, s *clibase.Session) string {
+	return cmp.Or(gatewayURLs(ctx, s)...)
+}

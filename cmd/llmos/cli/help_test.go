@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"github.com/spf13/pflag"
+
+	"llmos/cmd/llmos/cli/clibase"
 )
 
 func helpText(t *testing.T, args ...string) string {
 	t.Helper()
 	a, out, errOut := newTestApp()
-	if code := run(t.Context(), a, append(args, "--help")); code != exitOK {
+	if code := run(t.Context(), a, append(args, "--help")); code != clibase.ExitOK {
 		t.Fatalf("llmos %v --help exited with code %d and printed %q, want code 0", args, code, errOut.String())
 	}
 	return out.String()
@@ -39,7 +41,7 @@ func TestGroupedHelpListsEveryVisibleFlagOnce(t *testing.T) {
 		for _, match := range regexp.MustCompile(`(?m)^  (?:-\w,|   ) --([\w-]+)`).FindAllStringSubmatch(usage, -1) {
 			counts[match[1]]++
 		}
-		cmd := rootCommand(newApp(), name).Commands()[0]
+		cmd := rootCommand(clibase.NewApp(), name).Commands()[0]
 		cmd.InitDefaultHelpFlag()
 		cmd.Flags().VisitAll(func(flag *pflag.Flag) {
 			known[flag.Name] = true

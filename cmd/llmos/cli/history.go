@@ -8,15 +8,16 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/simulate"
 )
 
-func historyCommand(a *app) *cobra.Command {
+func historyCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "history", Short: "Export the history of finished jobs", Args: requireArgCount(0, 0, "the subcommand export"),
+		Use: "history", Short: "Export the history of finished jobs", Args: clibase.RequireArgCount(0, 0, "the subcommand export"),
 		Long:    "Export the history of finished jobs. The servers keep finished jobs for up to one year.",
 		Example: "  llmos history export > history.jsonl",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -25,11 +26,11 @@ func historyCommand(a *app) *cobra.Command {
 	return cmd
 }
 
-func historyExportCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func historyExportCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	kind := "json"
 	cmd := &cobra.Command{
-		Use: "export", Short: "Print all finished jobs as JSON Lines or CSV", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "export", Short: "Print all finished jobs as JSON Lines or CSV", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Print the jobs that finished within the last year, oldest first. Timestamps are Unix time in
 seconds.
 
@@ -37,34 +38,34 @@ You can replay the exported file with "llmos simulate --trace".`,
 		Example: "  llmos history export > history.jsonl\n  llmos history export --format csv > history.csv",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if kind != "json" && kind != "csv" {
-				return invalidInputf("unknown format %q", kind).Hint("use json or csv").At("--format", 0)
+				return clibase.InvalidInputf("unknown format %q", kind).Hint("use json or csv").At("--format", 0)
 			}
-			s, err := a.openSession(cmd.Context(), &c)
+			s, err := a.OpenSession(cmd.Context(), &c)
 			if err != nil {
 				return err
 			}
-			defer s.close()
-			found, out := false, simulate.NewHistoryWriter(a.out, kind == "csv")
-			err = forEachFinishedJobPage(cmd.Context(), s, c.timeout, func(records []simulate.HistoryRecord) error {
+			defer s.SaveAndClose()
+			found, out := false, simulate.NewHistoryWriter(a.Out, kind == "csv")
+			err = forEachFinishedJobPage(cmd.Context(), s, c.Timeout, func(records []simulate.HistoryRecord) error {
 				found = found || len(records) > 0
 				return out.Write(records)
 			})
 			if err == nil && !found {
-				a.eprintf("no job has finished yet\n")
+				a.Eprintf("no job has finished yet\n")
 			}
-			return s.diagnoseError(err)
+			return s.DiagnoseError(err)
 		},
 	}
-	c.addFlags(cmd)
+	c.AddFlags(cmd)
 	cmd.Flags().StringVar(&kind, "format", kind, "print the jobs in this `FORMAT`: json (one object per line) or csv")
 	return cmd
 }
 
 // forEachFinishedJobPage pages through all jobs and calls write with the finished jobs of each
 // page. The timeout applies per page, because the history can span a year.
-func forEachFinishedJobPage(ctx context.Context, s *session, timeout time.Duration, write func([]simulate.HistoryRecord) error) error {
+func forEachFinishedJobPage(ctx context.Context, s *clibase.Session, timeout time.Duration, write func([]simulate.HistoryRecord) error) error {
 	req := &pb.ListJobsRequest{All: true}
-	for page, err := range client.JobPages(ctx, s.listJobsWithin(timeout), req) {
+	for page, err := range client.JobPages(ctx, s.ListJobsWithin(timeout), req) {
 		if err != nil {
 			return err
 		}
@@ -101,7 +102,7 @@ func jobToHistoryRecords(j *pb.Job) []simulate.HistoryRecord {
 		}
 		out = append(out, simulate.HistoryRecord{ID: id, User: j.User, Queue: jobQueueName(j), Submit: seconds(j.SubmittedMs), Start: seconds(j.StartedMs),
 			End: seconds(j.FinishedMs), Run: seconds(j.RunMs), Tasks: int(r.Count), GPUs: int(res.GetGpus()), CPUMilli: res.GetCpuMilli(), MemoryBytes: res.GetMemoryBytes(),
-			Share: int(res.GetGpuShareMilli()), Model: model, State: enumDisplayName(j.State.String(), "JOB_STATE_"), Attempts: int(compat.AttemptCount(j))})
+			Share: int(res.GetGpuShareMilli()), Model: model, State: clibase.EnumDisplayName(j.State.String(), "JOB_STATE_"), Attempts: int(compat.AttemptCount(j))})
 	}
 	return out
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
@@ -36,10 +37,10 @@ func formatHookStatus(h *pb.HookStatus) (lines []string) {
 
 func formatHookFailure(node string, drained bool, f *pb.HookFailure) string {
 	if drained {
-		return node + " is drained: " + sanitizeLine(f.GetMessage())
+		return node + " is drained: " + clibase.SanitizeLine(f.GetMessage())
 	}
 	if f.GetOverLimit() {
-		return node + " still accepts tasks, because the same job has failed before: " + sanitizeLine(f.GetMessage())
+		return node + " still accepts tasks, because the same job has failed before: " + clibase.SanitizeLine(f.GetMessage())
 	}
-	return node + " is over the drain limit and still accepts tasks: " + sanitizeLine(f.GetMessage())
+	return node + " is over the drain limit and still accepts tasks: " + clibase.SanitizeLine(f.GetMessage())
 }

@@ -6,6 +6,8 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+
+	"llmos/cmd/llmos/cli/clibase"
 )
 
 // newInterruptContext returns a context that is canceled by the first SIGINT or SIGTERM. A second
@@ -18,7 +20,7 @@ func newInterruptContext() context.Context {
 		first := <-signals
 		cancel(signalError{first})
 		<-signals
-		exitProcess(ctx, exitInterrupted)
+		exitProcess(ctx, clibase.ExitInterrupted)
 	}()
 	return ctx
 }
@@ -29,7 +31,7 @@ func newInterruptContext() context.Context {
 func exitProcess(ctx context.Context, code int) {
 	var cause signalError
 	// The kernel does not apply the default action of a signal to process 1.
-	if code == exitInterrupted && errors.As(context.Cause(ctx), &cause) && cause.Signal == os.Interrupt && os.Getpid() != 1 {
+	if code == clibase.ExitInterrupted && errors.As(context.Cause(ctx), &cause) && cause.Signal == os.Interrupt && os.Getpid() != 1 {
 		signal.Reset(os.Interrupt)
 		raiseInterrupt()
 	}

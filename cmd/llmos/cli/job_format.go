@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
@@ -16,7 +17,9 @@ import (
 
 // This file formats jobs as text. The functions return strings and print nothing.
 
-func jobStateName(j *pb.Job) string { return enumDisplayName(j.GetState().String(), "JOB_STATE_") }
+func jobStateName(j *pb.Job) string {
+	return clibase.EnumDisplayName(j.GetState().String(), "JOB_STATE_")
+}
 
 // countJobTasks returns the number of running tasks and the total number of tasks. For an elastic
 // job, the total is the size of the current attempt, or the maximum size while the job is pending.
@@ -68,13 +71,13 @@ func formatJobGPUs(v *pb.JobView) string {
 	case high == 0 && v.GetChildrenGpuMilli() == 0:
 		return "-"
 	case v.ChildrenGpuMilli > 0:
-		return formatMilli(v.ChildrenGpuMilli)
+		return clibase.FormatMilli(v.ChildrenGpuMilli)
 	case v.GetJob().GetSpec().GetArray() != nil || v.GetJob().GetServing() != nil:
-		return formatMilli(high) + " each"
+		return clibase.FormatMilli(high) + " each"
 	case low < high:
-		return formatMilli(low) + ".." + formatMilli(high)
+		return clibase.FormatMilli(low) + ".." + clibase.FormatMilli(high)
 	}
-	return formatMilli(high)
+	return clibase.FormatMilli(high)
 }
 
 // lowestRankProgress returns the progress of the lowest rank that has reported a step or a metric,
@@ -103,19 +106,19 @@ func formatJobProgress(v *pb.JobView) string {
 	if value := runmetrics.Find(p.Metrics, "loss").GetNonFinite(); value != "" {
 		text += " loss " + value
 	} else if loss, reported := p.Values["loss"]; reported {
-		text += " loss " + formatMetricValue(loss)
+		text += " loss " + clibase.FormatMetricValue(loss)
 	}
 	return text
 }
 
 // formatProgressCell returns a progress bar if the output is a terminal and the job is unfinished
 // with a known step count. Otherwise it returns text.
-func formatProgressCell(a *app, v *pb.JobView, text string) string {
+func formatProgressCell(a *clibase.App, v *pb.JobView, text string) string {
 	p := lowestRankProgress(v)
-	if !a.outTTY || p == nil || p.Steps <= 0 || client.Finished(v.GetJob().GetState()) {
+	if !a.OutTTY || p == nil || p.Steps <= 0 || client.Finished(v.GetJob().GetState()) {
 		return text
 	}
-	return fmt.Sprintf("%s %d%%", renderGauge(p.Step, p.Steps), 100*min(max(p.Step, 0), p.Steps)/p.Steps)
+	return fmt.Sprintf("%s %d%%", clibase.RenderGauge(p.Step, p.Steps), 100*min(max(p.Step, 0), p.Steps)/p.Steps)
 }
 
 const maxNamedJobNodes = 2 // a job on more nodes shows only the node count
@@ -148,7 +151,7 @@ func formatLocationOrReason(v *pb.JobView, nodeNames map[string]string) string {
 // formatJobOutcome describes how a finished job ended.
 func formatJobOutcome(job *pb.Job) string {
 	if job.State == pb.JobState_JOB_STATE_SUCCEEDED {
-		return "took " + formatDuration(jobDuration(job)) + formatUnsavedOutputs(job)
+		return "took " + clibase.FormatDuration(jobDuration(job)) + formatUnsavedOutputs(job)
 	}
 	if job.Reason != "" {
 		return job.Reason
@@ -165,7 +168,7 @@ func formatUnsavedOutputs(job *pb.Job) string {
 	if job.GetUnkept() == "" {
 		return ""
 	}
-	return "; " + sanitizeLine(job.Unkept)
+	return "; " + clibase.SanitizeLine(job.Unkept)
 }
 
 // formatFilesNotice returns a suffix that describes the written files that the cluster could not store,
@@ -174,7 +177,7 @@ func formatFilesNotice(job *pb.Job) string {
 	if job.GetFilesNotice() == "" {
 		return ""
 	}
-	return "; " + sanitizeLine(job.FilesNotice)
+	return "; " + clibase.SanitizeLine(job.FilesNotice)
 }
 
 // jobDuration returns the time from the job's start to its end. For a job that never started, it
@@ -192,16 +195,16 @@ func jobDuration(job *pb.Job) time.Duration {
 func jobExitCode(job *pb.Job) int {
 	switch {
 	case job.GetState() == pb.JobState_JOB_STATE_SUCCEEDED:
-		return exitOK
+		return clibase.ExitOK
 	case job.GetExitCode() > 0 && job.GetExitCode() < 256:
 		return int(job.GetExitCode())
 	}
-	return exitFailed
+	return clibase.ExitFailed
 }
 
 // jobProblem returns the job's problem, or nil. Servers of earlier releases report only stalls.
-func jobProblem(a *app, v *pb.JobView) *pb.Problem {
-	return cmp.Or(v.Problem, jobreport.StallProblem(v.Stalls, a.now().UnixMilli()))
+func jobProblem(a *clibase.App, v *pb.JobView) *pb.Problem {
+	return cmp.Or(v.Problem, jobreport.StallProblem(v.Stalls, a.Now().UnixMilli()))
 }
 
 func formatStep(p *pb.Progress) string {

@@ -9,6 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -24,7 +25,7 @@ const (
 // and a status line. Its methods do not print or read the clock.
 type jobStatusFormatter struct {
 	tty                bool
-	colors             colorizer
+	colors             clibase.Colorizer
 	last               *pb.JobView
 	startTime          time.Time // when the first view arrived
 	pendingReason      string    // empty unless the job is pending
@@ -47,8 +48,8 @@ type stepRateTracker struct {
 	firstAt, lastAt     time.Time
 }
 
-// observe records a new view of the job and returns one message for each notable change.
-func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
+// Observe records a new view of the job and returns one message for each notable change.
+func (f *jobStatusFormatter) Observe(v *pb.JobView, now time.Time) []string {
 	if f.last == nil {
 		f.startTime = now
 	}
@@ -62,11 +63,11 @@ func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
 	if att := v.Attempt; att.GetCause() != "" && att.Cause != f.cause && !job.StopRequested {
 		f.cause = att.Cause
 		if !client.Finished(job.State) {
-			addMessage("attempt %d ended: %s", compat.AttemptNumber(job, att.Epoch), sanitizeLine(appendGangStoppedNote(att.Cause, v)))
+			addMessage("attempt %d ended: %s", compat.AttemptNumber(job, att.Epoch), clibase.SanitizeLine(appendGangStoppedNote(att.Cause, v)))
 		}
 	}
 	f.trackPendingReason(v, now)
-	messages = append(messages, f.delayedMessages(now)...)
+	messages = append(messages, f.DelayedMessages(now)...)
 	switch {
 	case job.GetState() == pb.JobState_JOB_STATE_RUNNING && job.Epoch > f.epoch:
 		if running, all := countJobTasks(v); running > 0 {
@@ -84,7 +85,7 @@ func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
 				f.warningsByRank = map[int32]string{}
 			}
 			if f.warningsByRank[p.Rank] = p.Warning; reported {
-				addMessage("rank %d %s", p.Rank, sanitizeLine(p.Warning))
+				addMessage("rank %d %s", p.Rank, clibase.SanitizeLine(p.Warning))
 			}
 		}
 	}
@@ -92,7 +93,7 @@ func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
 	if p != nil {
 		f.lastProgress = p
 	}
-	if p != nil && !f.tty && now.Sub(f.lastProgressLineAt) >= plainProgressInterval && !client.Finished(job.State) {
+	if p != nil && !f.tty && now.Sub(f.lastProgressLineAt) >= clibase.PlainProgressInterval && !client.Finished(job.State) {
 		f.lastProgressLineAt = now
 		addMessage("%s", strings.Join(f.progressFields(p, now), ", "))
 	}
@@ -101,16 +102,16 @@ func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
 
 // trackPendingReason records the job's pending reason and when the reason last changed.
 func (f *jobStatusFormatter) trackPendingReason(v *pb.JobView, now time.Time) {
-	reason := sanitizeLine(v.WaitingReason)
+	reason := clibase.SanitizeLine(v.WaitingReason)
 	if reason != f.pendingReason {
 		f.pendingReason, f.pendingSince = reason, now
 	}
 }
 
-// delayedMessages returns the pending reason once the reason has persisted for pendingReasonDelay.
+// DelayedMessages returns the pending reason once the reason has persisted for PendingReasonDelay.
 // On a terminal it returns nothing, because the status line shows the reason.
-func (f *jobStatusFormatter) delayedMessages(now time.Time) []string {
-	if f.tty || f.pendingReason == "" || f.pendingReason == f.reportedReason || now.Sub(f.pendingSince) < pendingReasonDelay || maskDigits(f.pendingReason) == maskDigits(f.reportedReason) && now.Sub(f.reportedAt) < plainProgressInterval {
+func (f *jobStatusFormatter) DelayedMessages(now time.Time) []string {
+	if f.tty || f.pendingReason == "" || f.pendingReason == f.reportedReason || now.Sub(f.pendingSince) < clibase.PendingReasonDelay || clibase.MaskDigits(f.pendingReason) == clibase.MaskDigits(f.reportedReason) && now.Sub(f.reportedAt) < clibase.PlainProgressInterval {
 		return nil
 	}
 	f.reportedReason, f.reportedAt = f.pendingReason, now
@@ -126,7 +127,7 @@ func (f *jobStatusFormatter) progressFields(p *pb.Progress, now time.Time) []str
 	}
 	parts := []string{step}
 	if eta := f.estimateTimeLeft(p, now); eta > 0 {
-		parts = append(parts, "eta "+formatDuration(eta))
+		parts = append(parts, "eta "+clibase.FormatDuration(eta))
 	}
 	return append(parts, formatProgressMetrics(p)...)
 }
@@ -138,14 +139,14 @@ func formatProgressMetrics(p *pb.Progress) []string {
 	var out []string
 	for _, m := range p.Metrics.GetMetrics() {
 		if m.NonFinite != "" && len(out) < maxShownMetrics {
-			out = append(out, sanitizeLine(m.Name)+" "+m.NonFinite)
+			out = append(out, clibase.SanitizeLine(m.Name)+" "+m.NonFinite)
 		}
 	}
 	for _, name := range names[:min(len(names), maxShownMetrics-len(out))] {
 		if what, perSecond := strings.CutSuffix(name, "_per_s"); perSecond {
-			out = append(out, formatMetricValue(p.Values[name])+" "+what+"/s")
+			out = append(out, clibase.FormatMetricValue(p.Values[name])+" "+what+"/s")
 		} else {
-			out = append(out, name+" "+formatMetricValue(p.Values[name]))
+			out = append(out, name+" "+clibase.FormatMetricValue(p.Values[name]))
 		}
 	}
 	return out
@@ -178,17 +179,17 @@ func (f *jobStatusFormatter) estimateTimeLeft(p *pb.Progress, now time.Time) tim
 	return max(time.Duration(each*float64(left))-now.Sub(r.lastAt), time.Second)
 }
 
-// statusLine returns the terminal status line, at most width columns wide. It returns "" once the
+// StatusLine returns the terminal status line, at most width columns wide. It returns "" once the
 // job has finished.
-func (f *jobStatusFormatter) statusLine(now time.Time, width int) string {
+func (f *jobStatusFormatter) StatusLine(now time.Time, width int) string {
 	v := f.last
 	job := v.GetJob()
 	if job == nil || client.Finished(job.State) {
 		return ""
 	}
-	spin := string(spinnerFrames[int(now.Sub(f.startTime)/spinnerInterval)%len(spinnerFrames)])
+	spin := string(clibase.SpinnerFrames[int(now.Sub(f.startTime)/clibase.SpinnerInterval)%len(clibase.SpinnerFrames)])
 	running, all := countJobTasks(v)
-	waited := formatDuration(now.Sub(f.startTime))
+	waited := clibase.FormatDuration(now.Sub(f.startTime))
 	p := lowestRankProgress(v)
 	switch {
 	case job.GetSpec().GetArray() != nil:
@@ -196,32 +197,32 @@ func (f *jobStatusFormatter) statusLine(now time.Time, width int) string {
 		if job.CopiesFailed > 0 {
 			text += fmt.Sprintf(", %d failed", job.CopiesFailed)
 		}
-		return truncateText(fmt.Sprintf("%s %s %s %s", spin, job.Id, waited, text), width)
+		return clibase.TruncateText(fmt.Sprintf("%s %s %s %s", spin, job.Id, waited, text), width)
 	case job.State == pb.JobState_JOB_STATE_PENDING, v.WaitingReason != "":
 		text := "waiting to be scheduled"
 		if v.WaitingReason != "" {
-			text = jobStateName(job) + ": " + sanitizeLine(v.WaitingReason)
+			text = jobStateName(job) + ": " + clibase.SanitizeLine(v.WaitingReason)
 		}
-		return truncateText(fmt.Sprintf("%s %s %s %s", spin, job.Id, waited, text), width)
+		return clibase.TruncateText(fmt.Sprintf("%s %s %s %s", spin, job.Id, waited, text), width)
 	case job.State == pb.JobState_JOB_STATE_STOPPING:
-		return truncateText(fmt.Sprintf("%s %s %s stopping, %d of %d tasks still running", spin, job.Id, waited, running, all), width)
+		return clibase.TruncateText(fmt.Sprintf("%s %s %s stopping, %d of %d tasks still running", spin, job.Id, waited, running, all), width)
 	case p == nil:
-		return truncateText(fmt.Sprintf("%s %s %s %d of %d tasks running", spin, job.Id, waited, running, all), width)
+		return clibase.TruncateText(fmt.Sprintf("%s %s %s %d of %d tasks running", spin, job.Id, waited, running, all), width)
 	case p.Steps <= 0:
-		return truncateText(spin+" "+job.Id+"  "+strings.Join(f.progressFields(p, now), "  "), width)
+		return clibase.TruncateText(spin+" "+job.Id+"  "+strings.Join(f.progressFields(p, now), "  "), width)
 	}
 	done := int(progressBarWidth * min(max(p.Step, 0), p.Steps) / p.Steps)
 	head := fmt.Sprintf("%s %3d%%  ", job.Id, 100*min(max(p.Step, 0), p.Steps)/p.Steps)
-	tail := truncateText("  "+strings.Join(f.progressFields(p, now), "  "), max(width-utf8.RuneCountInString(head)-progressBarWidth, 1))
-	return head + f.colors.colorize(colorGreen, strings.Repeat("━", done)) + f.colors.colorize(styleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
+	tail := clibase.TruncateText("  "+strings.Join(f.progressFields(p, now), "  "), max(width-utf8.RuneCountInString(head)-progressBarWidth, 1))
+	return head + f.colors.Colorize(clibase.ColorGreen, strings.Repeat("━", done)) + f.colors.Colorize(clibase.StyleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
 }
 
 // summaryLine returns the final line, which describes how the job ended.
 func (f *jobStatusFormatter) summaryLine() string {
 	job := f.last.GetJob()
 	state := jobStateName(job)
-	text := fmt.Sprintf("%s %s", job.GetId(), f.colors.colorize(stateColor(state), state))
-	took := formatDuration(jobDuration(job))
+	text := fmt.Sprintf("%s %s", job.GetId(), f.colors.Colorize(clibase.StateColor(state), state))
+	took := clibase.FormatDuration(jobDuration(job))
 	switch job.GetState() {
 	case pb.JobState_JOB_STATE_SUCCEEDED:
 		text += " in " + took
@@ -230,9 +231,9 @@ func (f *jobStatusFormatter) summaryLine() string {
 		}
 		text += formatUnsavedOutputs(job)
 	case pb.JobState_JOB_STATE_FAILED:
-		text += " after " + took + ": " + sanitizeLine(appendGangStoppedNote(cmp.Or(job.Reason, f.cause, "a task failed"), f.last))
+		text += " after " + took + ": " + clibase.SanitizeLine(appendGangStoppedNote(cmp.Or(job.Reason, f.cause, "a task failed"), f.last))
 	default:
-		if reason := sanitizeLine(job.GetReason()); reason != "" {
+		if reason := clibase.SanitizeLine(job.GetReason()); reason != "" {
 			text += ": " + reason
 		}
 	}
@@ -240,7 +241,7 @@ func (f *jobStatusFormatter) summaryLine() string {
 		text += fmt.Sprintf(" (%d attempts)", n)
 	}
 	if job.GetInputWarning() != "" {
-		text += "; warning: " + sanitizeLine(job.InputWarning)
+		text += "; warning: " + clibase.SanitizeLine(job.InputWarning)
 	}
 	return text + formatFilesNotice(job)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -42,10 +43,10 @@ func TestJobStatusIsFormattedForPipeAndTerminal(t *testing.T) {
 		fmt.Fprintf(&b, "--- terminal: %v\n", tty)
 		now := fixedNow
 		for _, v := range jobLifecycleViews() {
-			for _, line := range n.observe(v, now) {
+			for _, line := range n.Observe(v, now) {
 				fmt.Fprintln(&b, line)
 			}
-			if line := n.statusLine(now, 100); tty && line != "" {
+			if line := n.StatusLine(now, 100); tty && line != "" {
 				fmt.Fprintf(&b, "    %s\n", line)
 			}
 			now = now.Add(6 * time.Second)
@@ -71,10 +72,10 @@ func TestJobStatusIgnoresRanksWithoutProgress(t *testing.T) {
 		{one, "train-1 is running: 2 tasks\ntrain-1 step 7", "⠋ train-1  step 7"},
 	} {
 		n := &jobStatusFormatter{}
-		if got := strings.Join(n.observe(c.v, fixedNow), "\n"); got != c.plain {
+		if got := strings.Join(n.Observe(c.v, fixedNow), "\n"); got != c.plain {
 			t.Errorf("observe() returned the status messages %q, want %q", got, c.plain)
 		}
-		if got := n.statusLine(fixedNow, 100); got != c.live {
+		if got := n.StatusLine(fixedNow, 100); got != c.live {
 			t.Errorf("statusLine() = %q, want %q", got, c.live)
 		}
 	}
@@ -87,7 +88,7 @@ func TestPendingReasonUpdatesAreRateLimited(t *testing.T) {
 	for second := range 25 {
 		v := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 0, 1)
 		v.WaitingReason = fmt.Sprintf("fetches an image: %d of 20 MiB", second/3)
-		for _, line := range n.observe(v, fixedNow.Add(time.Duration(second)*time.Second)) {
+		for _, line := range n.Observe(v, fixedNow.Add(time.Duration(second)*time.Second)) {
 			reported += fmt.Sprintf("%d %s\n", second, line)
 		}
 	}
@@ -97,13 +98,13 @@ func TestPendingReasonUpdatesAreRateLimited(t *testing.T) {
 }
 
 func TestJobStatusLineFitsTerminalWidth(t *testing.T) {
-	for _, tinted := range []colorizer{false, true} {
+	for _, tinted := range []clibase.Colorizer{false, true} {
 		for width := 20; width < 120; width++ {
 			n := &jobStatusFormatter{tty: true, colors: tinted}
 			for _, v := range jobLifecycleViews() {
-				n.observe(v, fixedNow)
-				line := n.statusLine(fixedNow, width)
-				for _, code := range []string{"\x1b[" + colorGreen + "m", "\x1b[" + styleFaint + "m", "\x1b[0m"} {
+				n.Observe(v, fixedNow)
+				line := n.StatusLine(fixedNow, width)
+				for _, code := range []string{"\x1b[" + clibase.ColorGreen + "m", "\x1b[" + clibase.StyleFaint + "m", "\x1b[0m"} {
 					line = strings.ReplaceAll(line, code, "")
 				}
 				if got := utf8.RuneCountInString(line); got > max(width, 40) || strings.Contains(line, "\n") {
@@ -128,12 +129,12 @@ func TestFinishedJobGivesSummaryAndExitCode(t *testing.T) {
 		code int
 	}{
 		{failed, "a-1 failed after 12s: rank 0: exit 3", 3},
-		{stopped, "a-1 cancelled: stopped by u-1", exitFailed},
-		{unstartable, "a-1 failed after 0s: rank 0: no such file", exitFailed},
-		{ok, "a-1 succeeded in 0s", exitOK},
+		{stopped, "a-1 cancelled: stopped by u-1", clibase.ExitFailed},
+		{unstartable, "a-1 failed after 0s: rank 0: no such file", clibase.ExitFailed},
+		{ok, "a-1 succeeded in 0s", clibase.ExitOK},
 	} {
 		n := &jobStatusFormatter{}
-		n.observe(c.view, fixedNow)
+		n.Observe(c.view, fixedNow)
 		if got := n.summaryLine(); got != c.want {
 			t.Errorf("summaryLine() = %q, want %q", got, c.want)
 		}

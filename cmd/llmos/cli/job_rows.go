@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
@@ -124,7 +125,7 @@ func (r psRow) formatServiceGPUs() string {
 	if held == 0 {
 		return "-"
 	}
-	return formatMilli(held)
+	return clibase.FormatMilli(held)
 }
 
 // formatServiceStatus summarizes a service's revision, rollout and unready replicas for `llmos ps`.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -22,9 +23,9 @@ keys.
 
 To manage the cluster's internal CA, gossip and content keys, see "llmos keys".`
 
-func keyCommand(a *app) *cobra.Command {
+func keyCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong, Args: requireArgCount(0, 0, "the subcommand create, ls or rm"),
+		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong, Args: clibase.RequireArgCount(0, 0, "the subcommand create, ls or rm"),
 		Example: "  llmos key create --name web\n  llmos key ls\n  llmos key rm web",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -34,18 +35,18 @@ func keyCommand(a *app) *cobra.Command {
 
 // keyCreateFlags holds the flags of `llmos key create`.
 type keyCreateFlags struct {
-	conn                         connectionFlags
-	output                       outputFormat
+	conn                         clibase.ConnectionFlags
+	output                       clibase.OutputFormat
 	name, queue                  string
 	expires                      string
 	requestsPerMin, tokensPerMin string
 	control, quiet               bool
 }
 
-func keyCreateCommand(a *app) *cobra.Command {
+func keyCreateCommand(a *clibase.App) *cobra.Command {
 	o := &keyCreateFlags{}
 	cmd := &cobra.Command{
-		Use: "create", Short: "Create an API key", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "create", Short: "Create an API key", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Create an API key and print the key to standard output. You cannot display the key again, because
 the cluster stores only its hash.
 
@@ -59,22 +60,22 @@ when your login ends or when you lose the member role. In a task, the key ends w
 			if err != nil {
 				return err
 			}
-			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &o.conn, func(ctx context.Context, s *clibase.Session) error {
 				resp, err := s.CreateAccessKey(ctx, req)
 				if err != nil {
 					return err
 				}
-				return a.printResult(&o.output, resp, func() {
-					a.printf("%s\n", resp.Key)
+				return a.PrintResult(&o.output, resp, func() {
+					a.Printf("%s\n", resp.Key)
 					if !o.quiet {
-						a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "  save this API key now, because it cannot be shown again; "+formatAPIKeyScope(a, resp.Record)))
+						a.Eprintf("%s\n", a.StderrColorizer().Colorize(clibase.StyleFaint, "  save this API key now, because it cannot be shown again; "+formatAPIKeyScope(a, resp.Record)))
 					}
 				})
 			})
 		},
 	}
-	o.conn.addFlags(cmd)
-	o.output.addFlag(cmd)
+	o.conn.AddFlags(cmd)
+	o.output.AddFlag(cmd)
 	f := cmd.Flags()
 	f.SortFlags = false
 	f.StringVar(&o.name, "name", "", "give the API key a `NAME`, such as the name of the client application")
@@ -99,7 +100,7 @@ func (f *keyCreateFlags) buildRequest() (*pb.CreateAccessKeyRequest, error) {
 		}
 		v, err := jobspec.ParseCount(n.text)
 		if err != nil {
-			return nil, errorAtField(err, "--"+n.flag)
+			return nil, clibase.ErrorAtField(err, "--"+n.flag)
 		}
 		*n.into = v
 	}
@@ -108,14 +109,14 @@ func (f *keyCreateFlags) buildRequest() (*pb.CreateAccessKeyRequest, error) {
 	}
 	ms, err := jobspec.ParseDuration(f.expires)
 	if err != nil {
-		return nil, errorAtField(err, "--expires")
+		return nil, clibase.ErrorAtField(err, "--expires")
 	}
 	req.TtlMs = ms
 	return req, nil
 }
 
 // formatAPIKeyScope describes which services an API key can access and when the key expires.
-func formatAPIKeyScope(a *app, k *pb.AccessKey) string {
+func formatAPIKeyScope(a *clibase.App, k *pb.AccessKey) string {
 	text := "the key grants access to all services"
 	if k.GetQueue() != "" {
 		text = "the key grants access to the services in queue " + k.Queue
@@ -127,7 +128,7 @@ func formatAPIKeyScope(a *app, k *pb.AccessKey) string {
 		text += ", including their control endpoints,"
 	}
 	if k.GetExpiresMs() > 0 {
-		text += " and expires " + a.formatFutureTime(k.ExpiresMs)
+		text += " and expires " + a.FormatFutureTime(k.ExpiresMs)
 	}
 	if k.GetPersonal() != nil {
 		text += "; the key ends with " + formatKeyCreator(k.Personal, "your login")
@@ -147,76 +148,76 @@ func formatKeyCreator(p *pb.PersonalKey, login string) string {
 	return login
 }
 
-func keyListCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func keyListCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List API keys", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "ls", Short: "List API keys", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long:    "List API keys with their queues, expiry times and rate limits. The secret key values are not shown.",
 		Example: "  llmos key ls\n  llmos key ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				resp, err := s.ListAccessKeys(ctx, &pb.ListAccessKeysRequest{})
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() {
+				return a.PrintResult(&f, resp, func() {
 					if len(resp.Keys) == 0 {
-						a.eprintf("no API keys found; to create a key, run: llmos key create --name NAME\n")
+						a.Eprintf("no API keys found; to create a key, run: llmos key create --name NAME\n")
 						return
 					}
-					replaceUserIDs(ctx, s, resp.Keys, func(k *pb.AccessKey) *string { return &k.User })
-					a.printTable(apiKeyTable(a, resp.Keys))
+					clibase.ReplaceUserIDs(ctx, s, resp.Keys, func(k *pb.AccessKey) *string { return &k.User })
+					a.PrintTable(apiKeyTable(a, resp.Keys))
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
-func apiKeyTable(a *app, keys []*pb.AccessKey) *table {
-	t := &table{header: []string{"ID", "NAME", "QUEUE", "USER", "AGE", "EXPIRES", "LIMITS"}, optionalColumns: []int{3, 4}}
+func apiKeyTable(a *clibase.App, keys []*pb.AccessKey) *clibase.Table {
+	t := &clibase.Table{Header: []string{"ID", "NAME", "QUEUE", "USER", "AGE", "EXPIRES", "LIMITS"}, OptionalColumns: []int{3, 4}}
 	for _, k := range keys {
-		expires := tableCell{text: "never"}
+		expires := clibase.TableCell{Text: "never"}
 		if k.Personal != nil {
-			expires.text = "with " + formatKeyCreator(k.Personal, "login")
+			expires.Text = "with " + formatKeyCreator(k.Personal, "login")
 		}
 		if k.ExpiresMs > 0 {
-			if expires.text = "in " + formatDuration(-a.sinceUnixMilli(k.ExpiresMs)); a.sinceUnixMilli(k.ExpiresMs) >= 0 {
-				expires = tableCell{"expired", colorRed}
+			if expires.Text = "in " + clibase.FormatDuration(-a.SinceUnixMilli(k.ExpiresMs)); a.SinceUnixMilli(k.ExpiresMs) >= 0 {
+				expires = clibase.TableCell{Text: "expired", Color: clibase.ColorRed}
 			}
 		}
 		scope := cmp.Or(strings.Join(keyQueues(k), ","), "all")
 		if k.Control {
 			scope += " (control)"
 		}
-		t.addRow(plainCell(k.Id), plainCell(cmp.Or(k.Name, "-")), plainCell(scope), plainCell(cmp.Or(k.User, "-")), plainCell(formatDuration(a.sinceUnixMilli(k.CreatedMs))), expires,
-			plainCell(formatRateLimit(k.Limit)))
+		t.AddRow(clibase.PlainCell(k.Id), clibase.PlainCell(cmp.Or(k.Name, "-")), clibase.PlainCell(scope), clibase.PlainCell(cmp.Or(k.User, "-")), clibase.PlainCell(clibase.FormatDuration(a.SinceUnixMilli(k.CreatedMs))), expires,
+			clibase.PlainCell(clibase.FormatRateLimit(k.Limit)))
 	}
 	return t
 }
 
-func keyRemoveCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func keyRemoveCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	cmd := &cobra.Command{
-		Use: "rm KEY...", Short: "Revoke API keys", Args: requireArgCount(1, -1, "the IDs or names of one or more keys"),
+		Use: "rm KEY...", Short: "Revoke API keys", Args: clibase.RequireArgCount(1, -1, "the IDs or names of one or more keys"),
 		Long: `Revoke API keys by name or ID. Gateways reject new requests that use a revoked key. Requests that
 are already in progress continue.`,
 		Example: "  llmos key rm web\n  llmos key rm 3f9a12bc04de",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				for _, key := range args {
 					if _, err := s.RemoveAccessKey(ctx, &pb.RemoveAccessKeyRequest{Id: key}); err != nil {
 						return err
 					}
-					a.printf("revoked API key %s\n", key)
+					a.Printf("revoked API key %s\n", key)
 				}
 				return nil
 			})
 		},
 	}
-	c.addFlags(cmd)
+	c.AddFlags(cmd)
 	return cmd
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -23,16 +24,16 @@ The cluster has three internal keys:
 To manage API keys for clients of the model gateway, see "llmos key".`
 
 // keysCommand returns the `llmos keys` command.
-func keysCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "keys", Short: "Show or rotate the cluster's CA, gossip and content keys", Long: keysLong, Args: requireArgCount(0, 0, "no arguments"),
+func keysCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "keys", Short: "Show or rotate the cluster's CA, gossip and content keys", Long: keysLong, Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos keys\n  llmos keys rotate gossip --dry-run"}
-	var c connectionFlags
-	c.addFlags(cmd)
+	var c clibase.ConnectionFlags
+	c.AddFlags(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			keys, err := pb.NewKeyServiceClient(s).ListKeys(ctx, &pb.ListKeysRequest{})
 			if err == nil {
-				a.printf("%s", formatClusterKeys(keys, time.Now()))
+				a.Printf("%s", formatClusterKeys(keys, time.Now()))
 			}
 			return err
 		})
@@ -65,12 +66,12 @@ const defaultOldCARetention = 7 * 24 * time.Hour
 // keyKindNames maps key kinds to their names on the command line.
 var keyKindNames = map[pb.KeyKind]string{pb.KeyKind_KEY_KIND_GOSSIP: "gossip", pb.KeyKind_KEY_KIND_AUTHORITY: "ca", pb.KeyKind_KEY_KIND_CONTENT: "content"}
 
-func keysRotateCommand(a *app) *cobra.Command {
+func keysRotateCommand(a *clibase.App) *cobra.Command {
 	req, keep := &pb.RotateKeyRequest{}, time.Duration(0)
-	cmd := &cobra.Command{Use: "rotate (ca | gossip | content)", Short: "Rotate the CA, the gossip key or the content key without downtime", Long: keysRotateLong, Args: requireArgCount(1, 1, "the key to rotate: ca, gossip or content"),
+	cmd := &cobra.Command{Use: "rotate (ca | gossip | content)", Short: "Rotate the CA, the gossip key or the content key without downtime", Long: keysRotateLong, Args: clibase.RequireArgCount(1, 1, "the key to rotate: ca, gossip or content"),
 		Example: "  llmos keys rotate ca --dry-run\n  llmos keys rotate ca\n  llmos keys rotate gossip\n  llmos keys rotate content"}
-	var c connectionFlags
-	c.addFlags(cmd)
+	var c clibase.ConnectionFlags
+	c.AddFlags(cmd)
 	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "print the rotation steps and any unreachable servers or agents, without rotating the key")
 	cmd.Flags().BoolVar(&req.Now, "now", false, "emergency rotation: do not wait for offline servers or agents, and remove the old CA within minutes")
 	cmd.Flags().DurationVar(&keep, "keep", defaultOldCARetention, "trust the old CA for at least `DURATION`; users who run no llmos command in that period need a new token")
@@ -86,17 +87,17 @@ func keysRotateCommand(a *app) *cobra.Command {
 		if cmd.Flags().Changed("keep") || req.Kind == pb.KeyKind_KEY_KIND_AUTHORITY && !req.Now {
 			req.KeepMs = keep.Milliseconds()
 		}
-		err := a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		err := a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			keys, err := pb.NewKeyServiceClient(s).RotateKey(ctx, req)
 			switch {
 			case err != nil:
 				return err
 			case req.Kind == pb.KeyKind_KEY_KIND_CONTENT:
-				a.printf("%s", formatContentKeyRotation(keys, req.DryRun))
+				a.Printf("%s", formatContentKeyRotation(keys, req.DryRun))
 			case req.DryRun:
-				a.printf("%s", formatRotationPlan(req.Kind, keys.Missing))
+				a.Printf("%s", formatRotationPlan(req.Kind, keys.Missing))
 			default:
-				a.printf("%s\nto see the progress, run: llmos keys\n", formatRotationStatus(keys.Rotation, time.Now()))
+				a.Printf("%s\nto see the progress, run: llmos keys\n", formatRotationStatus(keys.Rotation, time.Now()))
 			}
 			return nil
 		})
@@ -104,7 +105,7 @@ func keysRotateCommand(a *app) *cobra.Command {
 			return err
 		}
 		if !renewCertAfterCARotation(a, cmd, &c) {
-			a.eprintf("your certificate is not signed by the new CA yet; to renew the certificate once the rotation reaches step 2, run: llmos keys\n")
+			a.Eprintf("your certificate is not signed by the new CA yet; to renew the certificate once the rotation reaches step 2, run: llmos keys\n")
 		}
 		return nil
 	}
@@ -122,13 +123,13 @@ const rotationPollInterval, maxRotationPolls = 250 * time.Millisecond, 40
 // Servers present the new CA from the second rotation step on, and a session that sees a new CA
 // renews the certificate when it closes. The function therefore polls until the second step. A
 // renewal can fail, so polling continues until the saved credentials have the new CA.
-func renewCertAfterCARotation(a *app, cmd *cobra.Command, c *connectionFlags) bool {
+func renewCertAfterCARotation(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags) bool {
 	shown := false
 	for range maxRotationPolls {
 		renewed := false
-		err := a.withSession(cmd, c, func(ctx context.Context, s *session) error {
+		err := a.WithSession(cmd, c, func(ctx context.Context, s *clibase.Session) error {
 			keys, err := pb.NewKeyServiceClient(s).ListKeys(ctx, &pb.ListKeysRequest{})
-			renewed = shown && !s.creds.HasOutdatedCAs()
+			renewed = shown && !s.Creds.HasOutdatedCAs()
 			shown = shown || err == nil && keys.GetRotation().GetStep() != pb.RotationStep_ROTATION_STEP_ADD
 			return err
 		})

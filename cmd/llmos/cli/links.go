@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
@@ -17,11 +18,11 @@ const (
 	maxListedLinks     = 100 // the list starts with the slowest link
 )
 
-func linksCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func linksCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "links", Short: "Show the network bandwidth between nodes", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "links", Short: "Show the network bandwidth between nodes", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Show the network bandwidth between nodes, in bytes per second. For clusters with more than 12 nodes,
 the command lists the slowest links first instead of a full matrix.
 
@@ -31,21 +32,21 @@ about every 10 minutes. The matrix marks probe results with ~.
 The scheduler prefers placements that download a job's data over fast links.`,
 		Example: "  llmos links",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{Detail: true})
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, nodes, func() { showLinks(a, nodes.Nodes) })
+				return a.PrintResult(&f, nodes, func() { showLinks(a, nodes.Nodes) })
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
-func showLinks(a *app, nodes []*pb.NodeView) {
+func showLinks(a *clibase.App, nodes []*pb.NodeView) {
 	slices.SortFunc(nodes, func(x, y *pb.NodeView) int { return strings.Compare(x.GetNode().GetName(), y.GetNode().GetName()) })
 	known := 0
 	for _, n := range nodes {
@@ -53,24 +54,24 @@ func showLinks(a *app, nodes []*pb.NodeView) {
 	}
 	switch {
 	case len(nodes) < 2:
-		a.eprintf("measuring links requires at least 2 nodes, but this cluster has %s\n", humanize.Plural(len(nodes), "node"))
+		a.Eprintf("measuring links requires at least 2 nodes, but this cluster has %s\n", humanize.Plural(len(nodes), "node"))
 	case known == 0:
-		a.eprintf("no links have been measured yet; the first measurements appear within a few minutes\n")
+		a.Eprintf("no links have been measured yet; the first measurements appear within a few minutes\n")
 	case len(nodes) <= maxLinkMatrixNodes:
-		a.printTable(linkBandwidthMatrix(nodes))
+		a.PrintTable(linkBandwidthMatrix(nodes))
 	default:
-		a.printTable(slowestLinksTable(a, nodes))
+		a.PrintTable(slowestLinksTable(a, nodes))
 	}
 }
 
 // linkBandwidthMatrix returns a table with a row per sending node and a column per receiving node.
 // Links much slower than the median are colored.
-func linkBandwidthMatrix(nodes []*pb.NodeView) *table {
-	t := &table{header: []string{"FROM \\ TO"}, rightAligned: map[int]bool{}}
+func linkBandwidthMatrix(nodes []*pb.NodeView) *clibase.Table {
+	t := &clibase.Table{Header: []string{"FROM \\ TO"}, RightAligned: map[int]bool{}}
 	var all []int64
 	for i, n := range nodes {
-		t.header = append(t.header, n.GetNode().GetName())
-		t.rightAligned[i+1] = true
+		t.Header = append(t.Header, n.GetNode().GetName())
+		t.RightAligned[i+1] = true
 		for _, l := range n.GetSample().GetLinks() {
 			all = append(all, l.BytesPerS)
 		}
@@ -78,39 +79,39 @@ func linkBandwidthMatrix(nodes []*pb.NodeView) *table {
 	slices.Sort(all)
 	median := all[len(all)/2]
 	for _, from := range nodes {
-		row := []tableCell{plainCell(from.GetNode().GetName())}
+		row := []clibase.TableCell{clibase.PlainCell(from.GetNode().GetName())}
 		for _, to := range nodes {
 			row = append(row, linkBandwidthCell(from, to, median))
 		}
-		t.addRow(row...)
+		t.AddRow(row...)
 	}
 	return t
 }
 
-func linkBandwidthCell(from, to *pb.NodeView, median int64) tableCell {
+func linkBandwidthCell(from, to *pb.NodeView, median int64) clibase.TableCell {
 	if from == to {
-		return tableCell{text: "·", color: styleFaint}
+		return clibase.TableCell{Text: "·", Color: clibase.StyleFaint}
 	}
 	for _, l := range to.GetSample().GetLinks() {
 		if l.NodeId == from.GetNode().GetId() {
-			shown := tableCell{text: formatByteRate(l.BytesPerS)}
+			shown := clibase.TableCell{Text: clibase.FormatByteRate(l.BytesPerS)}
 			if l.Probed {
-				shown.text = "~" + shown.text
+				shown.Text = "~" + shown.Text
 			}
 			switch {
 			case l.BytesPerS < median/4:
-				shown.color = colorRed
+				shown.Color = clibase.ColorRed
 			case l.BytesPerS < median/2:
-				shown.color = colorYellow
+				shown.Color = clibase.ColorYellow
 			}
 			return shown
 		}
 	}
-	return tableCell{text: "-", color: styleFaint}
+	return clibase.TableCell{Text: "-", Color: clibase.StyleFaint}
 }
 
 // slowestLinksTable returns a table of up to maxListedLinks links, slowest first.
-func slowestLinksTable(a *app, nodes []*pb.NodeView) *table {
+func slowestLinksTable(a *clibase.App, nodes []*pb.NodeView) *clibase.Table {
 	names := map[string]string{}
 	for _, n := range nodes {
 		names[n.GetNode().GetId()] = n.GetNode().GetName()
@@ -126,13 +127,13 @@ func slowestLinksTable(a *app, nodes []*pb.NodeView) *table {
 		}
 	}
 	slices.SortStableFunc(all, func(x, y link) int { return int(min(max(x.BytesPerS-y.BytesPerS, -1), 1)) })
-	t := &table{header: []string{"FROM", "TO", "RATE", "MEASURED"}, rightAligned: map[int]bool{2: true}}
+	t := &clibase.Table{Header: []string{"FROM", "TO", "RATE", "MEASURED"}, RightAligned: map[int]bool{2: true}}
 	for _, l := range all[:min(len(all), maxListedLinks)] {
-		how := formatDuration(a.sinceUnixMilli(l.TimeMs)) + " ago"
+		how := clibase.FormatDuration(a.SinceUnixMilli(l.TimeMs)) + " ago"
 		if l.Probed {
 			how += " (probe)"
 		}
-		t.addRow(plainCell(l.from), plainCell(l.to), plainCell(formatByteRate(l.BytesPerS)+"/s"), plainCell(how))
+		t.AddRow(clibase.PlainCell(l.from), clibase.PlainCell(l.to), clibase.PlainCell(clibase.FormatByteRate(l.BytesPerS)+"/s"), clibase.PlainCell(how))
 	}
 	return t
 }

@@ -12,7 +12,7 @@ func TestNodeBandwidthIsRenderedAsMatrix(t *testing.T) {
 	}
 	got := linkBandwidthMatrix([]*pb.NodeView{
 		node("gpu-1", &pb.LinkSample{NodeId: "n-gpu-2", BytesPerS: 1 << 30}, &pb.LinkSample{NodeId: "n-gpu-3", BytesPerS: 12 << 20, Probed: true}),
-		node("gpu-2", &pb.LinkSample{NodeId: "n-gpu-1", BytesPerS: 900 << 20}), node("gpu-3")}).render(0, false)
+		node("gpu-2", &pb.LinkSample{NodeId: "n-gpu-1", BytesPerS: 900 << 20}), node("gpu-3")}).Render(0, false)
 	want := `FROM \ TO  gpu-1  gpu-2  gpu-3
 gpu-1          ·  900Mi      -
 gpu-2      1.0Gi      ·      -

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/credentials"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -35,14 +36,14 @@ Your logins to other clusters stay available; see "llmos context". To choose the
 two logins to one cluster, use --context.`
 
 // loginCommand returns the `llmos login` command.
-func loginCommand(a *app) *cobra.Command {
+func loginCommand(a *clibase.App) *cobra.Command {
 	var dir string
 	e := &loginFlow{a: a}
 	cmd := &cobra.Command{
-		Use: "login [HOST:PORT#FINGERPRINT | TOKEN]", Short: "Log in to a cluster", Args: requireArgCount(0, 1, "at most one address or token"), Long: loginLong,
+		Use: "login [HOST:PORT#FINGERPRINT | TOKEN]", Short: "Log in to a cluster", Args: clibase.RequireArgCount(0, 1, "at most one address or token"), Long: loginLong,
 		Example: "  llmos login 10.0.0.1:7300#FINGERPRINT\n  llmos login TOKEN --server 10.0.0.1:7300\n  llmos login",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if e.contexts, err = a.listContexts(dir); err != nil {
+			if e.contexts, err = a.ListContexts(dir); err != nil {
 				return err
 			}
 			if len(args) == 0 {
@@ -58,15 +59,15 @@ func loginCommand(a *app) *cobra.Command {
 	cmd.Flags().StringVar(&e.name, "context", "", "save the login as the context `NAME` (default: the cluster's name)")
 	cmd.Flags().StringSliceVar(&e.servers, "server", nil, "log in through the server at `HOST:PORT`; required when you log in with a token")
 	cmd.Flags().BoolVar(&e.force, "force", false, "back up and replace the credentials of the current or named context, even if they belong to a different cluster")
-	bindFlagToEnv(cmd.Flags(), "client-dir", "LLMOS_CLIENT_DIR")
-	bindFlagToEnv(cmd.Flags(), "context", contextEnvVar)
-	bindFlagToEnv(cmd.Flags(), "server", "LLMOS_SERVER")
+	clibase.BindFlagToEnv(cmd.Flags(), "client-dir", "LLMOS_CLIENT_DIR")
+	clibase.BindFlagToEnv(cmd.Flags(), "context", clibase.ContextEnvVar)
+	clibase.BindFlagToEnv(cmd.Flags(), "server", "LLMOS_SERVER")
 	return cmd
 }
 
 // loginFlow holds the state of one run of `llmos login`.
 type loginFlow struct {
-	a        *app
+	a        *clibase.App
 	contexts *credentials.Contexts
 	name     string // of the context; empty until it is known
 	dir      string // of the context
@@ -76,7 +77,7 @@ type loginFlow struct {
 
 func (f *loginFlow) loginWithToken(ctx context.Context, text string) error {
 	if len(f.servers) == 0 {
-		return invalidInputf("logging in with a token requires a server address").Hint("add --server, as in: llmos login TOKEN --server 10.0.0.1:7300")
+		return clibase.InvalidInputf("logging in with a token requires a server address").Hint("add --server, as in: llmos login TOKEN --server 10.0.0.1:7300")
 	}
 	token, err := transport.ParseToken(text)
 	if err != nil {
@@ -95,8 +96,8 @@ func (f *loginFlow) loginWithToken(ctx context.Context, text string) error {
 	if err := f.saveCredentials(ctx, replace, &credentials.ClientConfig{ClusterID: joined.ClusterID, Servers: credentials.MergeServerAddrs(f.servers, joined.ServerAddrs)}, joined.Credentials); err != nil {
 		return err
 	}
-	f.a.printf("logged in to cluster %s\n", joined.ClusterID)
-	f.a.eprintf("  llmos status\n  llmos run --wait -- echo hello\n")
+	f.a.Printf("logged in to cluster %s\n", joined.ClusterID)
+	f.a.Eprintf("  llmos status\n  llmos run --wait -- echo hello\n")
 	return nil
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -54,7 +55,7 @@ func (f *loginFlow) checkExistingCredentials(clusterID string, ends bool) (repla
 	default:
 		f.name = old.Name
 		creds, loadErr := transport.LoadCredentials(filepath.Join(f.dir, "tls"))
-		if loadErr != nil || !ends || transport.IsSSOLogin(creds.Identity()) || f.a.now().After(creds.NotAfter()) {
+		if loadErr != nil || !ends || transport.IsSSOLogin(creds.Identity()) || f.a.Now().After(creds.NotAfter()) {
 			return false, nil
 		}
 		err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s contains long-lived credentials from a token, which this login would replace with a 12-hour single sign-on session", f.dir).Hint(hint)
@@ -73,7 +74,7 @@ func (f *loginFlow) saveCredentials(ctx context.Context, replace bool, file *cre
 		if err != nil {
 			return err
 		}
-		f.a.eprintf("moved the previous credentials from %s to %s\n", f.dir, kept)
+		f.a.Eprintf("moved the previous credentials from %s to %s\n", f.dir, kept)
 	}
 	if err := credentials.Save(f.dir, file, creds); err != nil {
 		return err
@@ -88,14 +89,14 @@ func (f *loginFlow) saveCredentials(ctx context.Context, replace bool, file *cre
 		return err
 	}
 	if previous := f.contexts.Current(); previous != nil && previous.Dir != f.dir {
-		f.a.eprintf("switched to context %s; to switch back, run: llmos context use %s\n", f.name, previous.Name)
+		f.a.Eprintf("switched to context %s; to switch back, run: llmos context use %s\n", f.name, previous.Name)
 	}
 	return nil
 }
 
 // fetchClusterName returns the cluster's name, or "" if the request fails.
 func fetchClusterName(ctx context.Context, servers []string, creds *transport.Credentials) string {
-	ctx, cancel := context.WithTimeout(ctx, serverRefreshTimeout)
+	ctx, cancel := context.WithTimeout(ctx, clibase.ServerRefreshTimeout)
 	defer cancel()
 	c := client.New(servers, func(addr string) (*grpc.ClientConn, error) {
 		return transport.NewGRPCClient(addr, creds, pb.MemberRole_MEMBER_ROLE_SERVER)

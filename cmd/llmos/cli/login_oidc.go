@@ -89,10 +89,10 @@ func (f *loginFlow) printLoginSummary(resp *pb.LoginResponse, creds *transport.C
 	for _, r := range resp.Roles {
 		roles = append(roles, auth.FormatGrant(r))
 	}
-	f.a.printf("logged in as %s to cluster %s until %s; roles: %s\n", resp.Name, resp.Joined.ClusterId, creds.NotAfter().In(f.a.location).Format(time.DateTime),
+	f.a.Printf("logged in as %s to cluster %s until %s; roles: %s\n", resp.Name, resp.Joined.ClusterId, creds.NotAfter().In(f.a.Location).Format(time.DateTime),
 		cmp.Or(strings.Join(roles, ", "), "none"))
 	if len(roles) == 0 {
-		f.a.eprintf("ask an administrator to grant you a role with: llmos user role %s member --queue QUEUE\n", resp.Name)
+		f.a.Eprintf("ask an administrator to grant you a role with: llmos user role %s member --queue QUEUE\n", resp.Name)
 	}
 }
 
@@ -114,9 +114,9 @@ func (f *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	if err != nil {
 		return "", "", explainDeviceAuthError(settings, err)
 	}
-	f.a.eprintf("open %s in any browser and enter this code:\n\n  %s\n\n", oidc.SanitizeForTerminal(code.VerificationURI), oidc.SanitizeForTerminal(code.UserCode))
+	f.a.Eprintf("open %s in any browser and enter this code:\n\n  %s\n\n", oidc.SanitizeForTerminal(code.VerificationURI), oidc.SanitizeForTerminal(code.UserCode))
 	if code.VerificationURIComplete != "" {
-		f.a.eprintf("or open this link, which includes the code: %s\n", oidc.SanitizeForTerminal(code.VerificationURIComplete))
+		f.a.Eprintf("or open this link, which includes the code: %s\n", oidc.SanitizeForTerminal(code.VerificationURIComplete))
 	}
 	token, err := pollDeviceAccessToken(ctx, oauthConfig, code, verifier)
 	if err != nil {

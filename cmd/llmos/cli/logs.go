@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/indices"
@@ -40,37 +41,37 @@ with --raw. Output to a pipe or file is not filtered.
 With -o json, each log line is a JSON object. Some JSON log lines contain a cursor, which marks a
 position in the log. Pass a cursor to --cursor to continue reading from that position.`
 
-func logsCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func logsCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var cursor string
 	var raw, failed bool
 	var times logTimeFlags
 	req := &pb.ReadLogsRequest{}
 	cmd := &cobra.Command{
-		Use: "logs JOB", Short: "Print a job's logs", Args: requireArgCount(1, 1, "the ID or name of one job"), Long: logsLong,
+		Use: "logs JOB", Short: "Print a job's logs", Args: clibase.RequireArgCount(1, 1, "the ID or name of one job"), Long: logsLong,
 		Example: "  llmos logs train-1\n  llmos logs -f --rank 0 train-1\n  llmos logs --tail 20 train\n  llmos logs --failed sweep\n  llmos logs -t --since 10m train\n  llmos logs -o json --cursor 1.5120.4800 train-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case req.Rank < allRanks:
-				return invalidInputf("invalid --rank %d: must be -1 or greater", req.Rank).Hint("ranks start at 0; use -1 for all ranks")
+				return clibase.InvalidInputf("invalid --rank %d: must be -1 or greater", req.Rank).Hint("ranks start at 0; use -1 for all ranks")
 			case req.TailLines < 0:
-				return invalidInputf("invalid --tail %d: must not be negative", req.TailLines)
+				return clibase.InvalidInputf("invalid --tail %d: must not be negative", req.TailLines)
 			}
 			req.JobId = args[0]
 			if err := logview.ParseCursor(cursor, req); err != nil {
 				return err
 			}
 			b, err := *a, error(nil)
-			if b.logTimes, err = times.parseTimeOptions(a.now(), a.location); err != nil {
+			if b.LogTimes, err = times.parseTimeOptions(a.Now(), a.Location); err != nil {
 				return err
 			}
-			req.SinceMs = b.logTimes.SinceMS
-			return runLogs(&b, cmd, &c, req, f.json, raw, failed)
+			req.SinceMs = b.LogTimes.SinceMS
+			return runLogs(&b, cmd, &c, req, f.JSON, raw, failed)
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	flags := cmd.Flags()
 	flags.BoolVarP(&req.Follow, "follow", "f", false, "stream the logs until the job ends, and exit with the job's exit code")
 	flags.Int32Var(&req.Rank, "rank", allRanks, "show only the logs of rank `N`; the value -1 shows all ranks")
@@ -83,21 +84,21 @@ func logsCommand(a *app) *cobra.Command {
 	return cmd
 }
 
-func runLogs(a *app, cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRequest, asJSON, raw, failed bool) error {
-	s, err := a.openSession(cmd.Context(), c)
+func runLogs(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, req *pb.ReadLogsRequest, asJSON, raw, failed bool) error {
+	s, err := a.OpenSession(cmd.Context(), c)
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer s.SaveAndClose()
 	ctx := cmd.Context()
 	if req.Follow {
-		a.followOutput(ctx, true)
+		a.FollowOutput(ctx, true)
 	}
-	callCtx, cancel := context.WithTimeout(ctx, c.timeout)
+	callCtx, cancel := context.WithTimeout(ctx, c.Timeout)
 	view, err := s.FindJob(callCtx, req.JobId)
 	cancel()
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	if view, err = resolveLatestCronRun(ctx, a, s, view, req.Follow); err != nil || view == nil {
 		return err
@@ -106,15 +107,15 @@ func runLogs(a *app, cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsReq
 	array := view.GetJob().GetSpec().GetArray()
 	switch {
 	case failed && array == nil:
-		return invalidInputf("--failed applies only to job arrays, and %s is not a job array", view.GetJob().GetId()).Hint("omit --failed")
+		return clibase.InvalidInputf("--failed applies only to job arrays, and %s is not a job array", view.GetJob().GetId()).Hint("omit --failed")
 	case isService(view.GetJob()):
 		return printServiceLogs(ctx, a, s, view, req, asJSON)
 	case asJSON && array != nil:
 		id := view.GetJob().GetId()
-		return invalidInputf("-o json prints the logs of a single job, but %s is a job array", id).Hint("to print the logs of one array job, run: llmos logs -o json %s_%d", id, indices.Of(array).Min())
+		return clibase.InvalidInputf("-o json prints the logs of a single job, but %s is a job array", id).Hint("to print the logs of one array job, run: llmos logs -o json %s_%d", id, indices.Of(array).Min())
 	}
-	if raw && (tasks > 1 && req.Rank == allRanks || asJSON || a.logTimes.Enabled()) {
-		return invalidInputf("--raw prints the unmodified output of a single rank, and cannot be used with several ranks, -o json, --since or --timestamps").Hint("select one rank and omit the other flags, as in: --rank 0 --raw")
+	if raw && (tasks > 1 && req.Rank == allRanks || asJSON || a.LogTimes.Enabled()) {
+		return clibase.InvalidInputf("--raw prints the unmodified output of a single rank, and cannot be used with several ranks, -o json, --since or --timestamps").Hint("select one rank and omit the other flags, as in: --rank 0 --raw")
 	}
 	if int(req.Rank) >= tasks {
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s has no rank %d: its ranks are 0 to %d", view.GetJob().GetId(), req.Rank, tasks-1)
@@ -132,26 +133,26 @@ func runLogs(a *app, cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsReq
 	}
 	switch {
 	case err != nil && ctx.Err() != nil && req.Follow:
-		return exitStatus(exitInterrupted)
+		return clibase.ExitStatus(clibase.ExitInterrupted)
 	case err != nil:
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	case !req.Follow:
 		return nil
 	}
-	callCtx, cancel = context.WithTimeout(ctx, c.timeout)
+	callCtx, cancel = context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	if view, err = s.GetJob(callCtx, &pb.GetJobRequest{JobId: req.JobId}); err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
-	if code := jobExitCode(view.GetJob()); code != exitOK {
-		a.eprintf("llmos: %s %s: %s\n", req.JobId, enumDisplayName(view.GetJob().GetState().String(), "JOB_STATE_"), view.GetJob().GetReason())
-		return exitStatus(code)
+	if code := jobExitCode(view.GetJob()); code != clibase.ExitOK {
+		a.Eprintf("llmos: %s %s: %s\n", req.JobId, clibase.EnumDisplayName(view.GetJob().GetState().String(), "JOB_STATE_"), view.GetJob().GetReason())
+		return clibase.ExitStatus(code)
 	}
 	return nil
 }
 
 // printLogsOrExplainEmpty prints a job's logs, or explains why the logs are empty.
-func printLogsOrExplainEmpty(ctx context.Context, a *app, s *session, job *pb.Job, req *pb.ReadLogsRequest, labels, asJSON, raw bool) error {
+func printLogsOrExplainEmpty(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.Job, req *pb.ReadLogsRequest, labels, asJSON, raw bool) error {
 	first := req.Epoch == 0 && len(req.Offsets) == 0 && job.GetEpoch() == 0
 	if req.Follow && first && job.GetState() == pb.JobState_JOB_STATE_PENDING {
 		explainEmptyLog(ctx, a, s, job, allRanks)
@@ -164,8 +165,8 @@ func printLogsOrExplainEmpty(ctx context.Context, a *app, s *session, job *pb.Jo
 }
 
 // printJobLogs prints a job's logs and reports whether the logs were empty.
-func printJobLogs(ctx context.Context, a *app, s *session, req *pb.ReadLogsRequest, labels, asJSON, raw bool) (nothing bool, err error) {
-	var p logPrinter = logview.NewJSONPrinter(a.out, a.now, req)
+func printJobLogs(ctx context.Context, a *clibase.App, s *clibase.Session, req *pb.ReadLogsRequest, labels, asJSON, raw bool) (nothing bool, err error) {
+	var p logPrinter = logview.NewJSONPrinter(a.Out, a.Now, req)
 	if !asJSON {
 		v := newLogView(a, labels, req.Follow, raw)
 		if req.Follow {
@@ -192,13 +193,13 @@ type logPrinter interface {
 
 // newLogView returns a text printer that writes the tasks' standard output and standard error to
 // the corresponding streams of the CLI.
-func newLogView(a *app, labels, live, raw bool) *logview.TextPrinter {
-	return logview.NewTextPrinter(logview.Options{Out: a.out, Err: a.errOut, OutTTY: a.outTTY, ErrTTY: a.errTTY, Columns: a.terminalWidth,
-		Color: a.getenv("NO_COLOR") == "" && a.getenv("TERM") != "dumb", Labels: labels, Live: live, Raw: raw, Times: a.logTimes, EditMessage: a.addClusterFlags})
+func newLogView(a *clibase.App, labels, live, raw bool) *logview.TextPrinter {
+	return logview.NewTextPrinter(logview.Options{Out: a.Out, Err: a.ErrOut, OutTTY: a.OutTTY, ErrTTY: a.ErrTTY, Columns: a.TerminalWidth,
+		Color: a.Getenv("NO_COLOR") == "" && a.Getenv("TERM") != "dumb", Labels: labels, Live: live, Raw: raw, Times: a.LogTimes, EditMessage: a.AddClusterFlags})
 }
 
 // areTasksUnstarted reports whether the selected tasks of a job's attempt all wait to start.
-func areTasksUnstarted(ctx context.Context, s *session, job *pb.Job, rank int32) (unstarted bool) {
+func areTasksUnstarted(ctx context.Context, s *clibase.Session, job *pb.Job, rank int32) (unstarted bool) {
 	view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: job.GetId()}) // an error leaves no tasks
 	for _, t := range view.GetTasks() {
 		if t.Epoch != job.GetEpoch() || rank != allRanks && t.Rank != rank {
@@ -212,7 +213,7 @@ func areTasksUnstarted(ctx context.Context, s *session, job *pb.Job, rank int32)
 }
 
 // explainEmptyLog prints why a job has no output.
-func explainEmptyLog(ctx context.Context, a *app, s *session, job *pb.Job, rank int32) {
+func explainEmptyLog(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.Job, rank int32) {
 	who := job.GetId()
 	if rank != allRanks {
 		who = fmt.Sprintf("rank %d of %s", rank, who)
@@ -224,12 +225,12 @@ func explainEmptyLog(ctx context.Context, a *app, s *session, job *pb.Job, rank 
 		if err != nil || why == "" {
 			why = cmp.Or(job.GetReason(), "waiting to be scheduled")
 		}
-		a.eprintf("llmos: %s has not started: %s\n", who, sanitizeLine(why))
+		a.Eprintf("llmos: %s has not started: %s\n", who, clibase.SanitizeLine(why))
 	case !client.Finished(state):
-		a.eprintf("llmos: %s is running but has printed no output yet; the program may be buffering its output (for Python, use python -u)\n", who)
+		a.Eprintf("llmos: %s is running but has printed no output yet; the program may be buffering its output (for Python, use python -u)\n", who)
 	case state == pb.JobState_JOB_STATE_SUCCEEDED:
-		a.eprintf("llmos: %s succeeded and printed no output\n", who)
+		a.Eprintf("llmos: %s succeeded and printed no output\n", who)
 	default:
-		a.eprintf("llmos: %s printed no output (%s: %s)\n", who, enumDisplayName(state.String(), "JOB_STATE_"), sanitizeLine(cmp.Or(job.GetReason(), "no reason was recorded")))
+		a.Eprintf("llmos: %s printed no output (%s: %s)\n", who, clibase.EnumDisplayName(state.String(), "JOB_STATE_"), clibase.SanitizeLine(cmp.Or(job.GetReason(), "no reason was recorded")))
 	}
 }

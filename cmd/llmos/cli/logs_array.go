@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/logview"
@@ -12,7 +13,7 @@ import (
 
 // printArrayLogs prints the logs of an array's jobs, prefixing each line with the array index. If
 // failed is true, it includes only jobs that finished without success.
-func printArrayLogs(ctx context.Context, a *app, s *session, job *pb.Job, req *pb.ReadLogsRequest, failed bool) error {
+func printArrayLogs(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.Job, req *pb.ReadLogsRequest, failed bool) error {
 	which := indices.Of(job.GetSpec().GetArray())
 	if failed {
 		why, err := s.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: job.GetId()})
@@ -20,7 +21,7 @@ func printArrayLogs(ctx context.Context, a *app, s *session, job *pb.Job, req *p
 			return err
 		}
 		if which, err = indices.Parse(why.GetFailedIndices()); err != nil {
-			a.eprintf("job array %s has no failed jobs\n", job.GetId())
+			a.Eprintf("job array %s has no failed jobs\n", job.GetId())
 			return nil
 		}
 	}
@@ -32,7 +33,7 @@ func printArrayLogs(ctx context.Context, a *app, s *session, job *pb.Job, req *p
 }
 
 // readArrayLogs streams the logs of the selected array indices to v.
-func readArrayLogs(ctx context.Context, s *session, job *pb.Job, which indices.Set, req *pb.ReadLogsRequest, v *logview.TextPrinter) error {
+func readArrayLogs(ctx context.Context, s *clibase.Session, job *pb.Job, which indices.Set, req *pb.ReadLogsRequest, v *logview.TextPrinter) error {
 	return s.ReadCopies(ctx, job.GetId(), which, req, func(n int32, c *pb.LogChunk) error {
 		of := fmt.Sprintf("%d.", n)
 		if c == nil {
@@ -43,7 +44,7 @@ func readArrayLogs(ctx context.Context, s *session, job *pb.Job, which indices.S
 }
 
 // followJobLogs streams a job's logs to v until the job finishes.
-func followJobLogs(ctx context.Context, a *app, s *session, id string, v *logview.TextPrinter) error {
+func followJobLogs(ctx context.Context, a *clibase.App, s *clibase.Session, id string, v *logview.TextPrinter) error {
 	stopFollowing := v.StartAutoRefresh()
 	req := &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true}
 	view, err := s.FindJob(ctx, id)

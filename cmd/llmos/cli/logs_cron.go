@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -16,16 +17,16 @@ var errCronRunStarted = errors.New("a run of the cron job has started")
 // resolveLatestCronRun returns the latest run of a cron job, or view unchanged for any other job.
 // If the cron job has not run yet, the function prints the time of the first run. It then waits for
 // that run if follow is true, and otherwise returns nil.
-func resolveLatestCronRun(ctx context.Context, a *app, s *session, view *pb.JobView, follow bool) (*pb.JobView, error) {
+func resolveLatestCronRun(ctx context.Context, a *clibase.App, s *clibase.Session, view *pb.JobView, follow bool) (*pb.JobView, error) {
 	job := view.GetJob()
 	if job.GetSpec().GetCron() == nil {
 		return view, nil
 	}
 	if job.GetCopies() == 0 {
 		if view.GetExpectedStartMs() > 0 {
-			a.eprintf("llmos: cron job %s has not run yet; first run: %s\n", job.GetId(), a.formatFutureTime(view.ExpectedStartMs))
+			a.Eprintf("llmos: cron job %s has not run yet; first run: %s\n", job.GetId(), a.FormatFutureTime(view.ExpectedStartMs))
 		} else {
-			a.eprintf("llmos: cron job %s has not run\n", job.GetId())
+			a.Eprintf("llmos: cron job %s has not run\n", job.GetId())
 		}
 		if !follow {
 			return nil, nil
@@ -37,10 +38,10 @@ func resolveLatestCronRun(ctx context.Context, a *app, s *session, view *pb.JobV
 			return nil
 		})
 		if ctx.Err() != nil {
-			return nil, exitStatus(exitInterrupted)
+			return nil, clibase.ExitStatus(clibase.ExitInterrupted)
 		}
 		if !errors.Is(err, errCronRunStarted) {
-			return nil, s.diagnoseError(err)
+			return nil, s.DiagnoseError(err)
 		}
 	}
 	newest, err := s.FindJob(ctx, fmt.Sprintf("%s_%d", job.GetId(), job.GetCopies()-1))
@@ -51,5 +52,5 @@ func resolveLatestCronRun(ctx context.Context, a *app, s *session, view *pb.JobV
 			newest, err = s.FindJob(ctx, run.Id)
 		}
 	}
-	return newest, s.diagnoseError(err)
+	return newest, s.DiagnoseError(err)
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/logview"
 )
@@ -14,7 +15,7 @@ import (
 // replicaLogReader prints the logs of a service's replicas, prefixing each line with the replica
 // number.
 type replicaLogReader struct {
-	session  *session
+	session  *clibase.Session
 	req      *pb.ReadLogsRequest
 	mu       sync.Mutex // guards started and firstErr
 	named    bool       // the prefix includes the name of the service
@@ -26,13 +27,13 @@ type replicaLogReader struct {
 
 // printServiceLogs prints the logs of a service's replicas. With req.Follow, it also follows
 // new replicas until the service ends.
-func printServiceLogs(ctx context.Context, a *app, s *session, view *pb.JobView, req *pb.ReadLogsRequest, asJSON bool) error {
+func printServiceLogs(ctx context.Context, a *clibase.App, s *clibase.Session, view *pb.JobView, req *pb.ReadLogsRequest, asJSON bool) error {
 	id := view.GetJob().GetId()
 	switch {
 	case asJSON:
-		return invalidInputf("-o json prints the logs of a single job, but %s is a service with replicas", id).Hint("list the replicas with llmos ps --copies, and then name one replica, as in: llmos logs -o json %s_0", id)
+		return clibase.InvalidInputf("-o json prints the logs of a single job, but %s is a service with replicas", id).Hint("list the replicas with llmos ps --copies, and then name one replica, as in: llmos logs -o json %s_0", id)
 	case len(view.Replicas) == 0 && !showsFinishedReplicas(view) && !req.Follow:
-		a.eprintf("service %s currently has no replicas; to see the reason, run: llmos why %s\n", id, id)
+		a.Eprintf("service %s currently has no replicas; to see the reason, run: llmos why %s\n", id, id)
 		return nil
 	}
 	l := &replicaLogReader{session: s, req: req, view: newLogView(a, true, req.Follow, false), started: map[string]bool{}}
@@ -59,16 +60,16 @@ func printServiceLogs(ctx context.Context, a *app, s *session, view *pb.JobView,
 		err = closed
 	}
 	if ctx.Err() != nil {
-		return exitStatus(exitInterrupted)
+		return clibase.ExitStatus(clibase.ExitInterrupted)
 	}
 	if err == nil {
 		err = l.firstErr
 	}
-	return s.diagnoseError(err)
+	return s.DiagnoseError(err)
 }
 
 // printRunLogs prints the logs of a job and of the replicas of the job's services.
-func printRunLogs(ctx context.Context, a *app, s *session, job *pb.JobView, req *pb.ReadLogsRequest) error {
+func printRunLogs(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.JobView, req *pb.ReadLogsRequest) error {
 	if job.Job.State == pb.JobState_JOB_STATE_PENDING && job.Job.Epoch == 0 {
 		explainEmptyLog(ctx, a, s, job.Job, allRanks)
 	}
@@ -143,9 +144,9 @@ func firstFinishedReplica(v *pb.JobView) int32 {
 	return max(v.Job.Copies-maxFinishedReplicasRead, 0)
 }
 
-func noteOmittedReplicas(a *app, v *pb.JobView) {
+func noteOmittedReplicas(a *clibase.App, v *pb.JobView) {
 	if showsFinishedReplicas(v) && v.Job.Copies > maxFinishedReplicasRead {
-		a.eprintf("note: showing the last %d of %d replicas; to see an earlier replica, run: llmos logs %s_0\n", maxFinishedReplicasRead, v.Job.Copies, v.Job.Id)
+		a.Eprintf("note: showing the last %d of %d replicas; to see an earlier replica, run: llmos logs %s_0\n", maxFinishedReplicasRead, v.Job.Copies, v.Job.Id)
 	}
 }
 

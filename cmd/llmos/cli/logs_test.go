@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -56,7 +57,7 @@ func TestLogsPrintsJSONLinesAndCursor(t *testing.T) {
 // TestLogsFollowReturnsJobExitCode checks that llmos logs -f exits with the job's exit code and
 // prints the server's notes about the log.
 func TestLogsFollowReturnsJobExitCode(t *testing.T) {
-	for state, want := range map[pb.JobState]int{pb.JobState_JOB_STATE_SUCCEEDED: 0, pb.JobState_JOB_STATE_FAILED: 42, pb.JobState_JOB_STATE_CANCELLED: exitFailed} {
+	for state, want := range map[pb.JobState]int{pb.JobState_JOB_STATE_SUCCEEDED: 0, pb.JobState_JOB_STATE_FAILED: 42, pb.JobState_JOB_STATE_CANCELLED: clibase.ExitFailed} {
 		job := jobView("train-1", state, 2, 0)
 		if job.Job.State = state; state == pb.JobState_JOB_STATE_FAILED {
 			job.Job.ExitCode, job.Job.Reason = 42, "rank 0: exit 42"

@@ -21,7 +21,7 @@ type logTimeFlags struct {
 	timestamps bool
 }
 
-// addFlags registers --since and --timestamps.
+// AddFlags registers --since and --timestamps.
 func (f *logTimeFlags) addFlags(flags *pflag.FlagSet) {
 	flags.StringVar(&f.since, "since", "", "show only lines newer than `TIME`: a duration such as 10m, or a local time such as '2026-12-01 09:30'")
 	flags.BoolVarP(&f.timestamps, "timestamps", "t", false, "prefix each line with a timestamp from the node's clock")

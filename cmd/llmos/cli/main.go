@@ -8,6 +8,7 @@ package cli
 import (
 	"os"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/daemon/daemonutil"
 )
 
@@ -20,5 +21,5 @@ func Main(releaseVersion string) {
 	prepareProcess()
 	daemonutil.DelayFirstGC()
 	ctx := newInterruptContext()
-	exitProcess(ctx, run(ctx, newApp(), os.Args[1:]))
+	exitProcess(ctx, run(ctx, clibase.NewApp(), os.Args[1:]))
 }

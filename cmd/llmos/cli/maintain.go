@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/cmd/llmos/maintenance"
 	"llmos/proto/fault"
@@ -43,8 +44,8 @@ type maintainFlags struct {
 	parallel                     int
 }
 
-func maintainCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func maintainCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	var m maintainFlags
 	cmd := &cobra.Command{
 		Use: "maintain --name NAME [NODE...] [-- COMMAND...]", Short: "Run a command or a reboot on a few drained nodes at a time", Long: maintainLong, Args: cobra.ArbitraryArgs,
@@ -60,10 +61,10 @@ func maintainCommand(a *app) *cobra.Command {
 				return err
 			}
 			out := &maintenanceOutput{app: a}
-			if o.Progress, o.CallTimeout = out.progress, c.timeout; len(command) > 0 {
+			if o.Progress, o.CallTimeout = out.progress, c.Timeout; len(command) > 0 {
 				o.Command = func(ctx context.Context, n *pb.Node) error { return out.runCommand(ctx, command, n) }
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				nodes, err := m.selectNodes(ctx, s, names)
 				if err != nil {
 					return err
@@ -72,12 +73,12 @@ func maintainCommand(a *app) *cobra.Command {
 				if err := maintenance.Run(cmd.Context(), s, nodes, o); err != nil {
 					return err
 				}
-				a.eprintf("maintenance %s is complete on %s\n", o.Name, humanize.Plural(len(nodes), "node"))
+				a.Eprintf("maintenance %s is complete on %s\n", o.Name, humanize.Plural(len(nodes), "node"))
 				return nil
 			})
 		},
 	}
-	c.addFlags(cmd)
+	c.AddFlags(cmd)
 	f := cmd.Flags()
 	f.StringVar(&m.name, "name", "", "`NAME` of the maintenance; nodes that have finished a maintenance of this name are left alone (required)")
 	f.BoolVar(&m.all, "all", false, "maintain all nodes")
@@ -93,34 +94,34 @@ func (m *maintainFlags) options(names, command []string) (o maintenance.Options,
 	selections := slices.DeleteFunc([]bool{m.all, len(m.labels) > 0, len(names) > 0}, func(used bool) bool { return !used })
 	switch {
 	case m.name == "":
-		return o, invalidInputf("--name is required").Hint("choose a name such as driver-580; the same name continues an interrupted maintenance")
+		return o, clibase.InvalidInputf("--name is required").Hint("choose a name such as driver-580; the same name continues an interrupted maintenance")
 	case len(selections) != 1:
-		return o, invalidInputf("select the nodes in exactly one way").Hint("list node names, or use --label NAME=VALUE or --all")
+		return o, clibase.InvalidInputf("select the nodes in exactly one way").Hint("list node names, or use --label NAME=VALUE or --all")
 	case !m.reboot && len(command) == 0:
-		return o, invalidInputf("the maintenance has no action").Hint("use --reboot, or add a command after --")
+		return o, clibase.InvalidInputf("the maintenance has no action").Hint("use --reboot, or add a command after --")
 	case m.parallel < 1:
-		return o, invalidInputf("invalid value %d: must be at least 1", m.parallel).At("--parallel", 0)
+		return o, clibase.InvalidInputf("invalid value %d: must be at least 1", m.parallel).At("--parallel", 0)
 	}
 	if len(command) > 0 {
 		if _, err := exec.LookPath(command[0]); err != nil {
-			return o, invalidInputf("cannot run the command: %w", err).Hint("the command runs on this machine; to run it on the node, use ssh")
+			return o, clibase.InvalidInputf("cannot run the command: %w", err).Hint("the command runs on this machine; to run it on the node, use ssh")
 		}
 	}
 	timeoutMS, err := jobspec.ParseDuration(m.nodeTimeout)
 	if err != nil {
-		return o, errorAtField(err, "--node-timeout")
+		return o, clibase.ErrorAtField(err, "--node-timeout")
 	}
 	o = maintenance.Options{Name: m.name, Parallel: m.parallel, Reboot: m.reboot, NodeTimeout: time.Duration(timeoutMS) * time.Millisecond}
 	if m.stopAfter != "" {
 		if o.StopAfterMS, err = jobspec.ParseDuration(m.stopAfter); err != nil {
-			return o, errorAtField(err, "--stop-after")
+			return o, clibase.ErrorAtField(err, "--stop-after")
 		}
 	}
 	return o, nil
 }
 
 // selectNodes returns the nodes that the flags and the given names or IDs select.
-func (m *maintainFlags) selectNodes(ctx context.Context, s *session, names []string) (nodes []*pb.Node, err error) {
+func (m *maintainFlags) selectNodes(ctx context.Context, s *clibase.Session, names []string) (nodes []*pb.Node, err error) {
 	labels, err := daemonconfig.ParseLabels(m.labels)
 	if err != nil {
 		return nil, err
@@ -160,26 +161,26 @@ func (m *maintainFlags) selectNodes(ctx context.Context, s *session, names []str
 // maintenanceOutput serializes the output of the nodes that are maintained at the same time.
 type maintenanceOutput struct {
 	mu  sync.Mutex
-	app *app
+	app *clibase.App
 }
 
 func (o *maintenanceOutput) Write(p []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.app.errOut.Write(p)
+	return o.app.ErrOut.Write(p)
 }
 
 func (o *maintenanceOutput) progress(node, text string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.app.eprintf("%s: %s\n", node, sanitizeLine(text))
+	o.app.Eprintf("%s: %s\n", node, clibase.SanitizeLine(text))
 }
 
 // runCommand runs the operator's command for one node.
 func (o *maintenanceOutput) runCommand(ctx context.Context, command []string, n *pb.Node) error {
 	// A node chooses its own name, and the command is likely to pass that name to a shell or to ssh.
 	if strings.Trim(n.Name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") != "" || strings.HasPrefix(n.Name, "-") {
-		return invalidInputf("the node's name %q is not safe to pass to a command", n.Name)
+		return clibase.InvalidInputf("the node's name %q is not safe to pass to a command", n.Name)
 	}
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Env = append(os.Environ(), "LLMOS_NODE_NAME="+n.Name, "LLMOS_NODE_ID="+n.Id)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -22,8 +23,8 @@ func formatNodeGPUs(n *pb.NodeView) string {
 		used[d.Model] += int64(d.ShareAllocated)
 	}
 	var parts []string
-	for _, m := range sortedKeys(total) {
-		parts = append(parts, strings.TrimSpace(fmt.Sprintf("%s/%d %s", formatMilli(used[m]), total[m], m)))
+	for _, m := range clibase.SortedKeys(total) {
+		parts = append(parts, strings.TrimSpace(fmt.Sprintf("%s/%d %s", clibase.FormatMilli(used[m]), total[m], m)))
 	}
 	if len(parts) == 0 {
 		return "-"

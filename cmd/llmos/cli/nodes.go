@@ -10,18 +10,19 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/health"
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
 	"llmos/proto/util/humanize"
 )
 
-func nodesCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func nodesCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var stale bool
 	cmd := &cobra.Command{
-		Use: "nodes [NODE]", Short: "List nodes and their allocated resources", Args: requireArgCount(0, 1, "at most one node name or ID"),
+		Use: "nodes [NODE]", Short: "List nodes and their allocated resources", Args: clibase.RequireArgCount(0, 1, "at most one node name or ID"),
 		Long: `List nodes with their allocated and total CPU, memory, disk and GPUs. If you name a node, the
 command also shows what the node's removal would lose, and the node's recent events.
 
@@ -33,7 +34,7 @@ users, the SANDBOX column then shows the reason for each node.`,
 		Example: "  llmos nodes\n  llmos nodes gpu-17\n  llmos nodes rm gpu-17",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := cmp.Or(args...)
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{Stale: stale, Node: name})
 				if err != nil {
 					return err
@@ -41,31 +42,31 @@ users, the SANDBOX column then shows the reason for each node.`,
 				if err := filterToNode(nodes, name); err != nil {
 					return err
 				}
-				return a.printResult(&f, nodes, func() {
+				return a.PrintResult(&f, nodes, func() {
 					if !stale { // the lookup needs a leader
-						replaceUserIDs(ctx, s, nodes.Nodes, drainUserField)
+						clibase.ReplaceUserIDs(ctx, s, nodes.Nodes, drainUserField)
 					}
 					showNodes(a, nodes, name != "")
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().BoolVar(&stale, "stale", false, "read from the contacted server instead of the leader; the result may be out of date")
 	cmd.AddCommand(nodesRemoveCommand(a))
 	return cmd
 }
 
 // showNodes prints the nodes. isNamed is true if the user has selected one node.
-func showNodes(a *app, nodes *pb.ListNodesResponse, isNamed bool) {
+func showNodes(a *clibase.App, nodes *pb.ListNodesResponse, isNamed bool) {
 	if len(nodes.Nodes) == 0 {
-		a.eprintf("no nodes found; to add a node:\n  llmos token create --role agent              # create a join token, and save it in a file\n  llmos agent --join SERVER --token-file FILE  # run this on the new host\n")
+		a.Eprintf("no nodes found; to add a node:\n  llmos token create --role agent              # create a join token, and save it in a file\n  llmos agent --join SERVER --token-file FILE  # run this on the new host\n")
 		return
 	}
-	a.printTable(nodeTable(nodes))
+	a.PrintTable(nodeTable(nodes))
 	if summary := sandboxSummary(a, countSandboxProblems(nodes.Nodes), nodes.MultiUser); summary != "" {
-		a.printf("%s\n", summary)
+		a.Printf("%s\n", summary)
 	}
 	var groups map[string][]string
 	if !isNamed {
@@ -73,103 +74,103 @@ func showNodes(a *app, nodes *pb.ListNodesResponse, isNamed bool) {
 	}
 	for _, n := range nodes.Nodes {
 		if d := n.GetNode().GetDrain(); d != nil {
-			a.printf("%s\n", formatNodeDrain(a, n))
+			a.Printf("%s\n", formatNodeDrain(a, n))
 		}
 		if f := n.GetNode().GetHookFailure(); f != nil && !n.Node.Drain.GetForHook() {
-			a.printf("%s\n", formatHookFailure(n.Node.Name, n.Node.Drain != nil, f))
+			a.Printf("%s\n", formatHookFailure(n.Node.Name, n.Node.Drain != nil, f))
 		}
 		if why := n.KeptReason; why != "" {
-			a.printf("%s: this ephemeral node is kept because %s\n", n.Node.Name, sanitizeLine(why))
+			a.Printf("%s: this ephemeral node is kept because %s\n", n.Node.Name, clibase.SanitizeLine(why))
 		} else if n.RemoveAfterMs > 0 {
-			a.printf("%s: this ephemeral node will be removed after %s unless it reconnects\n", n.Node.Name, a.formatDateTime(n.RemoveAfterMs))
+			a.Printf("%s: this ephemeral node will be removed after %s unless it reconnects\n", n.Node.Name, a.FormatDateTime(n.RemoveAfterMs))
 		}
 		if n.JoinTokenId != "" && len(nodes.Nodes) == 1 {
-			a.printf("%s: joined with reusable token %s\n", n.Node.Name, n.JoinTokenId)
+			a.Printf("%s: joined with reusable token %s\n", n.Node.Name, n.JoinTokenId)
 		}
 		if queues := n.GetNode().GetQueues(); len(queues) > 0 {
-			a.printf("%s: limited by its join token to these queues and their child queues: %s\n", n.Node.Name, strings.Join(queues, ", "))
+			a.Printf("%s: limited by its join token to these queues and their child queues: %s\n", n.Node.Name, strings.Join(queues, ", "))
 		}
 		if why := n.GetNode().GetUnfit(); why != "" {
-			a.printf("%s: not accepting new tasks: %s\n", n.Node.Name, sanitizeLine(why))
+			a.Printf("%s: not accepting new tasks: %s\n", n.Node.Name, clibase.SanitizeLine(why))
 		}
 		for _, path := range n.GetSample().GetBlockedPaths() {
-			a.printf("%s: the file system at %s does not respond, so tasks that use it wait; check its file server\n", n.Node.Name, sanitizeLine(path))
+			a.Printf("%s: the file system at %s does not respond, so tasks that use it wait; check its file server\n", n.Node.Name, clibase.SanitizeLine(path))
 		}
 		if why := n.GetNode().GetUnreached(); why != "" {
-			a.printf("%s: outbound only: the servers cannot connect to %s (%s). %s\n",
-				n.Node.Name, n.Node.Addr, sanitizeLine(why), describeNetworkGroup(n.Node, groups))
+			a.Printf("%s: outbound only: the servers cannot connect to %s (%s). %s\n",
+				n.Node.Name, n.Node.Addr, clibase.SanitizeLine(why), describeNetworkGroup(n.Node, groups))
 		} else if n.GetNode().GetBehindNat() && len(nodes.Nodes) == 1 {
-			a.printf("%s: behind NAT: gateways reach the node's replicas through the agent. Multi-node jobs need the node's task ports to be forwarded\n", n.Node.Name)
+			a.Printf("%s: behind NAT: gateways reach the node's replicas through the agent. Multi-node jobs need the node's task ports to be forwarded\n", n.Node.Name)
 		}
 		if network := n.GetNode().GetTaskNetwork(); network.GetProblem() != "" {
-			a.printf("%s: %s; %s\n", n.Node.Name, sanitizeLine(network.Problem), sanitizeLine(network.Remedy))
+			a.Printf("%s: %s; %s\n", n.Node.Name, clibase.SanitizeLine(network.Problem), clibase.SanitizeLine(network.Remedy))
 		}
 		for _, trouble := range health.DescribeDeviceProblems(n.GetNode()) {
-			a.printf("%s\n", sanitizeLine(trouble))
+			a.Printf("%s\n", clibase.SanitizeLine(trouble))
 		}
 		if isNamed && n.RemovalLoss != nil {
-			a.printf("%s\n", formatRemovalLoss(n.Node, n.RemovalLoss))
+			a.Printf("%s\n", formatRemovalLoss(n.Node, n.RemovalLoss))
 		} else if staying := formatStayingData(n.Node.GetName(), n.RemovalLoss); staying != "" {
-			a.printf("%s\n", staying)
+			a.Printf("%s\n", staying)
 		}
 		showEvents(a, n.Events)
 	}
 }
 
-func nodeTable(nodes *pb.ListNodesResponse) *table {
-	t := &table{header: []string{"NAME", "STATE", "CPU", "MEM", "DISK", "GPUS", "ENGINE", "TASKS", "ADDR"}, optionalColumns: []int{4, 6}}
+func nodeTable(nodes *pb.ListNodesResponse) *clibase.Table {
+	t := &clibase.Table{Header: []string{"NAME", "STATE", "CPU", "MEM", "DISK", "GPUS", "ENGINE", "TASKS", "ADDR"}, OptionalColumns: []int{4, 6}}
 	labelled := slices.ContainsFunc(nodes.Nodes, func(n *pb.NodeView) bool { return len(n.GetNode().GetLabels()) > 0 })
 	if labelled {
-		t.header = append(t.header, "LABELS")
+		t.Header = append(t.Header, "LABELS")
 	}
 	showSandbox := nodes.MultiUser && len(countSandboxProblems(nodes.Nodes)) > 0
 	if showSandbox {
-		t.header = append(t.header, "SANDBOX")
+		t.Header = append(t.Header, "SANDBOX")
 	}
 	versions := map[string]bool{}
 	for _, n := range nodes.Nodes {
 		versions[n.GetNode().GetVersion()] = true
 	}
 	if len(versions) > 1 { // an upgrade is in progress
-		t.header = append(t.header, "VERSION")
+		t.Header = append(t.Header, "VERSION")
 	}
 	byName := slices.SortedStableFunc(slices.Values(nodes.Nodes), func(x, y *pb.NodeView) int {
 		return strings.Compare(x.GetNode().GetName(), y.GetNode().GetName())
 	})
 	for i, n := range byName {
 		node, acct := n.GetNode(), n.GetAccount()
-		state := enumDisplayName(node.GetState().String(), "NODE_STATE_")
-		shown := tableCell{state, stateColor(state)}
+		state := clibase.EnumDisplayName(node.GetState().String(), "NODE_STATE_")
+		shown := clibase.TableCell{Text: state, Color: clibase.StateColor(state)}
 		if n.GetToCopy() != nil {
-			shown = tableCell{state + ", draining", colorYellow}
+			shown = clibase.TableCell{Text: state + ", draining", Color: clibase.ColorYellow}
 		} else if node.GetDrain() != nil {
-			shown = tableCell{state + ", drained", colorYellow}
+			shown = clibase.TableCell{Text: state + ", drained", Color: clibase.ColorYellow}
 		} else if node.GetUnfit() != "" {
-			shown = tableCell{state + ", unfit", colorYellow}
+			shown = clibase.TableCell{Text: state + ", unfit", Color: clibase.ColorYellow}
 		} else if node.GetUnreached() != "" {
-			shown = tableCell{state + ", outbound only", colorYellow}
+			shown = clibase.TableCell{Text: state + ", outbound only", Color: clibase.ColorYellow}
 		}
 		if n.Ephemeral {
-			shown.text += ", ephemeral"
+			shown.Text += ", ephemeral"
 		}
 		name := cmp.Or(node.GetName(), node.GetId())
 		if i > 0 && byName[i-1].GetNode().GetName() == name || i+1 < len(byName) && byName[i+1].GetNode().GetName() == name {
 			name += " (" + node.GetId() + ")"
 		}
-		row := []tableCell{plainCell(name), shown,
-			plainCell(formatMilli(acct.GetCpuAllocated()) + "/" + formatMilli(node.GetCpuMilli())),
-			plainCell(humanize.CompactBytes(acct.GetMemoryAllocated()) + "/" + humanize.CompactBytes(node.GetMemoryBytes())),
-			plainCell(formatNodeDisk(acct)), plainCell(formatNodeGPUs(n)), containerRuntimeCell(node.GetEngine()), plainCell(fmt.Sprint(n.Tasks)), plainCell(node.GetAddr())}
+		row := []clibase.TableCell{clibase.PlainCell(name), shown,
+			clibase.PlainCell(clibase.FormatMilli(acct.GetCpuAllocated()) + "/" + clibase.FormatMilli(node.GetCpuMilli())),
+			clibase.PlainCell(humanize.CompactBytes(acct.GetMemoryAllocated()) + "/" + humanize.CompactBytes(node.GetMemoryBytes())),
+			clibase.PlainCell(formatNodeDisk(acct)), clibase.PlainCell(formatNodeGPUs(n)), containerRuntimeCell(node.GetEngine()), clibase.PlainCell(fmt.Sprint(n.Tasks)), clibase.PlainCell(node.GetAddr())}
 		if labelled {
-			row = append(row, plainCell(formatLabels(node.GetLabels())))
+			row = append(row, clibase.PlainCell(clibase.FormatLabels(node.GetLabels())))
 		}
 		if showSandbox {
 			row = append(row, sandboxCell(n))
 		}
 		if len(versions) > 1 {
-			row = append(row, plainCell(cmp.Or(node.GetVersion(), "-")))
+			row = append(row, clibase.PlainCell(cmp.Or(node.GetVersion(), "-")))
 		}
-		t.addRow(row...)
+		t.AddRow(row...)
 	}
 	return t
 }
@@ -193,27 +194,27 @@ func drainUserField(n *pb.NodeView) *string {
 
 // formatNodeDrain describes a drained node: who drained it, why, and what happens to the remaining
 // tasks and content.
-func formatNodeDrain(a *app, n *pb.NodeView) string {
+func formatNodeDrain(a *clibase.App, n *pb.NodeView) string {
 	d := n.GetNode().GetDrain()
-	text := fmt.Sprintf("%s: drained since %s", n.Node.Name, a.formatLocalTime(d.SinceMs))
+	text := fmt.Sprintf("%s: drained since %s", n.Node.Name, a.FormatLocalTime(d.SinceMs))
 	if d.User != "" {
 		text += " by " + d.User
 	}
 	if d.Reason != "" {
-		text += ": " + sanitizeLine(d.Reason)
+		text += ": " + clibase.SanitizeLine(d.Reason)
 	}
 	switch {
 	case n.Tasks > 0 && n.Node.Departure != nil:
 		text += fmt.Sprintf("; stopping %s", humanize.Plural(int(n.Tasks), "task"))
 	case n.Tasks > 0 && d.StopAtMs > 0:
-		text += fmt.Sprintf("; %s will be stopped at %s", humanize.Plural(int(n.Tasks), "task"), a.formatLocalTime(d.StopAtMs))
+		text += fmt.Sprintf("; %s will be stopped at %s", humanize.Plural(int(n.Tasks), "task"), a.FormatLocalTime(d.StopAtMs))
 	case n.Tasks > 0:
 		text += fmt.Sprintf("; %s still running", humanize.Plural(int(n.Tasks), "task"))
 	case n.ToCopy != nil:
 	case len(removal.DescribeWork(n.RemovalLoss)) > 0:
 		text += "; " + strings.Join(removal.DescribeWork(n.RemovalLoss), "; ")
 	case len(removal.DescribeMovingData(n.RemovalLoss)) > 0:
-		text += "; no node in service has a copy of " + sanitizeLine(strings.Join(removal.DescribeMovingData(n.RemovalLoss), "; "))
+		text += "; no node in service has a copy of " + clibase.SanitizeLine(strings.Join(removal.DescribeMovingData(n.RemovalLoss), "; "))
 	default:
 		text += "; the drain is complete"
 	}
@@ -225,11 +226,11 @@ func formatNodeDrain(a *app, n *pb.NodeView) string {
 
 // containerRuntimeCell returns the cell for a node's container runtime. A runtime with a socket but
 // no kind was detected earlier and is currently unreachable.
-func containerRuntimeCell(e *pb.ContainerEngine) tableCell {
+func containerRuntimeCell(e *pb.ContainerEngine) clibase.TableCell {
 	if e.GetKind() == "" && e.GetSocket() != "" {
-		return tableCell{"unreachable", colorYellow}
+		return clibase.TableCell{Text: "unreachable", Color: clibase.ColorYellow}
 	}
-	return plainCell(cmp.Or(e.GetKind(), "-"))
+	return clibase.PlainCell(cmp.Or(e.GetKind(), "-"))
 }
 
 // filterToNode keeps only the node with the given name or ID, or all nodes if name is empty. The
@@ -252,9 +253,9 @@ func nodeNotFoundError(name string) error {
 }
 
 // nodesRemoveCommand returns the `llmos nodes rm` command.
-func nodesRemoveCommand(a *app) *cobra.Command {
+func nodesRemoveCommand(a *clibase.App) *cobra.Command {
 	var revoke, force bool
-	cmd := &cobra.Command{Use: "rm NODE", Short: "Remove a node from the cluster", Args: requireArgCount(1, 1, "the name or ID of one node"),
+	cmd := &cobra.Command{Use: "rm NODE", Short: "Remove a node from the cluster", Args: clibase.RequireArgCount(1, 1, "the name or ID of one node"),
 		Long: `Remove a node from the cluster, and release the resources that are still allocated to its lost
 tasks. Run this command only after the host is shut down or permanently lost. You cannot remove a
 node that has running tasks.
@@ -267,27 +268,27 @@ A removed node rejoins the cluster if its agent reconnects. To prevent the node 
 without a new token, use --revoke. The revocation takes effect immediately, even if the removal
 needs --force.`,
 		Example: "  llmos nodes rm gpu-17\n  llmos nodes rm gpu-17 --force\n  llmos nodes rm gpu-17 --revoke"}
-	var c connectionFlags
-	c.addFlags(cmd)
+	var c clibase.ConnectionFlags
+	c.AddFlags(cmd)
 	cmd.Flags().BoolVar(&revoke, "revoke", false, "also revoke the agent's certificate, for example because the host is compromised")
 	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it has the only copy of some data")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := s.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: args[0], Revoke: revoke, Force: force})
 			if err != nil {
 				return err
 			}
-			a.printf("removed node %s\n", args[0])
+			a.Printf("removed node %s\n", args[0])
 			if resp.LastCopies != nil {
-				a.eprintf("no ready node has a copy of %s\n", sanitizeLine(humanize.Content(resp.LastCopies)))
+				a.Eprintf("no ready node has a copy of %s\n", clibase.SanitizeLine(humanize.Content(resp.LastCopies)))
 			}
 			if lost := removal.DescribeStayingData(resp.RemovalLoss); len(lost) > 0 {
-				a.eprintf("only that node has %s\n", sanitizeLine(strings.Join(lost, "; ")))
+				a.Eprintf("only that node has %s\n", clibase.SanitizeLine(strings.Join(lost, "; ")))
 			}
 			if revoke {
-				a.eprintf("the agent's certificate is revoked; to rejoin, the agent needs a new token from: llmos token create --role agent\n")
+				a.Eprintf("the agent's certificate is revoked; to rejoin, the agent needs a new token from: llmos token create --role agent\n")
 			} else {
-				a.eprintf("the node rejoins the cluster if its agent reconnects; to prevent a node from rejoining, use: llmos nodes rm NODE --revoke\n")
+				a.Eprintf("the node rejoins the cluster if its agent reconnects; to prevent a node from rejoining, use: llmos nodes rm NODE --revoke\n")
 			}
 			return nil
 		})

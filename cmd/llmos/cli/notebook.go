@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
@@ -47,7 +48,7 @@ Code in a notebook can submit jobs with the llmos Python SDK.`
 
 // notebookSession holds the state of one run of `llmos notebook`.
 type notebookSession struct {
-	a           *app
+	a           *clibase.App
 	flags       runFlags
 	cluster     *client.Client
 	job         string
@@ -58,37 +59,37 @@ type notebookSession struct {
 }
 
 // notebookCommand returns the `llmos notebook` command.
-func notebookCommand(a *app) *cobra.Command {
+func notebookCommand(a *clibase.App) *cobra.Command {
 	v := &notebookSession{a: a}
 	cmd := &cobra.Command{Use: "notebook [JOB]", Short: "Start JupyterLab on a cluster node", Long: notebookLong,
 		Example: "  llmos notebook --gpus 1 --memory 32Gi\n  llmos notebook notebook-1",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 || cmd.ArgsLenAtDash() >= 0 {
-				return invalidInputf("%s takes at most one job", cmd.CommandPath()).Hint("omit the job to start a new notebook, or reconnect to a notebook, as in: llmos notebook notebook-1")
+				return clibase.InvalidInputf("%s takes at most one job", cmd.CommandPath()).Hint("omit the job to start a new notebook, or reconnect to a notebook, as in: llmos notebook notebook-1")
 			}
 			if len(args) == 1 {
 				return cmdutil.RejectFlags(cmd.Flags(), "when you reconnect to the job "+args[0], "omit the flag, or omit the job to start a new notebook", append(specFlagNames(), "idle", "continue")...)
 			}
 			if v.idleTimeout < 0 {
-				return invalidInputf("invalid --idle %s: must not be negative", v.idleTimeout).Hint("use a duration such as 2h, or omit --idle")
+				return clibase.InvalidInputf("invalid --idle %s: must not be negative", v.idleTimeout).Hint("use a duration such as 2h, or omit --idle")
 			}
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.openSession(cmd.Context(), &v.flags.conn)
+			s, err := a.OpenSession(cmd.Context(), &v.flags.conn)
 			if err != nil {
 				return err
 			}
-			defer s.close()
-			if err := s.checkReachable(cmd.Context(), v.flags.conn.timeout); err != nil {
+			defer s.SaveAndClose()
+			if err := s.CheckReachable(cmd.Context(), v.flags.conn.Timeout); err != nil {
 				return err
 			}
 			v.cluster = s.Client
 			if len(args) == 0 {
-				return s.diagnoseError(v.submitAndConnect(cmd, s))
+				return s.DiagnoseError(v.submitAndConnect(cmd, s))
 			}
 			v.job = args[0]
-			return s.diagnoseError(v.connectToExisting(cmd.Context()))
+			return s.DiagnoseError(v.connectToExisting(cmd.Context()))
 		}}
 	cmd.Flags().SortFlags = false
 	cmd.SetUsageFunc(printJobCommandUsage)
@@ -96,16 +97,16 @@ func notebookCommand(a *app) *cobra.Command {
 	cmd.Flags().BoolVar(&v.noBrowser, "no-browser", false, "print the JupyterLab URL without opening a browser")
 	cmd.Flags().DurationVar(&v.idleTimeout, "idle", 0, "stop a new notebook job after `DURATION` without user activity, even if kernels are busy (default: never)")
 	v.flags.addContinueFlag(cmd)
-	v.flags.conn.addFlags(cmd)
+	v.flags.conn.AddFlags(cmd)
 	v.flags.spec.addInteractiveFlags(cmd.Flags())
 	return cmd
 }
 
-func (s *notebookSession) logf(format string, args ...any) { s.a.eprintf(format+"\n", args...) }
+func (s *notebookSession) logf(format string, args ...any) { s.a.Eprintf(format+"\n", args...) }
 
 // submitAndConnect submits a notebook job and connects to it. If the wait for Jupyter fails or is
 // interrupted, the job is stopped.
-func (s *notebookSession) submitAndConnect(cmd *cobra.Command, cluster *session) error {
+func (s *notebookSession) submitAndConnect(cmd *cobra.Command, cluster *clibase.Session) error {
 	spec, err := specForInteractiveJob(s.a, cmd.Flags(), &s.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
 	if err != nil {
 		return err
@@ -147,7 +148,7 @@ func (s *notebookSession) forwardJupyterPort(ctx context.Context, port int, toke
 	if err != nil {
 		return err
 	}
-	s.a.stopIfOutputFails()
+	s.a.StopIfOutputFails()
 	joined, leave := context.WithCancelCause(ctx)
 	defer leave(nil)
 	go func() { leave(s.waitForAttemptEnd(joined)) }()
@@ -181,7 +182,7 @@ func (s *notebookSession) pickLocalPort() (int, error) {
 		l, err = net.Listen("tcp", "127.0.0.1:0")
 	}
 	if err != nil {
-		return 0, invalidInputf("cannot listen on local port %d: %w", asked, err).Hint("choose another port with --port")
+		return 0, clibase.InvalidInputf("cannot listen on local port %d: %w", asked, err).Hint("choose another port with --port")
 	}
 	defer l.Close()
 	return l.Addr().(*net.TCPAddr).Port, nil

@@ -24,7 +24,7 @@ func (s *notebookSession) printAndOpenURL(ctx context.Context, address, token st
 			return
 		}
 	}
-	s.a.printf("%s/lab?token=%s\n", address, token)
+	s.a.Printf("%s/lab?token=%s\n", address, token)
 	s.logf("press Ctrl-C to stop forwarding the port; job %s keeps running", s.job)
 	if opener := s.findBrowserOpener(); opener != "" && !s.noBrowser {
 		if err := openInBrowser(ctx, opener, address+"/lab?token="+token); err != nil {
@@ -55,7 +55,7 @@ func (s *notebookSession) findBrowserOpener() string {
 		name = "open"
 	} else if runtime.GOOS == "windows" {
 		name = "rundll32"
-	} else if s.a.getenv("DISPLAY") == "" && s.a.getenv("WAYLAND_DISPLAY") == "" {
+	} else if s.a.Getenv("DISPLAY") == "" && s.a.Getenv("WAYLAND_DISPLAY") == "" {
 		return ""
 	}
 	path, err := exec.LookPath(name)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -153,7 +154,7 @@ func (s *notebookSession) fetchPortAndToken(ctx context.Context) (port int, toke
 		}
 	}
 	if _, err := fmt.Sscan(stdout.String(), &port, &token); err != nil || port == 0 {
-		return 0, "", invalidInputf("job %s is not a notebook: the job has no port named notebook", s.job).Hint("to reach another port of the job, run: llmos forward %s PORT", s.job)
+		return 0, "", clibase.InvalidInputf("job %s is not a notebook: the job has no port named notebook", s.job).Hint("to reach another port of the job, run: llmos forward %s PORT", s.job)
 	}
 	return port, token, nil
 }
@@ -194,7 +195,7 @@ func describeNotebookStorage(job *pb.Job) string {
 	case role.Image != "":
 		return "edits are saved in the container, and only those in a mounted directory outlast the job"
 	case role.Workdir != "":
-		return "edits are saved in " + sanitizeLine(role.Workdir) + " on the node"
+		return "edits are saved in " + clibase.SanitizeLine(role.Workdir) + " on the node"
 	}
 	return "edits are saved in a temporary directory on the node, and do not outlast the job"
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/textfile/open"
@@ -26,8 +27,8 @@ const notifyExample = "  llmos notify add team --format slack --events failed,st
 	"  llmos run --notify mail -- python train.py"
 
 // notifyCommand returns the `llmos notify` command.
-func notifyCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "notify", Short: "Send notifications about jobs and nodes to webhooks, Slack or email", Args: requireArgCount(0, 0, "a subcommand"), Example: notifyExample,
+func notifyCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "notify", Short: "Send notifications about jobs and nodes to webhooks, Slack or email", Args: clibase.RequireArgCount(0, 0, "a subcommand"), Example: notifyExample,
 		Long: `Send notifications when jobs finish, fail, are preempted, stall or diverge, and when nodes become
 unhealthy. A destination is a webhook or an email address that belongs to you.
 
@@ -37,8 +38,8 @@ An administrator must first allow the destination's host with "llmos notify allo
 	return cmd
 }
 
-func notifyAddCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "add NAME [URL|EMAIL]", Short: "Add a webhook or an email address as a destination", Args: requireArgCount(1, 2, "a name, and optionally a URL or an email address"), Example: notifyExample,
+func notifyAddCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "add NAME [URL|EMAIL]", Short: "Add a webhook or an email address as a destination", Args: clibase.RequireArgCount(1, 2, "a name, and optionally a URL or an email address"), Example: notifyExample,
 		Long: `Add a destination. Without a second argument, llmos reads the URL from standard input, which keeps the
 URL out of your shell's history. The servers store the URL encrypted, and no command displays it.
 
@@ -46,12 +47,12 @@ With --events, the destination receives those events for all your jobs, or for a
 Without --events, it receives only the events of jobs that name it with "llmos run --notify".
 
 For a webhook, the command prints the key that verifies the signatures. The key is shown only once.`}
-	var c connectionFlags
-	var output outputFormat
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
 	var events []string
 	var queue, format, file string
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().StringSliceVar(&events, "events", nil, "subscribe to these `EVENTS`: finished, failed, preempted, stalled, diverged, idle or crashing for jobs, unhealthy for nodes and pools, and pool-failed for only pools")
 	cmd.Flags().StringVar(&queue, "queue", "", "subscribe to all jobs in `QUEUE` and its child queues; / means all queues (default: your own jobs)")
 	cmd.Flags().StringVar(&format, "format", "json", "send webhooks in this `FORMAT`: json or slack")
@@ -70,15 +71,15 @@ For a webhook, the command prints the key that verifies the signatures. The key 
 		if err != nil {
 			return err
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewNotifyServiceClient(s).AddDestination(ctx, req)
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() {
-				a.printf("added destination %s; to send a test message, run: llmos notify test %s\n", req.Name, req.Name)
+			return a.PrintResult(&output, resp, func() {
+				a.Printf("added destination %s; to send a test message, run: llmos notify test %s\n", req.Name, req.Name)
 				if req.Kind == pb.DestinationKind_DESTINATION_KIND_WEBHOOK {
-					a.printf("signing key (shown only once): %s\n", resp.SigningKey)
+					a.Printf("signing key (shown only once): %s\n", resp.SigningKey)
 				}
 			})
 		})
@@ -86,10 +87,10 @@ For a webhook, the command prints the key that verifies the signatures. The key 
 	return cmd
 }
 
-func readDestinationAddress(ctx context.Context, a *app, args []string, file string) (string, error) {
+func readDestinationAddress(ctx context.Context, a *clibase.App, args []string, file string) (string, error) {
 	switch {
 	case len(args) > 0 && file != "":
-		return "", invalidInputf("--url-file cannot be used with an address as an argument").Hint("omit one of the two")
+		return "", clibase.InvalidInputf("--url-file cannot be used with an address as an argument").Hint("omit one of the two")
 	case len(args) > 0 && args[0] != "-":
 		return args[0], nil
 	}
@@ -99,15 +100,15 @@ func readDestinationAddress(ctx context.Context, a *app, args []string, file str
 
 // readConfidentialLine reads one line from a file, or from standard input if path is "-". what names
 // the value in messages.
-func readConfidentialLine(ctx context.Context, a *app, path, what string) (string, error) {
+func readConfidentialLine(ctx context.Context, a *clibase.App, path, what string) (string, error) {
 	const limit = limits.DestinationAddressBytes + int64(len("\r\n"))
 	var text []byte
 	var err error
 	if path == "-" {
-		if f, ok := a.in.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-			a.eprintf("enter the %s, and then press Ctrl-D on an empty line\n", what)
+		if f, ok := a.In.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+			a.Eprintf("enter the %s, and then press Ctrl-D on an empty line\n", what)
 		}
-		in := open.Stream(ctx, a.in, limit)
+		in := open.Stream(ctx, a.In, limit)
 		defer in.Close()
 		text, err = io.ReadAll(in)
 	} else {
@@ -117,11 +118,11 @@ func readConfidentialLine(ctx context.Context, a *app, path, what string) (strin
 		return "", ctx.Err()
 	}
 	if err != nil {
-		return "", invalidInputf("cannot read the %s: %v", what, err)
+		return "", clibase.InvalidInputf("cannot read the %s: %v", what, err)
 	}
 	line := strings.TrimRight(string(text), "\r\n")
 	if line == "" || strings.ContainsAny(line, "\r\n") {
-		return "", invalidInputf("cannot read the %s: the input is empty or has several lines", what).Hint("pass exactly one line")
+		return "", clibase.InvalidInputf("cannot read the %s: the input is empty or has several lines", what).Hint("pass exactly one line")
 	}
 	return line, nil
 }
@@ -130,7 +131,7 @@ func destinationKind(address, format string, formatSet bool) (pb.DestinationKind
 	isEmail := strings.Contains(address, "@") && !strings.Contains(address, "/")
 	switch {
 	case isEmail && formatSet:
-		return 0, invalidInputf("--format applies only to webhooks").Hint("omit --format for an email address")
+		return 0, clibase.InvalidInputf("--format applies only to webhooks").Hint("omit --format for an email address")
 	case isEmail:
 		return pb.DestinationKind_DESTINATION_KIND_EMAIL, nil
 	case format == "slack":
@@ -138,35 +139,35 @@ func destinationKind(address, format string, formatSet bool) (pb.DestinationKind
 	case format == "json":
 		return pb.DestinationKind_DESTINATION_KIND_WEBHOOK, nil
 	}
-	return 0, invalidInputf("unknown --format %.40q", format).Hint("use json or slack")
+	return 0, clibase.InvalidInputf("unknown --format %.40q", format).Hint("use json or slack")
 }
 
-func notifyListCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List destinations with their pending and dropped notifications", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos notify ls"}
-	var c connectionFlags
-	var output outputFormat
+func notifyListCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls", Short: "List destinations with their pending and dropped notifications", Args: clibase.RequireArgCount(0, 0, "no arguments"), Example: "  llmos notify ls"}
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
 	req := &pb.ListDestinationsRequest{}
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().BoolVar(&req.All, "all", false, "list the destinations of all users (administrators only)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewNotifyServiceClient(s).ListDestinations(ctx, req)
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { showDestinations(a, resp.Destinations, req.All) })
+			return a.PrintResult(&output, resp, func() { showDestinations(a, resp.Destinations, req.All) })
 		})
 	}
 	return cmd
 }
 
-func showDestinations(a *app, all []*pb.Destination, withUser bool) {
+func showDestinations(a *clibase.App, all []*pb.Destination, withUser bool) {
 	if len(all) == 0 {
-		a.eprintf("no destinations found; to add a destination, run: llmos notify add NAME < FILE\n")
+		a.Eprintf("no destinations found; to add a destination, run: llmos notify add NAME < FILE\n")
 		return
 	}
-	w := tabwriter.NewWriter(a.out, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(a.Out, 0, 0, 2, ' ', 0)
 	defer w.Flush()
 	if withUser {
 		fmt.Fprint(w, "USER\t")
@@ -177,7 +178,7 @@ func showDestinations(a *app, all []*pb.Destination, withUser bool) {
 		events := strings.Join(jobspec.FormatNotifyEvents(d.Events), ",")
 		lastError := "-"
 		if d.LastError != "" {
-			lastError = time.UnixMilli(d.LastErrorMs).In(a.location).Format(time.DateTime) + ": " + d.LastError
+			lastError = time.UnixMilli(d.LastErrorMs).In(a.Location).Format(time.DateTime) + ": " + d.LastError
 		}
 		if withUser {
 			fmt.Fprint(w, d.User, "\t")
@@ -186,39 +187,39 @@ func showDestinations(a *app, all []*pb.Destination, withUser bool) {
 	}
 }
 
-func notifyRemoveCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "rm NAME", Short: "Remove a destination and its pending notifications", Args: requireArgCount(1, 1, "one destination"), Example: "  llmos notify rm team"}
-	var c connectionFlags
-	var output outputFormat
+func notifyRemoveCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "rm NAME", Short: "Remove a destination and its pending notifications", Args: clibase.RequireArgCount(1, 1, "one destination"), Example: "  llmos notify rm team"}
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
 	var user string
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().StringVar(&user, "user", "", "remove a destination of `USER` (administrators only)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewNotifyServiceClient(s).RemoveDestination(ctx, &pb.RemoveDestinationRequest{Name: args[0], User: user})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.printf("removed destination %s\n", args[0]) })
+			return a.PrintResult(&output, resp, func() { a.Printf("removed destination %s\n", args[0]) })
 		})
 	}
 	return cmd
 }
 
-func notifyTestCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "test NAME", Short: "Send a test message to a destination", Args: requireArgCount(1, 1, "one destination"), Example: "  llmos notify test team"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+func notifyTestCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "test NAME", Short: "Send a test message to a destination", Args: clibase.RequireArgCount(1, 1, "one destination"), Example: "  llmos notify test team"}
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewNotifyServiceClient(s).TestDestination(ctx, &pb.TestDestinationRequest{Name: args[0]})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.printf("destination %s accepted the test message\n", args[0]) })
+			return a.PrintResult(&output, resp, func() { a.Printf("destination %s accepted the test message\n", args[0]) })
 		})
 	}
 	return cmd

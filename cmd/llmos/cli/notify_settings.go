@@ -5,12 +5,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
 // This file implements the subcommands of `llmos notify` that change the cluster's settings.
 
-func notifyAllowCommand(a *app) *cobra.Command {
+func notifyAllowCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "allow [ENTRY...]", Short: "Show or change the allowlist of destinations", Args: cobra.ArbitraryArgs,
 		Example: "  llmos notify allow https://hooks.slack.com @example.com\n  llmos notify allow --remove @example.com",
 		Long: `Add entries to the allowlist, and print the allowlist. Only administrators can change the allowlist.
@@ -22,17 +23,17 @@ An empty allowlist allows no destination.
   @example.com             email addresses in this domain
 
 Removing an entry stops the deliveries to the destinations that depend on the entry.`}
-	var c connectionFlags
-	var output outputFormat
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
 	var remove bool
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().BoolVar(&remove, "remove", false, "remove the entries from the allowlist")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		var req *pb.SetNotifySettingsRequest
 		switch {
 		case remove && len(args) == 0:
-			return invalidInputf("--remove needs at least one entry").Hint("to show the entries, run: llmos notify allow")
+			return clibase.InvalidInputf("--remove needs at least one entry").Hint("to show the entries, run: llmos notify allow")
 		case remove:
 			req = &pb.SetNotifySettingsRequest{Disallow: args}
 		case len(args) > 0:
@@ -43,28 +44,28 @@ Removing an entry stops the deliveries to the destinations that depend on the en
 	return cmd
 }
 
-func showAllowlist(a *app, s *pb.NotifySettings) {
+func showAllowlist(a *clibase.App, s *pb.NotifySettings) {
 	if len(s.GetAllowlist()) == 0 {
-		a.eprintf("the allowlist is empty, so no destination is allowed\n")
+		a.Eprintf("the allowlist is empty, so no destination is allowed\n")
 	}
 	for _, entry := range s.GetAllowlist() {
-		a.printf("%s\n", entry)
+		a.Printf("%s\n", entry)
 	}
 }
 
-func notifySMTPCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "smtp [HOST:PORT]", Short: "Show or set the SMTP server for email notifications", Args: requireArgCount(0, 1, "at most one server, such as smtp.example.com:587"),
+func notifySMTPCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "smtp [HOST:PORT]", Short: "Show or set the SMTP server for email notifications", Args: clibase.RequireArgCount(0, 1, "at most one server, such as smtp.example.com:587"),
 		Example: "  llmos notify smtp smtp.example.com:587 --from llmos@example.com --username llmos --password-file password.txt",
 		Long: `Show or set the SMTP server. This command requires the administrator role.
 
 llmos uses TLS on port 465, and STARTTLS on other ports if the server offers it. llmos verifies the
 server's certificate, and sends the password without TLS only to a loopback address.`}
-	var c connectionFlags
-	var output outputFormat
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
 	var from, username, passwordFile string
 	var remove bool
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "send email from `ADDRESS`")
 	cmd.Flags().StringVar(&username, "username", "", "log in to the SMTP server as `NAME`")
 	cmd.Flags().StringVar(&passwordFile, "password-file", "", "read the SMTP password from `FILE`; - means standard input")
@@ -73,11 +74,11 @@ server's certificate, and sends the password without TLS only to a loopback addr
 		var req *pb.SetNotifySettingsRequest
 		switch {
 		case remove && len(args) > 0:
-			return invalidInputf("--remove cannot be used with a server").Hint("to remove the SMTP server, run: llmos notify smtp --remove")
+			return clibase.InvalidInputf("--remove cannot be used with a server").Hint("to remove the SMTP server, run: llmos notify smtp --remove")
 		case len(args) > 0:
 			req = &pb.SetNotifySettingsRequest{Smtp: &pb.SMTPServer{Address: args[0], From: from, Username: username}}
 		case from != "" || username != "" || passwordFile != "":
-			return invalidInputf("--from, --username and --password-file need a server").Hint("add the server, such as smtp.example.com:587")
+			return clibase.InvalidInputf("--from, --username and --password-file need a server").Hint("add the server, such as smtp.example.com:587")
 		case remove:
 			req = &pb.SetNotifySettingsRequest{RemoveSmtp: true}
 		}
@@ -92,21 +93,21 @@ server's certificate, and sends the password without TLS only to a loopback addr
 	return cmd
 }
 
-func showSMTPServer(a *app, s *pb.NotifySettings) {
+func showSMTPServer(a *clibase.App, s *pb.NotifySettings) {
 	smtp := s.GetSmtp()
 	if smtp == nil {
-		a.eprintf("no SMTP server is set, or you are not an administrator\n")
+		a.Eprintf("no SMTP server is set, or you are not an administrator\n")
 		return
 	}
-	a.printf("server: %s\nfrom: %s\n", smtp.Address, smtp.From)
+	a.Printf("server: %s\nfrom: %s\n", smtp.Address, smtp.From)
 	if smtp.Username != "" {
-		a.printf("username: %s\n", smtp.Username)
+		a.Printf("username: %s\n", smtp.Username)
 	}
 }
 
 // changeNotifySettings sends req unless it is nil, and then prints the current settings with show.
-func changeNotifySettings(a *app, cmd *cobra.Command, c *connectionFlags, output *outputFormat, req *pb.SetNotifySettingsRequest, show func(*pb.NotifySettings)) error {
-	return a.withSession(cmd, c, func(ctx context.Context, s *session) error {
+func changeNotifySettings(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, output *clibase.OutputFormat, req *pb.SetNotifySettingsRequest, show func(*pb.NotifySettings)) error {
+	return a.WithSession(cmd, c, func(ctx context.Context, s *clibase.Session) error {
 		service := pb.NewNotifyServiceClient(s)
 		if req != nil {
 			if _, err := service.SetNotifySettings(ctx, req); err != nil {
@@ -117,6 +118,6 @@ func changeNotifySettings(a *app, cmd *cobra.Command, c *connectionFlags, output
 		if err != nil {
 			return err
 		}
-		return a.printResult(output, resp.GetSettings(), func() { show(resp.GetSettings()) })
+		return a.PrintResult(output, resp.GetSettings(), func() { show(resp.GetSettings()) })
 	})
 }

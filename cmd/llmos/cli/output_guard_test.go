@@ -19,6 +19,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/test/harness/wait"
 )
 
@@ -273,9 +274,9 @@ func TestCLIHandlesFullDiskClosedPipeAndInterrupt(t *testing.T) {
 		return cmd, stderr
 	}
 	checkFullDisk := func(t *testing.T, line string, cmd *exec.Cmd, stderr *bytes.Buffer) {
-		if cmd.ProcessState.ExitCode() != exitFailed || !strings.HasSuffix(stderr.String(), fullDiskMessage) {
+		if cmd.ProcessState.ExitCode() != clibase.ExitFailed || !strings.HasSuffix(stderr.String(), fullDiskMessage) {
 			t.Errorf("llmos %s on a full disk ended with %v and printed\n%s\nwant exit code %d and %q",
-				line, cmd.ProcessState, stderr, exitFailed, fullDiskMessage)
+				line, cmd.ProcessState, stderr, clibase.ExitFailed, fullDiskMessage)
 		}
 	}
 	retryUntilSuccess := func(t *testing.T, line string) {
@@ -332,8 +333,8 @@ func TestCLIHandlesFullDiskClosedPipeAndInterrupt(t *testing.T) {
 		}
 		cmd, _ := start(t, "wait idle", (*exec.Cmd).StderrPipe)
 		_ = cmd.Process.Signal(syscall.SIGTERM)
-		if _ = cmd.Wait(); cmd.ProcessState.ExitCode() != exitInterrupted {
-			t.Errorf("the CLI ended with %v after SIGTERM, want exit code %d", cmd.ProcessState, exitInterrupted)
+		if _ = cmd.Wait(); cmd.ProcessState.ExitCode() != clibase.ExitInterrupted {
+			t.Errorf("the CLI ended with %v after SIGTERM, want exit code %d", cmd.ProcessState, clibase.ExitInterrupted)
 		}
 	})
 	t.Run("full disk", func(t *testing.T) {

@@ -10,15 +10,16 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
 
-func planCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func planCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var spec specFlags
 	var listFiles bool
 	cmd := &cobra.Command{
@@ -33,7 +34,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 		Example: "  llmos plan train.yaml\n  llmos plan -n 2 --gpus 8 -- torchrun train.py",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
-				return invalidInputf("llmos plan takes one job file, but got %d arguments", len(args)).Hint("plan one file at a time, as in: llmos plan %s", args[0])
+				return clibase.InvalidInputf("llmos plan takes one job file, but got %d arguments", len(args)).Hint("plan one file at a time, as in: llmos plan %s", args[0])
 			}
 			return validateRunArgs(a, cmd, args)
 		},
@@ -42,8 +43,8 @@ The command accepts the same job file and job flags as "llmos run".`,
 			if err != nil {
 				return err
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-				p := newJobPreparer(a, s, &spec, c.timeout)
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
+				p := newJobPreparer(a, s, &spec, c.Timeout)
 				p.DryRun = true
 				p.ListsAllFiles = listFiles
 				if err := p.PrepareJobs(ctx, b.specs[0]); err != nil {
@@ -53,12 +54,12 @@ The command accepts the same job file and job flags as "llmos run".`,
 				if err != nil {
 					return b.addErrorLocation(err, 0)
 				}
-				return a.printResult(&f, resp, func() { showPlan(a, b.specs[0], resp, p.Notes...) })
+				return a.PrintResult(&f, resp, func() { showPlan(a, b.specs[0], resp, p.Notes...) })
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().SortFlags = false
 	cmd.SetUsageFunc(printJobCommandUsage)
 	cmd.Flags().BoolVar(&listFiles, "files", false, "list every file that would be uploaded, even if there are more than 40")
@@ -66,29 +67,29 @@ The command accepts the same job file and job flags as "llmos run".`,
 	return cmd
 }
 
-func showPlan(a *app, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string) {
-	t := a.stdoutColorizer()
-	name := t.colorize(styleBold, cmp.Or(spec.GetName(), spec.GetGenerateName()))
+func showPlan(a *clibase.App, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string) {
+	t := a.StdoutColorizer()
+	name := t.Colorize(clibase.StyleBold, cmp.Or(spec.GetName(), spec.GetGenerateName()))
 	if which := indices.Of(spec.GetArray()); spec.GetArray().GetIndices() != "" {
 		name = fmt.Sprintf("each of the %d array jobs (indices %s) of %s, considered alone,", which.Count(), which.Text(maxShownIndexRanges), name)
 	} else if len(which) > 0 {
 		name = fmt.Sprintf("each of the %d array jobs of %s, considered alone,", which.Count(), name)
 	}
 	if p.GetNextCopyMs() > 0 {
-		a.printf("%s would start its first run: %s\n", name, a.formatFutureTime(p.NextCopyMs))
+		a.Printf("%s would start its first run: %s\n", name, a.FormatFutureTime(p.NextCopyMs))
 		name = "if due now, the run"
 	}
 	if !p.StartsNow {
-		a.printf("%s would %s", name, t.colorize(colorYellow, "wait"))
-		if reason := sanitizeLine(p.GetExplanation().GetReason()); reason != "" {
-			a.printf(": %s", reason)
+		a.Printf("%s would %s", name, t.Colorize(clibase.ColorYellow, "wait"))
+		if reason := clibase.SanitizeLine(p.GetExplanation().GetReason()); reason != "" {
+			a.Printf(": %s", reason)
 		}
-		a.printf("\n")
+		a.Printf("\n")
 		showStartEstimate(a, p.GetExplanation())
 		showExplanationDetails(a, p.GetExplanation())
 	} else {
-		a.printf("%s would %s: %s\n", name, t.colorize(colorGreen, "start now"), formatPlanSummary(p.Tasks))
-		a.printTable(planTable(p.Tasks))
+		a.Printf("%s would %s: %s\n", name, t.Colorize(clibase.ColorGreen, "start now"), formatPlanSummary(p.Tasks))
+		a.PrintTable(planTable(p.Tasks))
 	}
 	stored := proto.CloneOf(spec)
 	jobspec.SeparateAuxiliaryRoles(stored)
@@ -98,20 +99,20 @@ func showPlan(a *app, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string) 
 		if !setByRole && spec.Framework == jobspec.DetectFramework(spec) {
 			text += " (detected from the command)"
 		}
-		a.printf("%s\n", text)
+		a.Printf("%s\n", text)
 	}
 	for _, r := range stored.GetRoles() {
 		if r.Auxiliary {
-			a.printf("role %s does not train, so WORLD_SIZE does not count its tasks\n", r.Name)
+			a.Printf("role %s does not train, so WORLD_SIZE does not count its tasks\n", r.Name)
 		}
 	}
 	for _, note := range notes {
-		a.printf("%s\n", note)
+		a.Printf("%s\n", note)
 	}
 	if len(p.Evicts) > 0 {
-		a.printf("the job would preempt and requeue %s: %s\n", humanize.Plural(len(p.Evicts), "job"), joinWithAnd(p.Evicts))
+		a.Printf("the job would preempt and requeue %s: %s\n", humanize.Plural(len(p.Evicts), "job"), clibase.JoinWithAnd(p.Evicts))
 	}
-	a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "preview only: the job was not submitted"))
+	a.Eprintf("%s\n", a.StderrColorizer().Colorize(clibase.StyleFaint, "preview only: the job was not submitted"))
 }
 
 // formatPlanSummary counts tasks and nodes, as in "4 tasks on 2 nodes".
@@ -124,7 +125,7 @@ func formatPlanSummary(tasks []*pb.PlannedTask) string {
 }
 
 // planTable returns a table of the planned ranks and devices, with one row per node and role.
-func planTable(tasks []*pb.PlannedTask) *table {
+func planTable(tasks []*pb.PlannedTask) *clibase.Table {
 	type place struct{ node, role string }
 	var order []place
 	ranks, devices := map[place][]int32{}, map[place][]string{}
@@ -140,16 +141,16 @@ func planTable(tasks []*pb.PlannedTask) *table {
 		fetch[p.node] = task.GetFetchBytes()
 		fetches = fetches || task.GetFetchBytes() > 0
 	}
-	t := &table{header: []string{"NODE", "ROLE", "RANKS", "DEVICES"}}
+	t := &clibase.Table{Header: []string{"NODE", "ROLE", "RANKS", "DEVICES"}}
 	if fetches {
-		t.header = append(t.header, "FETCHES")
+		t.Header = append(t.Header, "FETCHES")
 	}
 	for _, p := range order {
-		row := []tableCell{plainCell(names[p.node]), plainCell(p.role), plainCell(indices.From(ranks[p]).Text(len(ranks[p]))), plainCell(cmp.Or(strings.Join(devices[p], ", "), "-"))}
+		row := []clibase.TableCell{clibase.PlainCell(names[p.node]), clibase.PlainCell(p.role), clibase.PlainCell(indices.From(ranks[p]).Text(len(ranks[p]))), clibase.PlainCell(cmp.Or(strings.Join(devices[p], ", "), "-"))}
 		if fetches {
-			row = append(row, plainCell(humanize.CompactBytes(fetch[p.node])))
+			row = append(row, clibase.PlainCell(humanize.CompactBytes(fetch[p.node])))
 		}
-		t.addRow(row...)
+		t.AddRow(row...)
 	}
 	return t
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/pflag"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -17,7 +18,7 @@ import (
 
 // poolSetFlags holds the flags of `llmos pool set`.
 type poolSetFlags struct {
-	conn                      connectionFlags
+	conn                      clibase.ConnectionFlags
 	minHosts, maxHosts, gpus  int32
 	gpuModel, cpu, memory     string
 	create, delete, replaces  string
@@ -41,15 +42,15 @@ together.
 This command also ends the pool's retry delay. Without flags, the command does nothing else. The removal of
 a pool continues unless you specify --max.`
 
-func poolSetCommand(a *app) *cobra.Command {
+func poolSetCommand(a *clibase.App) *cobra.Command {
 	o := &poolSetFlags{}
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Create or change a node pool", Long: poolSetLong, Args: requireArgCount(1, 1, "the name of one pool"),
+		Use: "set NAME", Short: "Create or change a node pool", Long: poolSetLong, Args: clibase.RequireArgCount(1, 1, "the name of one pool"),
 		Example: "  llmos pool set h100 --max 16 --gpus 8 --gpu-model H100-80GB --cpu 96 --memory 1TiB \\\n" +
 			"    --create 'cloud create' --delete 'cloud delete'\n" +
 			"  llmos pool set h100 --min 2 --idle-timeout 30m",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &o.conn, func(ctx context.Context, s *clibase.Session) error {
 				resp, err := s.ListPools(ctx, &pb.ListPoolsRequest{})
 				if err != nil {
 					return err
@@ -63,7 +64,7 @@ func poolSetCommand(a *app) *cobra.Command {
 					}
 				}
 				if verb == "created" && !cmd.Flags().Changed("max") {
-					return invalidInputf("there is no pool %s, and a new pool needs --max", fault.Quoted(args[0])).Hint("for an example, run: llmos pool set --help")
+					return clibase.InvalidInputf("there is no pool %s, and a new pool needs --max", fault.Quoted(args[0])).Hint("for an example, run: llmos pool set --help")
 				}
 				req.Pool = spec
 				old := proto.CloneOf(spec)
@@ -81,18 +82,18 @@ func poolSetCommand(a *app) *cobra.Command {
 					explainPoolCommandChange(a, old, spec)
 				}
 				if req.Removing {
-					a.printf("pool %s is still being removed; to cancel the removal, run: llmos pool set %s --max %d\n", spec.Name, spec.Name, spec.MaxHosts)
+					a.Printf("pool %s is still being removed; to cancel the removal, run: llmos pool set %s --max %d\n", spec.Name, spec.Name, spec.MaxHosts)
 					return nil
 				}
-				a.printf("%s pool %s, which has between %d and %d hosts\n", verb, spec.Name, spec.MinHosts, spec.MaxHosts)
+				a.Printf("%s pool %s, which has between %d and %d hosts\n", verb, spec.Name, spec.MinHosts, spec.MaxHosts)
 				if nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{}); err == nil && !slices.ContainsFunc(nodes.Nodes, func(v *pb.NodeView) bool { return v.Node.PoolHost == "" }) {
-					a.eprintf("warning: the cluster has no permanent node, so users cannot upload code while the pools have no hosts, and a pool keeps its last host for the logs and data on that host; add one node that is not in a pool\n")
+					a.Eprintf("warning: the cluster has no permanent node, so users cannot upload code while the pools have no hosts, and a pool keeps its last host for the logs and data on that host; add one node that is not in a pool\n")
 				}
 				return nil
 			})
 		},
 	}
-	o.conn.addFlags(cmd)
+	o.conn.AddFlags(cmd)
 	f := cmd.Flags()
 	f.Int32Var(&o.minHosts, "min", 0, "keep at least `N` hosts, even if they are idle")
 	f.Int32Var(&o.maxHosts, "max", 0, "never have more than `N` hosts, including those that are starting or being deleted")
@@ -110,16 +111,16 @@ func poolSetCommand(a *app) *cobra.Command {
 }
 
 // explainPoolCommandChange prints the consequences of changing only one of a pool's two commands.
-func explainPoolCommandChange(a *app, old, spec *pb.PoolSpec) {
+func explainPoolCommandChange(a *clibase.App, old, spec *pb.PoolSpec) {
 	keepsCreate := slices.Equal(old.CreateCommand, spec.CreateCommand)
 	keepsDelete := slices.Equal(old.DeleteCommand, spec.DeleteCommand)
 	if keepsCreate == keepsDelete {
 		return
 	}
-	a.eprintf("new hosts are created with %q and deleted with %q; if the two commands do not match, change the other command now\n",
+	a.Eprintf("new hosts are created with %q and deleted with %q; if the two commands do not match, change the other command now\n",
 		strings.Join(spec.CreateCommand, " "), strings.Join(spec.DeleteCommand, " "))
 	if keepsCreate {
-		a.eprintf("existing hosts keep their delete command; to correct that command, repeat this change with --replaces %q\n", strings.Join(old.DeleteCommand, " "))
+		a.Eprintf("existing hosts keep their delete command; to correct that command, repeat this change with --replaces %q\n", strings.Join(old.DeleteCommand, " "))
 	}
 }
 
@@ -138,7 +139,7 @@ func (o *poolSetFlags) applyToRequest(req *pb.SetPoolRequest, flags *pflag.FlagS
 		return nil
 	}
 	if !flags.Changed("delete") {
-		return invalidInputf("--replaces cannot be used without --delete").Hint("add the corrected command with --delete")
+		return clibase.InvalidInputf("--replaces cannot be used without --delete").Hint("add the corrected command with --delete")
 	}
 	req.ReplaceDelete = &pb.DeleteCommandReplacement{OldCommand: strings.Fields(o.replaces), NewCommand: req.Pool.DeleteCommand}
 	if !slices.Equal(current, req.ReplaceDelete.OldCommand) {
@@ -176,7 +177,7 @@ func (o *poolSetFlags) applyTo(spec *pb.PoolSpec, flags *pflag.FlagSet) (first e
 			spec.StartTimeoutMs, err = jobspec.ParseDuration(o.startTimeout)
 		}
 		if err != nil && first == nil {
-			first = errorAtField(err, "--"+f.Name)
+			first = clibase.ErrorAtField(err, "--"+f.Name)
 		}
 	})
 	return first
@@ -184,7 +185,7 @@ func (o *poolSetFlags) applyTo(spec *pb.PoolSpec, flags *pflag.FlagSet) (first e
 
 func splitPoolCommand(text string) ([]string, error) {
 	if strings.ContainsAny(text, `"'$|;&<>`) {
-		return nil, invalidInputf("the command contains shell syntax, but no shell runs the command").Hint("move quotes, variables and pipes into the program")
+		return nil, clibase.InvalidInputf("the command contains shell syntax, but no shell runs the command").Hint("move quotes, variables and pipes into the program")
 	}
 	return strings.Fields(text), nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobinput"
@@ -11,23 +12,23 @@ import (
 )
 
 // newJobPreparer returns the preparer for the jobs that flags has built. timeout limits one call.
-func newJobPreparer(a *app, s *session, flags *specFlags, timeout time.Duration) *submit.Preparer {
+func newJobPreparer(a *clibase.App, s *clibase.Session, flags *specFlags, timeout time.Duration) *submit.Preparer {
 	return &submit.Preparer{
 		Sources: &flags.sources,
 		Timeout: timeout,
 		Cluster: submit.Cluster{
 			Client:          s.Client,
-			InTask:          s.taskSocket != "",
+			InTask:          s.TaskSocket != "",
 			DescribeWorkdir: workdirDescriber(a, timeout),
-			ContextQueue:    s.contextQueue,
-			DefaultQueue:    s.defaultQueue,
-			Diagnose:        s.diagnoseError,
-			NewRequestID:    newRequestID,
+			ContextQueue:    s.ContextQueue,
+			DefaultQueue:    s.DefaultQueue,
+			Diagnose:        s.DiagnoseError,
+			NewRequestID:    clibase.NewRequestID,
 		},
 		Terminal: submit.Terminal{
-			LookupEnv:     a.lookupEnv,
-			PrintNotice:   func(text string) { a.eprintf("%s\n", text) },
-			PrintWarnings: a.printWarnings,
+			LookupEnv:     a.LookupEnv,
+			PrintNotice:   func(text string) { a.Eprintf("%s\n", text) },
+			PrintWarnings: a.PrintWarnings,
 			FollowBuild:   func(ctx context.Context, id string) (*pb.Job, error) { return followBuild(ctx, a, s, id) },
 			NewUpload:     func() submit.Upload { return newUpload(a, s) },
 			NewImportReporter: func(printLine func(string)) (jobinput.Reporter, func()) {
@@ -38,7 +39,7 @@ func newJobPreparer(a *app, s *session, flags *specFlags, timeout time.Duration)
 	}
 }
 
-func newUpload(a *app, s *session) submit.Upload {
+func newUpload(a *clibase.App, s *clibase.Session) submit.Upload {
 	bar := newTransferProgressBar(a)
 	return submit.Upload{
 		CountRead:     bar.readCounter(),

@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -14,25 +15,25 @@ import (
 
 // prepareProjectCommand returns the command with which the Python SDK sends its working directory with a
 // function. The SDK submits the function itself, through the HTTP API.
-func prepareProjectCommand(a *app) *cobra.Command {
+func prepareProjectCommand(a *clibase.App) *cobra.Command {
 	r := &runFlags{}
 	var queue string
 	var gpus int32
 	cmd := &cobra.Command{Use: "prepare-project", Short: "Upload the working directory if necessary (used internally by the Python SDK)", Hidden: true,
-		Example: "  llmos prepare-project --queue vision", Args: requireArgCount(0, 0, "no arguments"),
+		Example: "  llmos prepare-project --queue vision", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			dir, err := a.getwd()
+			dir, err := a.Getwd()
 			if err != nil {
 				return err
 			}
-			s, err := a.openSession(cmd.Context(), &r.conn)
+			s, err := a.OpenSession(cmd.Context(), &r.conn)
 			if err != nil {
 				return err
 			}
-			defer s.close()
+			defer s.SaveAndClose()
 			role := &pb.RoleSpec{Workdir: dir, Resources: &pb.Resources{Gpus: gpus}}
 			spec := &pb.JobSpec{Queue: queue, Priority: jobspec.DefaultPriority, Roles: []*pb.RoleSpec{role}}
-			p := newJobPreparer(a, s, &r.spec, r.conn.timeout)
+			p := newJobPreparer(a, s, &r.spec, r.conn.Timeout)
 			if p.Cluster.InTask {
 				dir = p.PlaceFunction(cmd.Context(), role, dir)
 			} else {
@@ -46,10 +47,10 @@ func prepareProjectCommand(a *app) *cobra.Command {
 			}
 			raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(spec)
 			// Released SDKs copy the last word of an input's use into a job file, where the default is "data".
-			a.printData("%s\n", strings.ReplaceAll(string(raw), `"INPUT_USE_UNSPECIFIED"`, `"INPUT_USE_DATA"`))
+			a.PrintData("%s\n", strings.ReplaceAll(string(raw), `"INPUT_USE_UNSPECIFIED"`, `"INPUT_USE_DATA"`))
 			return err
 		}}
-	r.conn.addFlags(cmd)
+	r.conn.AddFlags(cmd)
 	cmd.Flags().StringVar(&queue, "queue", "", "prepare the project for jobs in `QUEUE`")
 	cmd.Flags().Int32Var(&gpus, "gpus", 0, "prepare the project for tasks with `N` GPUs")
 	return cmd

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/project"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -65,7 +66,7 @@ func (s *specFlags) setProject(role *pb.RoleSpec, p jobspec.Project, defaultDir 
 	if s.project.codeLimit != "" {
 		var err error
 		if s.sources.MaxCodeBytes, err = jobspec.ParseBytes(s.project.codeLimit); err != nil {
-			return jobspec.ErrorList{errorAtField(err, "roles[0].code_limit")}
+			return jobspec.ErrorList{clibase.ErrorAtField(err, "roles[0].code_limit")}
 		}
 	}
 	s.sources.Projects[role] = p

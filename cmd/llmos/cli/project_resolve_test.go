@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -30,11 +31,11 @@ func newStubPreparer(t *testing.T, responses map[string]string, failures map[str
 		return stub.handleRPC(srv, stream)
 	}))...)
 	a, _, _, dir := serveOverTLS(t, server, "u-1", func(addr string) { stub.addr = addr })
-	s, err := a.openSession(t.Context(), &connectionFlags{clientDir: dir, servers: []string{stub.addr}})
+	s, err := a.OpenSession(t.Context(), &clibase.ConnectionFlags{ClientDir: dir, Servers: []string{stub.addr}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(s.close)
+	t.Cleanup(s.SaveAndClose)
 	return newJobPreparer(a, s, &specFlags{}, time.Minute)
 }
 

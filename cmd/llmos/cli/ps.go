@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
@@ -23,8 +24,8 @@ const (
 
 // psFlags holds the flags of `llmos ps`.
 type psFlags struct {
-	conn   connectionFlags
-	output outputFormat
+	conn   clibase.ConnectionFlags
+	output clibase.OutputFormat
 	all    bool
 	stale  bool
 	copies bool
@@ -39,8 +40,8 @@ func (f *psFlags) hasFilters() bool {
 	return f.user != "" || f.queue != "" || len(f.states) > 0 || len(f.labels) > 0
 }
 
-func psCommand(a *app) *cobra.Command {
-	o := &psFlags{output: outputFormat{hasWide: true}}
+func psCommand(a *clibase.App) *cobra.Command {
+	o := &psFlags{output: clibase.OutputFormat{HasWide: true}}
 	cmd := &cobra.Command{
 		Use: "ps [JOB...]", Short: "List jobs and services", Args: cobra.ArbitraryArgs,
 		Long: `List pending and running jobs and services. Each row shows a job's progress, and either its nodes or
@@ -65,24 +66,24 @@ add each job's owner and priority, and to prevent truncation.`,
 				return err
 			}
 			if o.limit < 0 {
-				return invalidInputf("invalid limit %d: must not be negative", o.limit).At("--limit", 0)
+				return clibase.InvalidInputf("invalid limit %d: must not be negative", o.limit).At("--limit", 0)
 			}
 			if len(args) > 0 && (o.hasFilters() || o.limit != 0) {
-				return invalidInputf("job arguments cannot be combined with --user, --queue, --state, --label or --limit").
+				return clibase.InvalidInputf("job arguments cannot be combined with --user, --queue, --state, --label or --limit").
 					Hint("omit either the jobs or the flags")
 			}
-			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &o.conn, func(ctx context.Context, s *clibase.Session) error {
 				jobs, err := o.selectJobs(ctx, s, args, states)
 				if err != nil {
 					return err
 				}
-				return a.printResult(&o.output, jobs, func() {
+				return a.PrintResult(&o.output, jobs, func() {
 					if len(jobs.Jobs) == 0 && o.hasFilters() {
-						a.eprintf("no jobs match the filters\n")
+						a.Eprintf("no jobs match the filters\n")
 						return
 					}
-					if o.output.wide && len(jobs.Jobs) > 0 {
-						replaceUserIDs(ctx, s, jobs.Jobs, func(v *pb.JobView) *string { return &v.Job.User })
+					if o.output.Wide && len(jobs.Jobs) > 0 {
+						clibase.ReplaceUserIDs(ctx, s, jobs.Jobs, func(v *pb.JobView) *string { return &v.Job.User })
 						showWideJobs(a, jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.copies)
 						return
 					}
@@ -91,8 +92,8 @@ add each job's owner and priority, and to prevent truncation.`,
 			})
 		},
 	}
-	o.conn.addFlags(cmd)
-	o.output.addFlag(cmd)
+	o.conn.AddFlags(cmd)
+	o.output.AddFlag(cmd)
 	cmd.Flags().BoolVarP(&o.all, "all", "a", false, "include finished jobs")
 	cmd.Flags().BoolVar(&o.copies, "copies", false, "list each job of a job array and each replica of a service in a separate row")
 	cmd.Flags().BoolVar(&o.stale, "stale", false, "read from the contacted server instead of the leader; the result may be out of date")
@@ -112,7 +113,7 @@ func parseJobStates(names []string) (states []pb.JobState, err error) {
 	for _, name := range names {
 		value := pb.JobState_value["JOB_STATE_"+strings.ToUpper(name)]
 		if value == 0 {
-			return nil, invalidInputf("unknown job state %q", name).Hint("use %s", jobStateNames).At("--state", 0)
+			return nil, clibase.InvalidInputf("unknown job state %q", name).Hint("use %s", jobStateNames).At("--state", 0)
 		}
 		states = append(states, pb.JobState(value))
 	}
@@ -120,7 +121,7 @@ func parseJobStates(names []string) (states []pb.JobState, err error) {
 }
 
 // selectJobs returns the named jobs, or the jobs that match the filters if there are no names.
-func (f *psFlags) selectJobs(ctx context.Context, s *session, names []string, states []pb.JobState) (*pb.ListJobsResponse, error) {
+func (f *psFlags) selectJobs(ctx context.Context, s *clibase.Session, names []string, states []pb.JobState) (*pb.ListJobsResponse, error) {
 	if len(names) == 0 {
 		return f.listJobs(ctx, s, &pb.ListJobsRequest{User: f.user, Queue: f.queue, State: states, Label: f.labels}, nil)
 	}
@@ -158,49 +159,49 @@ func (f *psFlags) selectJobs(ctx context.Context, s *session, names []string, st
 
 // fetchNodeNamesIfRunning returns node names by ID. It skips the request if no listed job is
 // running.
-func fetchNodeNamesIfRunning(ctx context.Context, s *session, jobs *pb.ListJobsResponse) map[string]string {
+func fetchNodeNamesIfRunning(ctx context.Context, s *clibase.Session, jobs *pb.ListJobsResponse) map[string]string {
 	for _, v := range jobs.Jobs {
 		if v.GetJob().GetState() == pb.JobState_JOB_STATE_RUNNING {
-			return fetchNodeNames(ctx, s)
+			return clibase.FetchNodeNames(ctx, s)
 		}
 	}
 	return map[string]string{}
 }
 
-func showJobs(a *app, jobs *pb.ListJobsResponse, nodes map[string]string, all, copies bool) {
+func showJobs(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string, all, copies bool) {
 	if len(jobs.Jobs) == 0 {
 		if all {
-			a.eprintf("no jobs found; to submit a job, run: llmos run -- echo hello\n")
+			a.Eprintf("no jobs found; to submit a job, run: llmos run -- echo hello\n")
 		} else {
-			a.eprintf("no pending or running jobs; to include finished jobs, run: llmos ps -a\n")
+			a.Eprintf("no pending or running jobs; to include finished jobs, run: llmos ps -a\n")
 		}
 		return
 	}
-	a.printTable(jobTable(a, jobs, nodes, copies))
+	a.PrintTable(jobTable(a, jobs, nodes, copies))
 	warnOfMoreJobs(a, jobs)
 }
 
 // showWideJobs prints the job table with the columns USER and PRIORITY, and does not truncate rows.
-func showWideJobs(a *app, jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) {
+func showWideJobs(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) {
 	const afterQueue = 3
 	t := jobTable(a, jobs, nodes, copies)
-	t.header, t.optionalColumns = slices.Insert(t.header, afterQueue, "USER", "PRIORITY"), nil
+	t.Header, t.OptionalColumns = slices.Insert(t.Header, afterQueue, "USER", "PRIORITY"), nil
 	for i, row := range groupJobsIntoRows(jobs.Jobs, copies) {
 		job := row.view.GetJob()
-		t.rows[i] = slices.Insert(t.rows[i], afterQueue, plainCell(cmp.Or(job.GetUser(), "-")), plainCell(fmt.Sprint(job.GetSpec().GetPriority())))
+		t.Rows[i] = slices.Insert(t.Rows[i], afterQueue, clibase.PlainCell(cmp.Or(job.GetUser(), "-")), clibase.PlainCell(fmt.Sprint(job.GetSpec().GetPriority())))
 	}
-	a.printData("%s", a.renderTable(t, 0))
+	a.PrintData("%s", a.RenderTable(t, 0))
 	warnOfMoreJobs(a, jobs)
 }
 
-func warnOfMoreJobs(a *app, jobs *pb.ListJobsResponse) {
+func warnOfMoreJobs(a *clibase.App, jobs *pb.ListJobsResponse) {
 	if jobs.More {
-		a.eprintf("more jobs exist than are shown; to list more, raise --limit\n")
+		a.Eprintf("more jobs exist than are shown; to list more, raise --limit\n")
 	}
 }
 
-func jobTable(a *app, jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) *table {
-	t := &table{header: []string{"ID", "STATE", "QUEUE", "TASKS", "GPUS", "PROGRESS", "AGE", "WHY/NODE"}, optionalColumns: []int{2, 6, 3, 4, 5}, truncateNames: true}
+func jobTable(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) *clibase.Table {
+	t := &clibase.Table{Header: []string{"ID", "STATE", "QUEUE", "TASKS", "GPUS", "PROGRESS", "AGE", "WHY/NODE"}, OptionalColumns: []int{2, 6, 3, 4, 5}, TruncateNames: true}
 	run := "" // ID of the last job that is not a part of another
 	for _, l := range groupJobsIntoRows(jobs.Jobs, copies) {
 		v := l.view
@@ -234,16 +235,18 @@ func jobTable(a *app, jobs *pb.ListJobsResponse, nodes map[string]string, copies
 				where += "; " + problem.Text
 			}
 		}
-		t.addRow(plainCell(id), tableCell{state, stateColor(state)}, plainCell(jobQueueName(job)), plainCell(tasks), plainCell(gpus),
-			plainCell(progress), plainCell(formatDuration(a.sinceUnixMilli(job.GetSubmittedMs()))), plainCell(where))
+		t.AddRow(clibase.PlainCell(id), clibase.TableCell{Text: state, Color: clibase.StateColor(state)}, clibase.PlainCell(jobQueueName(job)), clibase.PlainCell(tasks), clibase.PlainCell(gpus),
+			clibase.PlainCell(progress), clibase.PlainCell(clibase.FormatDuration(a.SinceUnixMilli(job.GetSubmittedMs()))), clibase.PlainCell(where))
 	}
 	return t
 }
 
-func jobQueueName(job *pb.Job) string { return cmp.Or(job.GetSpec().GetQueue(), defaultQueueName) }
+func jobQueueName(job *pb.Job) string {
+	return cmp.Or(job.GetSpec().GetQueue(), clibase.DefaultQueueName)
+}
 
 // formatCronStatus formats a cron job's schedule and the time of the next run.
-func formatCronStatus(a *app, v *pb.JobView) string {
+func formatCronStatus(a *clibase.App, v *pb.JobView) string {
 	job := v.GetJob()
 	if client.Finished(job.GetState()) {
 		return formatJobOutcome(job)
@@ -253,7 +256,7 @@ func formatCronStatus(a *app, v *pb.JobView) string {
 		text += " " + zone
 	}
 	if v.ExpectedStartMs > 0 {
-		text = "next run " + a.formatFutureTime(v.ExpectedStartMs) + ", schedule " + text
+		text = "next run " + a.FormatFutureTime(v.ExpectedStartMs) + ", schedule " + text
 	}
 	if n := job.GetCopiesUnfinished(); n > 0 {
 		text += fmt.Sprintf("; %d unfinished", n)
@@ -263,12 +266,12 @@ func formatCronStatus(a *app, v *pb.JobView) string {
 
 // formatExpectedTime returns a suffix with the expected start of a pending job or the time left for
 // a running job. It returns "" if there is no estimate.
-func formatExpectedTime(a *app, v *pb.JobView) string {
+func formatExpectedTime(a *clibase.App, v *pb.JobView) string {
 	switch {
-	case v.GetJob().GetState() == pb.JobState_JOB_STATE_PENDING && v.ExpectedStartMs > a.now().UnixMilli():
-		return "; expected to start at " + a.formatLocalTime(v.ExpectedStartMs)
-	case v.GetJob().GetState() == pb.JobState_JOB_STATE_RUNNING && v.ExpectedEndMs > a.now().Add(minShownTimeLeft).UnixMilli():
-		return ", about " + formatDuration(time.Duration(v.ExpectedEndMs-a.now().UnixMilli())*time.Millisecond) + " left"
+	case v.GetJob().GetState() == pb.JobState_JOB_STATE_PENDING && v.ExpectedStartMs > a.Now().UnixMilli():
+		return "; expected to start at " + a.FormatLocalTime(v.ExpectedStartMs)
+	case v.GetJob().GetState() == pb.JobState_JOB_STATE_RUNNING && v.ExpectedEndMs > a.Now().Add(minShownTimeLeft).UnixMilli():
+		return ", about " + clibase.FormatDuration(time.Duration(v.ExpectedEndMs-a.Now().UnixMilli())*time.Millisecond) + " left"
 	}
 	return ""
 }

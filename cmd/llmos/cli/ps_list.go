@@ -8,17 +8,18 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 )
 
 // listJobs returns the jobs that match the filters in req, up to the row limit. If parent is not
 // nil, it returns only the children of parent. A shortened list keeps the running jobs.
-func (f *psFlags) listJobs(ctx context.Context, s *session, req *pb.ListJobsRequest, parent *pb.Job) (*pb.ListJobsResponse, error) {
+func (f *psFlags) listJobs(ctx context.Context, s *clibase.Session, req *pb.ListJobsRequest, parent *pb.Job) (*pb.ListJobsResponse, error) {
 	req.All = req.All || f.all
 	req.Newest = req.All
 	req.Stale = f.stale
-	req.Gathered = !f.output.json && !f.copies
+	req.Gathered = !f.output.JSON && !f.copies
 	if len(req.Label) == 0 { // an older server does not filter by label, so small pages would be slow
 		req.Limit = f.limit
 	}

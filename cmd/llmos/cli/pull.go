@@ -8,18 +8,19 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
 
-func pullCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var format outputFormat
+func pullCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var format clibase.OutputFormat
 	var rank int32
 	var attempt uint64
 	var force bool
 	cmd := &cobra.Command{
-		Use: "pull JOB [DIR]", Short: "Download the files that a job wrote into its working directory", Args: requireArgCount(1, 2, "a job and an optional directory"),
+		Use: "pull JOB [DIR]", Short: "Download the files that a job wrote into its working directory", Args: clibase.RequireArgCount(1, 2, "a job and an optional directory"),
 		Long: `Download the files that a job created or changed in its private working directory, or in its copy of
 your uploaded code. The job may still be running. The files go into DIR, or into a new directory
 that is named after the job's ID. If several attempts wrote a file, you get the latest version.
@@ -35,27 +36,27 @@ To keep a result permanently, declare it as an output of the job, and download i
 		Example: "  llmos pull train\n  llmos pull sweep\n  llmos pull --rank 1 train-1 results\n  llmos pull --force train .",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
-			s, err := a.openSession(ctx, &c)
+			s, err := a.OpenSession(ctx, &c)
 			if err != nil {
 				return err
 			}
-			defer s.close()
-			if err := s.checkReachable(ctx, c.timeout); err != nil {
+			defer s.SaveAndClose()
+			if err := s.CheckReachable(ctx, c.Timeout); err != nil {
 				return err
 			}
-			if array := findArray(ctx, s, c.timeout, args[0]); array != nil {
+			if array := findArray(ctx, s, c.Timeout, args[0]); array != nil {
 				dest, err := createPullDir(a, array.Id, args[1:], force)
 				if err != nil {
 					return err
 				}
-				return (&arrayPull{a: a, s: s, timeout: c.timeout, rank: rank, attempt: attempt, dest: dest}).run(ctx, array)
+				return (&arrayPull{a: a, s: s, timeout: c.Timeout, rank: rank, attempt: attempt, dest: dest}).run(ctx, array)
 			}
 			files, err := s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: args[0], Rank: rank, Attempt: attempt, AllAttempts: true})
 			if err != nil {
-				return s.diagnoseError(err)
+				return s.DiagnoseError(err)
 			}
 			if files.Artifact == nil {
-				a.printWarnings(files.Warnings)
+				a.PrintWarnings(files.Warnings)
 				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the cluster has no files that rank %d of %s wrote into its working directory", rank, files.JobId).
 					Hint("to see the job's output, run: llmos logs %s", files.JobId)
 			}
@@ -63,12 +64,12 @@ To keep a result permanently, declare it as an output of the job, and download i
 			if err != nil {
 				return err
 			}
-			return downloadWrittenFiles(ctx, a, s, c.timeout, files, dest)
+			return downloadWrittenFiles(ctx, a, s, c.Timeout, files, dest)
 		},
 	}
-	c.addFlags(cmd)
-	format.addFlag(cmd)
-	a.reportDownloadsAs(cmd, &format)
+	c.AddFlags(cmd)
+	format.AddFlag(cmd)
+	a.ReportDownloadsAs(cmd, &format)
 	cmd.Flags().Int32Var(&rank, "rank", 0, "download the files of rank `N` (default: 0)")
 	cmd.Flags().Uint64Var(&attempt, "attempt", 0, "download only the files of attempt `N` (default: all attempts)")
 	cmd.Flags().BoolVar(&force, "force", false, "download into a directory that is not empty, and overwrite the files that differ")
@@ -76,7 +77,7 @@ To keep a result permanently, declare it as an output of the job, and download i
 }
 
 // findArray returns the named job if the job is an array, and otherwise nil.
-func findArray(ctx context.Context, s *session, timeout time.Duration, name string) *pb.Job {
+func findArray(ctx context.Context, s *clibase.Session, timeout time.Duration, name string) *pb.Job {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: name})
@@ -87,12 +88,12 @@ func findArray(ctx context.Context, s *session, timeout time.Duration, name stri
 }
 
 // createPullDir creates the directory in dirArg, or else a directory that is named after the job.
-func createPullDir(a *app, jobID string, dirArg []string, force bool) (string, error) {
+func createPullDir(a *clibase.App, jobID string, dirArg []string, force bool) (string, error) {
 	dest := jobID
 	if len(dirArg) > 0 {
 		dest = dirArg[0]
 	}
-	dest, err := a.absPath(dest)
+	dest, err := a.AbsPath(dest)
 	if err != nil {
 		return "", err
 	}
@@ -101,7 +102,7 @@ func createPullDir(a *app, jobID string, dirArg []string, force bool) (string, e
 		return "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists and is not empty", dest).Hint("add --force to overwrite the files that differ, or name another directory")
 	}
 	if err := os.MkdirAll(dest, 0o755); err != nil {
-		return "", invalidInputf("cannot create the destination: %w", err).Hint("choose a directory that you can write to")
+		return "", clibase.InvalidInputf("cannot create the destination: %w", err).Hint("choose a directory that you can write to")
 	}
 	return dest, nil
 }

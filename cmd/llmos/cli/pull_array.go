@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -16,8 +17,8 @@ const runsFileName = "runs.csv"
 
 // arrayPull downloads the files of every job of an array.
 type arrayPull struct {
-	a       *app
-	s       *session
+	a       *clibase.App
+	s       *clibase.Session
 	timeout time.Duration
 	rank    int32
 	attempt uint64 // 0 selects all attempts
@@ -31,16 +32,16 @@ func (p *arrayPull) run(ctx context.Context, array *pb.Job) error {
 	defer cancel()
 	list, err := p.s.ListRuns(callCtx, &pb.ListRunsRequest{JobIds: []string{array.Id}})
 	if err != nil {
-		return p.s.diagnoseError(err)
+		return p.s.DiagnoseError(err)
 	}
 	path := filepath.Join(p.dest, runsFileName)
 	if err := os.WriteFile(path, formatRunsCSV(list), 0o644); err != nil {
-		return invalidInputf("cannot write the list of runs: %w", err).Hint("choose a directory that you can write to")
+		return clibase.InvalidInputf("cannot write the list of runs: %w", err).Hint("choose a directory that you can write to")
 	}
-	p.a.reportDownload(path)
+	p.a.ReportDownload(path)
 	notePartialReruns(callCtx, p.a, p.s, []*pb.Job{array})
 	if dir := workdirWithoutUpload(array.Spec); dir != "" {
-		p.a.eprintf("note: the files of %s are in the shared directory %s, so llmos wrote only %s\n", array.Id, sanitizeLine(dir), runsFileName)
+		p.a.Eprintf("note: the files of %s are in the shared directory %s, so llmos wrote only %s\n", array.Id, clibase.SanitizeLine(dir), runsFileName)
 		return nil
 	}
 	failed := 0
@@ -52,7 +53,7 @@ func (p *arrayPull) run(ctx context.Context, array *pb.Job) error {
 			return err
 		case err != nil:
 			failed++
-			p.a.eprintf("cannot download %s: %v\n", run.JobId, err)
+			p.a.Eprintf("cannot download %s: %v\n", run.JobId, err)
 		}
 	}
 	if failed > 0 {
@@ -80,12 +81,12 @@ func (p *arrayPull) pullRun(ctx context.Context, run *pb.Run) error {
 	files, err := p.s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: run.JobId, Rank: p.rank, Attempt: p.attempt, AllAttempts: true})
 	switch {
 	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND, fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT && !client.Finished(run.State):
-		p.a.eprintf("skipped %s: %s\n", run.JobId, fault.From(err).Fault.Message)
+		p.a.Eprintf("skipped %s: %s\n", run.JobId, fault.From(err).Fault.Message)
 		return nil
 	case err != nil:
 		return err
 	case files.Artifact == nil:
-		p.a.eprintf("skipped %s: the job wrote no files\n", run.JobId)
+		p.a.Eprintf("skipped %s: the job wrote no files\n", run.JobId)
 		return nil
 	}
 	if err := os.MkdirAll(filepath.Join(p.dest, run.JobId), 0o755); err != nil {

@@ -8,15 +8,16 @@ import (
 	"strconv"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
 
 // downloadWrittenFiles downloads the files of all attempts into the existing directory dest.
-func downloadWrittenFiles(ctx context.Context, a *app, s *session, timeout time.Duration, files *pb.CollectFilesResponse, dest string) error {
+func downloadWrittenFiles(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, files *pb.CollectFilesResponse, dest string) error {
 	quiet := *a
-	quiet.out = io.Discard
+	quiet.Out = io.Discard
 	download := func(ref *pb.ArtifactRef, to string) error {
 		if err := os.MkdirAll(to, 0o755); err != nil {
 			return err
@@ -31,8 +32,8 @@ func downloadWrittenFiles(ctx context.Context, a *app, s *session, timeout time.
 	// These exist only for a shell or notebook.
 	_ = os.Remove(filepath.Join(dest, taskconventions.WrittenFilesLayout))
 	_ = os.RemoveAll(filepath.Join(dest, taskconventions.WrittenPackagesDir))
-	a.reportDownload(dest)
-	a.printWarnings(files.Warnings)
+	a.ReportDownload(dest)
+	a.PrintWarnings(files.Warnings)
 	if files.Incomplete {
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s lacks some files that %s wrote", dest, files.JobId).
 			Hint("if a node with the missing files returns, repeat the command with --force")

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
@@ -37,9 +38,9 @@ Example queue file for "llmos queue apply":
       held: true                       # running jobs continue, but no new job starts
       requests: {per_min: 600, tokens_per_min: 1M}   # rate limits for the queue's services`
 
-func queueCommand(a *app) *cobra.Command {
+func queueCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "queue", Short: "Manage queues and quotas", Long: queueLong, Args: requireArgCount(0, 0, "the subcommand apply, ls, rm, set or usage"),
+		Use: "queue", Short: "Manage queues and quotas", Long: queueLong, Args: clibase.RequireArgCount(0, 0, "the subcommand apply, ls, rm, set or usage"),
 		Example: "  llmos queue apply queues.yaml\n  llmos queue ls\n  llmos queue usage",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -47,12 +48,12 @@ func queueCommand(a *app) *cobra.Command {
 	return cmd
 }
 
-func queueApplyCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func queueApplyCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var prune bool
 	cmd := &cobra.Command{
-		Use: "apply FILE", Short: "Create or update queues from a YAML file", Args: requireArgCount(1, 1, "one queue file"),
+		Use: "apply FILE", Short: "Create or update queues from a YAML file", Args: clibase.RequireArgCount(1, 1, "one queue file"),
 		Long: `Create or replace the queues that a YAML file defines. If any queue is invalid, no queue changes.
 Run "llmos queue --help" to see an example file.
 
@@ -64,7 +65,7 @@ unfinished jobs cannot be pruned.`,
 			if err != nil {
 				return err
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				req := &pb.SetQueuesRequest{Queues: queues}
 				if prune {
 					if req.Remove, err = listQueuesToPrune(ctx, s, queues); err != nil {
@@ -75,42 +76,42 @@ unfinished jobs cannot be pruned.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() {
-					a.printf("applied %s", humanize.Plural(len(queues), "queue"))
+				return a.PrintResult(&f, resp, func() {
+					a.Printf("applied %s", humanize.Plural(len(queues), "queue"))
 					if len(req.Remove) > 0 {
-						a.printf(", removed %s", joinWithAnd(req.Remove))
+						a.Printf(", removed %s", clibase.JoinWithAnd(req.Remove))
 					}
-					a.printf("\n")
-					a.printWarnings(resp.Warnings)
+					a.Printf("\n")
+					a.PrintWarnings(resp.Warnings)
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().BoolVar(&prune, "prune", false, "delete the queues that are not in the file")
 	return cmd
 }
 
 // readQueueFile reads and parses a queue file. The name "-" means standard input.
-func readQueueFile(ctx context.Context, a *app, name string) ([]*pb.Queue, error) {
-	from := inputFile{name: name, description: "queue file", maxBytes: jobspec.MaxFileBytes, notFoundHint: relativePathHint, consequence: "no queue was changed"}
-	src, err := a.readInputFile(ctx, from)
+func readQueueFile(ctx context.Context, a *clibase.App, name string) ([]*pb.Queue, error) {
+	from := clibase.InputFile{Name: name, Description: "queue file", MaxBytes: jobspec.MaxFileBytes, NotFoundHint: clibase.RelativePathHint, Consequence: "no queue was changed"}
+	src, err := a.ReadInputFile(ctx, from)
 	if err != nil {
 		return nil, err
 	}
 	queues, err := jobspec.ParseQueues(name, src)
 	var errs jobspec.ErrorList
 	if errors.As(err, &errs) {
-		return nil, &specErrors{file: name, errs: errs, consequence: from.consequence}
+		return nil, &clibase.SpecErrors{File: name, Errs: errs, Consequence: from.Consequence}
 	}
 	return queues, err
 }
 
 // listQueuesToPrune returns the names of the cluster's queues that are not in queues. The default
 // queue is never pruned.
-func listQueuesToPrune(ctx context.Context, s *session, queues []*pb.Queue) ([]string, error) {
-	keep := map[string]bool{defaultQueueName: true}
+func listQueuesToPrune(ctx context.Context, s *clibase.Session, queues []*pb.Queue) ([]string, error) {
+	keep := map[string]bool{clibase.DefaultQueueName: true}
 	for _, q := range queues {
 		keep[q.Name] = true
 	}
@@ -127,12 +128,12 @@ func listQueuesToPrune(ctx context.Context, s *session, queues []*pb.Queue) ([]s
 	return gone, nil
 }
 
-func queueListCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func queueListCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var stale bool
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List queues with their quotas and usage", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "ls", Short: "List queues with their quotas and usage", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `List the queue tree. The values for a queue include its child queues.
 
 Columns:
@@ -144,38 +145,38 @@ If any queue is restricted, the columns MAX-PRIORITY, ISOLATED and NETWORK show 
 effect, including those from parent queues. A * marks a value from the setting security.multi_team.`,
 		Example: "  llmos queue ls\n  llmos queue ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				resp, err := s.ListQueues(ctx, &pb.ListQueuesRequest{Stale: stale})
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() { showQueues(a, resp.Queues, stale) })
+				return a.PrintResult(&f, resp, func() { showQueues(a, resp.Queues, stale) })
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().BoolVar(&stale, "stale", false, "read from the contacted server instead of the leader; the result omits fair shares and may be out of date")
 	return cmd
 }
 
-func queueRemoveCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func queueRemoveCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	cmd := &cobra.Command{
-		Use: "rm NAME...", Short: "Delete queues", Args: requireArgCount(1, -1, "the names of one or more queues"),
+		Use: "rm NAME...", Short: "Delete queues", Args: clibase.RequireArgCount(1, -1, "the names of one or more queues"),
 		Long: `Delete one or more queues. You cannot delete a queue that has unfinished jobs. To delete a parent
 queue, also name all its child queues. If any queue cannot be deleted, no queue is deleted.`,
 		Example: "  llmos queue rm vision/old",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				if _, err := s.SetQueues(ctx, &pb.SetQueuesRequest{Remove: args}); err != nil {
 					return err
 				}
-				a.printf("removed %s\n", joinWithAnd(args))
+				a.Printf("removed %s\n", clibase.JoinWithAnd(args))
 				return nil
 			})
 		},
 	}
-	c.addFlags(cmd)
+	c.AddFlags(cmd)
 	return cmd
 }

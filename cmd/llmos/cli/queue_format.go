@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -12,12 +13,12 @@ import (
 // multiTeamMark follows a value that comes from the setting security.multi_team.
 const multiTeamMark = "*"
 
-func showQueues(a *app, views []*pb.QueueView, omitShares bool) {
-	a.printTable(queueTable(views, omitShares))
+func showQueues(a *clibase.App, views []*pb.QueueView, omitShares bool) {
+	a.PrintTable(queueTable(views, omitShares))
 	if slices.ContainsFunc(views, func(v *pb.QueueView) bool {
 		return isPriorityMaxByDefault(v.Effective) || isIsolatedByDefault(v.Effective)
 	}) {
-		a.printf("%s from the setting security.multi_team\n", multiTeamMark)
+		a.Printf("%s from the setting security.multi_team\n", multiTeamMark)
 	}
 }
 
@@ -35,7 +36,7 @@ func isRestrictedQueue(v *pb.QueueView) bool {
 }
 
 // queueRuleCells returns the cells for a queue's priority limit, isolation and network policy.
-func queueRuleCells(r *pb.EffectiveQueueRules) []tableCell {
+func queueRuleCells(r *pb.EffectiveQueueRules) []clibase.TableCell {
 	priority, isolated := "-", "no"
 	if r.GetPriorityMax() > 0 {
 		priority = fmt.Sprint(r.PriorityMax)
@@ -49,18 +50,18 @@ func queueRuleCells(r *pb.EffectiveQueueRules) []tableCell {
 	if isIsolatedByDefault(r) {
 		isolated += multiTeamMark
 	}
-	return []tableCell{plainCell(priority), plainCell(isolated), plainCell(enumDisplayName(r.GetNetwork().String(), "NETWORK_REACH_"))}
+	return []clibase.TableCell{clibase.PlainCell(priority), clibase.PlainCell(isolated), clibase.PlainCell(clibase.EnumDisplayName(r.GetNetwork().String(), "NETWORK_REACH_"))}
 }
 
 // queueTable returns the queue tree as a table, with children indented below the parent. omitShares
 // hides the values that only the leader computes.
-func queueTable(views []*pb.QueueView, omitShares bool) *table {
-	t := &table{header: []string{"QUEUE", "WEIGHT", "SHARE", "FAIR", "RUNNING", "PENDING", "PAST", "QUOTA"},
-		rightAligned: map[int]bool{1: true, 2: true, 3: true, 4: true, 5: true, 6: true}}
+func queueTable(views []*pb.QueueView, omitShares bool) *clibase.Table {
+	t := &clibase.Table{Header: []string{"QUEUE", "WEIGHT", "SHARE", "FAIR", "RUNNING", "PENDING", "PAST", "QUOTA"},
+		RightAligned: map[int]bool{1: true, 2: true, 3: true, 4: true, 5: true, 6: true}}
 	const rulesColumn = 7
 	restricted := slices.ContainsFunc(views, isRestrictedQueue)
 	if restricted {
-		t.header = slices.Insert(t.header, rulesColumn, "MAX-PRIORITY", "ISOLATED", "NETWORK")
+		t.Header = slices.Insert(t.Header, rulesColumn, "MAX-PRIORITY", "ISOLATED", "NETWORK")
 	}
 	sorted := slices.SortedStableFunc(slices.Values(views), func(a, b *pb.QueueView) int {
 		return slices.Compare(strings.Split(a.GetQueue().GetName(), "/"), strings.Split(b.GetQueue().GetName(), "/"))
@@ -72,12 +73,12 @@ func queueTable(views []*pb.QueueView, omitShares bool) *table {
 		if omitShares {
 			share, fair, past = "-", "-", "-"
 		}
-		row := []tableCell{plainCell(strings.Repeat("  ", len(path)-1) + path[len(path)-1]), plainCell(fmt.Sprint(q.GetWeight())), plainCell(share), plainCell(fair),
-			plainCell(formatCountWithLimit(v.Running, q.GetRunningMax())), plainCell(formatCountWithLimit(v.Pending, q.GetPendingMax())), plainCell(past), plainCell(formatQueueQuota(v, omitShares))}
+		row := []clibase.TableCell{clibase.PlainCell(strings.Repeat("  ", len(path)-1) + path[len(path)-1]), clibase.PlainCell(fmt.Sprint(q.GetWeight())), clibase.PlainCell(share), clibase.PlainCell(fair),
+			clibase.PlainCell(formatCountWithLimit(v.Running, q.GetRunningMax())), clibase.PlainCell(formatCountWithLimit(v.Pending, q.GetPendingMax())), clibase.PlainCell(past), clibase.PlainCell(formatQueueQuota(v, omitShares))}
 		if restricted {
 			row = slices.Insert(row, rulesColumn, queueRuleCells(v.Effective)...)
 		}
-		t.addRow(row...)
+		t.AddRow(row...)
 	}
 	return t
 }
@@ -130,7 +131,7 @@ func formatQueueQuota(v *pb.QueueView, omitShares bool) string {
 		parts = append(parts, text)
 	}
 	if l := v.GetQueue().GetRequests(); l.GetRequestsPerMin()+l.GetTokensPerMin() > 0 {
-		parts = append(parts, formatRateLimit(l))
+		parts = append(parts, clibase.FormatRateLimit(l))
 	}
 	idle := v.GetQueue().GetIdleGpus()
 	if ms := idle.GetWarnAfterMs(); ms > 0 {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -13,7 +14,7 @@ import (
 // queueTree holds the cluster's queues by name.
 type queueTree map[string]*pb.QueueView
 
-func fetchQueueTree(ctx context.Context, s *session) (queueTree, error) {
+func fetchQueueTree(ctx context.Context, s *clibase.Session) (queueTree, error) {
 	resp, err := s.ListQueues(ctx, &pb.ListQueuesRequest{})
 	tree := queueTree{}
 	for _, v := range resp.GetQueues() {
@@ -38,7 +39,7 @@ func (t queueTree) restrictions(name string) *pb.Queue {
 
 // setQueuesAndWarn sends req, and prints a warning for each restriction that req loosens. A failure
 // to compare the restrictions does not fail the change.
-func setQueuesAndWarn(ctx context.Context, a *app, s *session, req *pb.SetQueuesRequest) (*pb.SetQueuesResponse, error) {
+func setQueuesAndWarn(ctx context.Context, a *clibase.App, s *clibase.Session, req *pb.SetQueuesRequest) (*pb.SetQueuesResponse, error) {
 	before, errBefore := fetchQueueTree(ctx, s)
 	resp, err := s.SetQueues(ctx, req)
 	if err != nil {
@@ -46,11 +47,11 @@ func setQueuesAndWarn(ctx context.Context, a *app, s *session, req *pb.SetQueues
 	}
 	after, errAfter := fetchQueueTree(ctx, s)
 	if cmp.Or(errBefore, errAfter) != nil {
-		a.printWarnings([]string{"cannot check whether the file loosens a restriction; to see the restrictions, run: llmos queue ls"})
+		a.PrintWarnings([]string{"cannot check whether the file loosens a restriction; to see the restrictions, run: llmos queue ls"})
 		return resp, nil
 	}
 	for _, q := range req.Queues {
-		a.printWarnings(loosenedRestrictions(before, after, q.Name))
+		a.PrintWarnings(loosenedRestrictions(before, after, q.Name))
 	}
 	return resp, nil
 }
@@ -68,7 +69,7 @@ func loosenedRestrictions(before, after queueTree, name string) (warnings []stri
 		warnings = append(warnings, fmt.Sprintf("queue %s: the file %s; to undo this change, set \"%s: %v\" in the file and apply the file again", name, change, field, value))
 	}
 	if q.Network < old.Network && now.Network < was.Network { // stricter policies have higher values
-		from, to := enumDisplayName(was.Network.String(), "NETWORK_REACH_"), enumDisplayName(now.Network.String(), "NETWORK_REACH_")
+		from, to := clibase.EnumDisplayName(was.Network.String(), "NETWORK_REACH_"), clibase.EnumDisplayName(now.Network.String(), "NETWORK_REACH_")
 		warn(fmt.Sprintf("loosens the network policy from %s to %s", from, to), "network", from)
 	}
 	if old.Isolated && !now.Isolated {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -19,20 +20,20 @@ type queueSetFlags struct{ network, priorityMax, account string }
 // buildChange validates the flags, and returns a function that applies them to a queue.
 func (o queueSetFlags) buildChange() (func(*pb.Queue), error) {
 	if o == (queueSetFlags{}) {
-		return nil, invalidInputf("no setting to change").Hint("use --network, --priority-max or --account; to change other settings, run: llmos queue apply FILE")
+		return nil, clibase.InvalidInputf("no setting to change").Hint("use --network, --priority-max or --account; to change other settings, run: llmos queue apply FILE")
 	}
 	if !slices.Contains([]string{"", "all", "cluster", "none"}, o.network) {
-		return nil, invalidInputf("invalid network policy %s: must be all, cluster or none", fault.Quoted(o.network)).At("--network", 0)
+		return nil, clibase.InvalidInputf("invalid network policy %s: must be all, cluster or none", fault.Quoted(o.network)).At("--network", 0)
 	}
 	network := pb.NetworkReach(pb.NetworkReach_value["NETWORK_REACH_"+strings.ToUpper(o.network)])
 	var priorityMax int32
 	if o.priorityMax != "" {
 		var err error
 		if priorityMax, err = jobspec.ParsePriority(o.priorityMax); err != nil {
-			return nil, errorAtField(err, "--priority-max")
+			return nil, clibase.ErrorAtField(err, "--priority-max")
 		}
 		if priorityMax == 0 {
-			return nil, invalidInputf("the priority limit must be at least 1").At("--priority-max", 0).Hint("to remove the limit, apply a queue file without priority_max: llmos queue apply FILE")
+			return nil, clibase.InvalidInputf("the priority limit must be at least 1").At("--priority-max", 0).Hint("to remove the limit, apply a queue file without priority_max: llmos queue apply FILE")
 		}
 	}
 	return func(q *pb.Queue) {
@@ -40,12 +41,12 @@ func (o queueSetFlags) buildChange() (func(*pb.Queue), error) {
 	}, nil
 }
 
-func queueSetCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func queueSetCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var o queueSetFlags
 	cmd := &cobra.Command{
-		Use: "set NAME...", Short: "Change the network policy, priority limit or Unix account of queues", Args: requireArgCount(1, -1, "the names of one or more queues"),
+		Use: "set NAME...", Short: "Change the network policy, priority limit or Unix account of queues", Args: clibase.RequireArgCount(1, -1, "the names of one or more queues"),
 		Long: `Change security settings of existing queues, and keep their other settings. If any queue cannot be
 changed, no queue changes.
 
@@ -58,7 +59,7 @@ in that file.`,
 				return err
 			}
 			names := slices.Compact(slices.Sorted(slices.Values(args)))
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				queues, err := fetchQueues(ctx, s, names)
 				if err != nil {
 					return err
@@ -70,15 +71,15 @@ in that file.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() {
-					a.printf("updated %s\n", joinWithAnd(names))
-					a.printWarnings(resp.Warnings)
+				return a.PrintResult(&f, resp, func() {
+					a.Printf("updated %s\n", clibase.JoinWithAnd(names))
+					a.PrintWarnings(resp.Warnings)
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().StringVar(&o.network, "network", "", "limit the tasks' outbound connections with `POLICY`: all, cluster or none")
 	cmd.Flags().StringVar(&o.priorityMax, "priority-max", "", "allow jobs a priority of at most `PRIORITY`: low, normal, high, urgent, or a number from 1 to 100")
 	cmd.Flags().StringVar(&o.account, "account", "", "run all tasks as the Unix `USER`")
@@ -86,7 +87,7 @@ in that file.`,
 }
 
 // fetchQueues returns the current records of the named queues.
-func fetchQueues(ctx context.Context, s *session, names []string) (queues []*pb.Queue, err error) {
+func fetchQueues(ctx context.Context, s *clibase.Session, names []string) (queues []*pb.Queue, err error) {
 	resp, err := s.ListQueues(ctx, &pb.ListQueuesRequest{})
 	if err != nil {
 		return nil, err

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/usagereport"
@@ -19,13 +20,13 @@ type usagePeriodFlags struct {
 	from, to, month string
 }
 
-func queueUsageCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func queueUsageCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	var period usagePeriodFlags
 	var by, prices []string
-	f := outputFormat{hasCSV: true}
+	f := clibase.OutputFormat{HasCSV: true}
 	cmd := &cobra.Command{
-		Use: "usage", Short: "Show allocated and used GPU hours by queue and user", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "usage", Short: "Show allocated and used GPU hours by queue and user", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Show resource usage by queue and user: allocated and used GPU hours, CPU core hours, the number of
 finished jobs and the mean wait. For services, the table also shows the number of requests, prompt
 tokens and completion tokens.
@@ -39,18 +40,18 @@ updated every 5 minutes. Dates are in UTC. JSON output contains the daily record
 		Example: "  llmos queue usage\n  llmos queue usage --days 7\n  llmos queue usage --from 2026-03-01 --to 2026-03-15 --by queue,model\n" +
 			"  llmos queue usage --month 2026-03 --price H100-80GB=2.50 -o csv",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			req, err := period.buildRequest(a.now())
+			req, err := period.buildRequest(a.Now())
 			if err != nil {
 				return err
 			}
-			if f.json && len(by)+len(prices) > 0 {
-				return invalidInputf("--by and --price cannot be used with -o json, which prints the daily records").Hint("use -o csv")
+			if f.JSON && len(by)+len(prices) > 0 {
+				return clibase.InvalidInputf("--by and --price cannot be used with -o json, which prints the daily records").Hint("use -o csv")
 			}
 			layout, err := usagereport.ParseLayout(by, prices)
 			if err != nil {
 				return err
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				resp, err := s.ListUsage(ctx, req)
 				if err != nil {
 					return err
@@ -58,22 +59,22 @@ updated every 5 minutes. Dates are in UTC. JSON output contains the daily record
 				if err := layout.Prices.CheckComplete(resp.Days); err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() {
-					replaceUserIDs(ctx, s, resp.Days, func(d *pb.UsageDay) *string { return &d.User })
-					if f.csv {
-						a.printData("%s", usagereport.CSV(resp.Days, layout))
+				return a.PrintResult(&f, resp, func() {
+					clibase.ReplaceUserIDs(ctx, s, resp.Days, func(d *pb.UsageDay) *string { return &d.User })
+					if f.CSV {
+						a.PrintData("%s", usagereport.CSV(resp.Days, layout))
 					} else {
 						showQueueUsage(a, resp.Days, layout)
 					}
 					for _, model := range layout.Prices.UnusedModels(resp.Days) {
-						a.eprintf("note: the price for %s was not used, because the report has no GPU of that model\n", fault.Quoted(model))
+						a.Eprintf("note: the price for %s was not used, because the report has no GPU of that model\n", fault.Quoted(model))
 					}
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	flags := cmd.Flags()
 	flags.Int64Var(&period.days, "days", 0, "include only the last `N` days, including today (default: all retained data, up to 400 days)")
 	flags.StringVar(&period.from, "from", "", "include only the days from this `DATE`, such as 2026-03-01")
@@ -89,15 +90,15 @@ func (p usagePeriodFlags) buildRequest(now time.Time) (*pb.ListUsageRequest, err
 	hasRange := p.from != "" || p.to != ""
 	switch {
 	case p.days < 0:
-		return nil, invalidInputf("invalid --days %d: must not be negative", p.days)
+		return nil, clibase.InvalidInputf("invalid --days %d: must not be negative", p.days)
 	case p.days > 0 && (hasRange || p.month != ""), hasRange && p.month != "":
-		return nil, invalidInputf("the flags select more than one period").Hint("use either --days, or --month, or --from and --to")
+		return nil, clibase.InvalidInputf("the flags select more than one period").Hint("use either --days, or --month, or --from and --to")
 	case p.days > 0:
 		return &pb.ListUsageRequest{FromDay: max(dayNumber(now)-p.days+1, 0)}, nil
 	case p.month != "":
 		first, err := time.Parse("2006-01", p.month)
 		if err != nil || dayNumber(first) < 0 {
-			return nil, invalidInputf("invalid month %s", fault.Quoted(p.month)).Hint("use the form YYYY-MM, such as 2026-03").At("--month", 0)
+			return nil, clibase.InvalidInputf("invalid month %s", fault.Quoted(p.month)).Hint("use the form YYYY-MM, such as 2026-03").At("--month", 0)
 		}
 		return &pb.ListUsageRequest{FromDay: dayNumber(first), ToDay: dayNumber(first.AddDate(0, 1, -1))}, nil
 	}
@@ -110,7 +111,7 @@ func (p usagePeriodFlags) buildRequest(now time.Time) (*pb.ListUsageRequest, err
 		return nil, err
 	}
 	if to > 0 && from > to {
-		return nil, invalidInputf("--from %s is after --to %s", p.from, p.to).Hint("swap the dates")
+		return nil, clibase.InvalidInputf("--from %s is after --to %s", p.from, p.to).Hint("swap the dates")
 	}
 	return &pb.ListUsageRequest{FromDay: from, ToDay: to}, nil
 }
@@ -123,7 +124,7 @@ func parseUsageDate(flag, text string) (int64, error) {
 	}
 	date, err := time.Parse(time.DateOnly, text)
 	if err != nil || dayNumber(date) <= 0 {
-		return 0, invalidInputf("invalid date %s", fault.Quoted(text)).Hint("use a date after 1970-01-01 in the form YYYY-MM-DD, such as 2026-03-01").At(flag, 0)
+		return 0, clibase.InvalidInputf("invalid date %s", fault.Quoted(text)).Hint("use a date after 1970-01-01 in the form YYYY-MM-DD, such as 2026-03-01").At(flag, 0)
 	}
 	return dayNumber(date), nil
 }

@@ -6,17 +6,18 @@ import (
 	"strings"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/usagereport"
 )
 
-func showQueueUsage(a *app, days []*pb.UsageDay, l usagereport.Layout) {
+func showQueueUsage(a *clibase.App, days []*pb.UsageDay, l usagereport.Layout) {
 	if len(days) == 0 {
-		a.eprintf("no usage has been recorded in this period\n")
+		a.Eprintf("no usage has been recorded in this period\n")
 		return
 	}
-	a.printTable(queueUsageTable(days, l))
-	a.eprintf("usage from %s to %s (UTC)\n", usagereport.FormatDay(days[0].Day), usagereport.FormatDay(days[len(days)-1].Day))
+	a.PrintTable(queueUsageTable(days, l))
+	a.Eprintf("usage from %s to %s (UTC)\n", usagereport.FormatDay(days[0].Day), usagereport.FormatDay(days[len(days)-1].Day))
 }
 
 // usageColumn is a column of values in the usage table.
@@ -62,9 +63,9 @@ func usageTableColumns(l usagereport.Layout, total *usagereport.Row) []usageColu
 	}
 	if total.Requests > 0 {
 		columns = append(columns,
-			usageColumn{"REQUESTS", func(s *usagereport.Row) string { return formatCount(s.Requests) }},
-			usageColumn{"PROMPT TOKENS", func(s *usagereport.Row) string { return formatCount(s.PromptTokens) }},
-			usageColumn{"ANSWER TOKENS", func(s *usagereport.Row) string { return formatCount(s.CompletionTokens) }})
+			usageColumn{"REQUESTS", func(s *usagereport.Row) string { return clibase.FormatCount(s.Requests) }},
+			usageColumn{"PROMPT TOKENS", func(s *usagereport.Row) string { return clibase.FormatCount(s.PromptTokens) }},
+			usageColumn{"ANSWER TOKENS", func(s *usagereport.Row) string { return clibase.FormatCount(s.CompletionTokens) }})
 	}
 	return columns
 }
@@ -77,26 +78,26 @@ func formatMeanWait(s *usagereport.Row) string {
 }
 
 // queueUsageTable returns one row for each group, and a total if there are several groups.
-func queueUsageTable(days []*pb.UsageDay, l usagereport.Layout) *table {
+func queueUsageTable(days []*pb.UsageDay, l usagereport.Layout) *clibase.Table {
 	rows, total := usagereport.Sum(days, l)
 	columns := usageTableColumns(l, total)
-	t := &table{rightAligned: map[int]bool{}}
+	t := &clibase.Table{RightAligned: map[int]bool{}}
 	for _, name := range l.By {
-		t.header = append(t.header, strings.ToUpper(name))
+		t.Header = append(t.Header, strings.ToUpper(name))
 	}
 	for _, c := range columns {
-		t.rightAligned[len(t.header)] = true
-		t.header = append(t.header, c.header)
+		t.RightAligned[len(t.Header)] = true
+		t.Header = append(t.Header, c.header)
 	}
 	addRow := func(s *usagereport.Row, empty string) {
-		var cells []tableCell
+		var cells []clibase.TableCell
 		for i := range l.By {
-			cells = append(cells, plainCell(cmp.Or(s.Group[i], empty)))
+			cells = append(cells, clibase.PlainCell(cmp.Or(s.Group[i], empty)))
 		}
 		for _, c := range columns {
-			cells = append(cells, plainCell(c.format(s)))
+			cells = append(cells, clibase.PlainCell(c.format(s)))
 		}
-		t.addRow(cells...)
+		t.AddRow(cells...)
 	}
 	for _, s := range rows {
 		addRow(s, "-")

@@ -3,6 +3,7 @@ package cli
 import (
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
 	"llmos/proto/util/humanize"
@@ -13,7 +14,7 @@ import (
 // formatRemovalLoss returns the full answer for one node, with the way to save each kind of data.
 func formatRemovalLoss(n *pb.Node, loss *pb.RemovalLoss) string {
 	var lines []string
-	add := func(what, advice string) { lines = append(lines, "  "+sanitizeLine(what)+": "+advice) }
+	add := func(what, advice string) { lines = append(lines, "  "+clibase.SanitizeLine(what)+": "+advice) }
 	if loss.Tasks > 0 {
 		add(removal.DescribeWork(loss)[0], "to move them, run: llmos drain "+n.Name+" --now")
 	}
@@ -54,5 +55,5 @@ func formatStayingData(node string, loss *pb.RemovalLoss) string {
 	if len(parts) == 0 {
 		return ""
 	}
-	return node + ": the drain does not move " + sanitizeLine(strings.Join(parts, "; "))
+	return node + ": the drain does not move " + clibase.SanitizeLine(strings.Join(parts, "; "))
 }

@@ -6,14 +6,15 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
-func repairCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func repairCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "repair NODE [DEVICE]", Short: "Return a repaired node or GPU to service", Args: requireArgCount(1, 2, "a node and an optional device"),
+		Use: "repair NODE [DEVICE]", Short: "Return a repaired node or GPU to service", Args: clibase.RequireArgCount(1, 2, "a node and an optional device"),
 		Long: `Mark a node or one of its GPUs as repaired, so that the scheduler uses the hardware again. DEVICE is
 a GPU's index or ID.
 
@@ -28,23 +29,23 @@ The command does not reset the GPU. If the GPU needs a reset, reset the GPU firs
 			if len(args) > 1 {
 				req.DeviceId = args[1]
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				resp, err := s.RepairNode(ctx, req)
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() {
+				return a.PrintResult(&f, resp, func() {
 					for _, text := range resp.Cleared {
-						a.printf("%s: cleared: %s\n", args[0], text)
+						a.Printf("%s: cleared: %s\n", args[0], text)
 					}
 					if len(resp.Cleared) == 0 {
-						a.printf("%s has no recorded errors to clear\n", strings.Join(args, " "))
+						a.Printf("%s has no recorded errors to clear\n", strings.Join(args, " "))
 					}
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/display"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -39,23 +40,23 @@ var reportPartDescriptions = []struct{ part, means string }{
 }
 
 // reportCommand returns the `llmos report` command.
-func reportCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "report JOB", Short: "Break down a job's run time into training and overhead", Args: requireArgCount(1, 1, "the ID or name of one job"), Long: reportLong,
+func reportCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "report JOB", Short: "Break down a job's run time into training and overhead", Args: clibase.RequireArgCount(1, 1, "the ID or name of one job"), Long: reportLong,
 		Example: "  llmos report train-1\n  llmos report -o json train"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			r, err := s.GetReport(ctx, &pb.GetReportRequest{JobId: args[0]})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, r, func() {
+			return a.PrintResult(&output, r, func() {
 				view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: r.JobId}) // the report is useful without the job and its events
-				writeJobReport(a.messageOut(), view.GetJob(), r)
-				writeStallEvents(a.messageOut(), view.GetEvents(), a.location)
+				writeJobReport(a.MessageOut(), view.GetJob(), r)
+				writeStallEvents(a.MessageOut(), view.GetEvents(), a.Location)
 			})
 		})
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -16,8 +17,8 @@ import (
 
 // reserveFlags holds the flags of `llmos reserve`.
 type reserveFlags struct {
-	conn        connectionFlags
-	output      outputFormat
+	conn        clibase.ConnectionFlags
+	output      clibase.OutputFormat
 	start       string
 	duration    string
 	nodeCount   int32
@@ -39,22 +40,22 @@ capacity.
 
 Times without a time zone use your local time zone.`
 
-func reserveCommand(a *app) *cobra.Command {
+func reserveCommand(a *clibase.App) *cobra.Command {
 	o := &reserveFlags{}
 	cmd := &cobra.Command{
-		Use: "reserve NAME", Short: "Reserve nodes or GPUs for a period of time", Long: reserveLong, Args: requireArgCount(1, 1, "the name of one reservation"),
+		Use: "reserve NAME", Short: "Reserve nodes or GPUs for a period of time", Long: reserveLong, Args: clibase.RequireArgCount(1, 1, "the name of one reservation"),
 		Example: "  llmos reserve friday --start 2026-11-27T08:00 --for 4h --nodes 4\n" +
 			"  llmos reserve demo --for 2h --gpus 32 --where 'gpu_model = H100-80GB' --queue vision\n" +
 			"  llmos reserve cooling --start 2026-11-28T06:00 --for 1h --node gpu-1,gpu-2 --maintenance",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if o.dryRun && o.output.json {
-				return invalidInputf("--output json cannot be used with --dry-run, which prints only text").Hint("omit one of the flags")
+			if o.dryRun && o.output.JSON {
+				return clibase.InvalidInputf("--output json cannot be used with --dry-run, which prints only text").Hint("omit one of the flags")
 			}
 			r, err := reservationFromFlags(a, o, args[0])
 			if err != nil {
 				return err
 			}
-			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &o.conn, func(ctx context.Context, s *clibase.Session) error {
 				plan, err := s.PlanReservation(ctx, &pb.PlanReservationRequest{Reservation: r})
 				// A server of an earlier release cannot plan a reservation, but can create it.
 				if err != nil && o.dryRun {
@@ -62,28 +63,28 @@ func reserveCommand(a *app) *cobra.Command {
 				}
 				stops := describeReservationConflicts(a, plan)
 				if o.dryRun {
-					a.printf("%s\n", cmp.Or(stops, "no running job is expected to overlap the reservation"))
-					a.eprintf("dry run: the reservation was not created\n")
+					a.Printf("%s\n", cmp.Or(stops, "no running job is expected to overlap the reservation"))
+					a.Eprintf("dry run: the reservation was not created\n")
 					return nil
 				}
 				resp, err := s.CreateReservation(ctx, &pb.CreateReservationRequest{Reservation: r})
 				if err != nil {
 					return mapReservationErrorToFlag(err)
 				}
-				return a.printResult(&o.output, resp, func() {
-					a.printf("created reservation %s: %s from %s to %s\n", r.Name, formatReservedCapacity(r, nil), a.formatLocalTime(r.StartMs), a.formatLocalTime(r.EndMs))
+				return a.PrintResult(&o.output, resp, func() {
+					a.Printf("created reservation %s: %s from %s to %s\n", r.Name, formatReservedCapacity(r, nil), a.FormatLocalTime(r.StartMs), a.FormatLocalTime(r.EndMs))
 					if stops != "" {
-						a.printf("%s\n", stops)
+						a.Printf("%s\n", stops)
 					}
 					if r.Kind == pb.ReservationKind_RESERVATION_KIND_USE {
-						a.eprintf("  llmos run --reservation %s -- ...   %s\n", r.Name, a.stderrColorizer().colorize(styleFaint, "# run a job in the reservation"))
+						a.Eprintf("  llmos run --reservation %s -- ...   %s\n", r.Name, a.StderrColorizer().Colorize(clibase.StyleFaint, "# run a job in the reservation"))
 					}
 				})
 			})
 		},
 	}
-	o.conn.addFlags(cmd)
-	o.output.addFlag(cmd)
+	o.conn.AddFlags(cmd)
+	o.output.AddFlag(cmd)
 	f := cmd.Flags()
 	f.StringVar(&o.start, "start", "now", "start the reservation at `TIME`, such as 2026-11-25T08:00")
 	f.StringVar(&o.duration, "for", "", "keep the reservation for `DURATION`, such as 2h or 3d (required)")
@@ -100,28 +101,28 @@ func reserveCommand(a *app) *cobra.Command {
 }
 
 // reservationFromFlags builds and validates a reservation from the flags.
-func reservationFromFlags(a *app, o *reserveFlags, name string) (*pb.Reservation, error) {
+func reservationFromFlags(a *clibase.App, o *reserveFlags, name string) (*pb.Reservation, error) {
 	r := &pb.Reservation{Name: name, Kind: pb.ReservationKind_RESERVATION_KIND_USE, NodeIds: o.nodeNames, Nodes: o.nodeCount, Gpus: o.gpus, Queue: o.queue, Reason: o.reason}
 	if o.maintenance {
 		r.Kind = pb.ReservationKind_RESERVATION_KIND_MAINTENANCE
 	}
 	var err error
-	if r.StartMs = a.now().UnixMilli(); o.start != "now" {
-		if r.StartMs, err = jobspec.ParseTime(o.start, a.location); err != nil {
-			return nil, errorAtField(err, "--start")
+	if r.StartMs = a.Now().UnixMilli(); o.start != "now" {
+		if r.StartMs, err = jobspec.ParseTime(o.start, a.Location); err != nil {
+			return nil, clibase.ErrorAtField(err, "--start")
 		}
 	}
 	if o.duration == "" {
-		return nil, invalidInputf("--for is required").Hint("set the duration of the reservation, such as --for 2h")
+		return nil, clibase.InvalidInputf("--for is required").Hint("set the duration of the reservation, such as --for 2h")
 	}
 	length, err := jobspec.ParseDuration(o.duration)
 	if err != nil {
-		return nil, errorAtField(err, "--for")
+		return nil, clibase.ErrorAtField(err, "--for")
 	}
 	r.EndMs = r.StartMs + length
 	if o.where != "" {
 		if r.Where, err = jobspec.ParseWhere(o.where); err != nil {
-			return nil, errorAtField(err, "--where")
+			return nil, clibase.ErrorAtField(err, "--where")
 		}
 	}
 	if err := jobspec.ValidateReservation(r); err != nil {
@@ -137,12 +138,12 @@ var flagByReservationField = map[string]string{"name": "", "start": "--start", "
 
 // describeReservationConflicts describes the jobs that would overlap a reservation. It returns "" if
 // there are none or plan is nil.
-func describeReservationConflicts(a *app, plan *pb.PlanReservationResponse) string {
+func describeReservationConflicts(a *clibase.App, plan *pb.PlanReservationResponse) string {
 	var lines []string
 	if len(plan.GetStoppedJobIds()) > 0 {
 		at := "now"
-		if plan.StopMs > a.now().UnixMilli() {
-			at = "at " + a.formatLocalTime(plan.StopMs)
+		if plan.StopMs > a.Now().UnixMilli() {
+			at = "at " + a.FormatLocalTime(plan.StopMs)
 		}
 		lines = append(lines, "the reservation stops these jobs "+at+", unless they finish first: "+strings.Join(plan.GetStoppedJobIds(), ", "))
 	}
@@ -163,39 +164,39 @@ func mapReservationErrorToFlag(err error) error {
 	return f
 }
 
-func reserveListCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func reserveListCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List reservations", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "ls", Short: "List reservations", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `List active and upcoming reservations, ordered by start time. Times are shown in your local time
 zone.`,
 		Example: "  llmos reserve ls",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				resp, err := s.ListReservations(ctx, &pb.ListReservationsRequest{})
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() { showReservations(a, resp.Reservations, fetchNodeNames(ctx, s)) })
+				return a.PrintResult(&f, resp, func() { showReservations(a, resp.Reservations, clibase.FetchNodeNames(ctx, s)) })
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
-func showReservations(a *app, all []*pb.Reservation, nodes map[string]string) {
+func showReservations(a *clibase.App, all []*pb.Reservation, nodes map[string]string) {
 	if len(all) == 0 {
-		a.eprintf("no reservations found; for examples, run: llmos reserve --help\n")
+		a.Eprintf("no reservations found; for examples, run: llmos reserve --help\n")
 		return
 	}
-	t := &table{header: []string{"NAME", "STATE", "START", "END", "ROOM", "FOR", "REASON"}}
+	t := &clibase.Table{Header: []string{"NAME", "STATE", "START", "END", "ROOM", "FOR", "REASON"}}
 	for _, r := range all {
-		state := tableCell{formatReservationState(a, r), ""}
-		if state.text == "now" {
-			state.color = colorGreen
+		state := clibase.TableCell{Text: formatReservationState(a, r), Color: ""}
+		if state.Text == "now" {
+			state.Color = clibase.ColorGreen
 		}
 		who := "jobs with --reservation"
 		switch {
@@ -204,16 +205,16 @@ func showReservations(a *app, all []*pb.Reservation, nodes map[string]string) {
 		case r.Queue != "":
 			who = "queue " + r.Queue
 		}
-		t.addRow(plainCell(r.Name), state, plainCell(a.formatLocalTime(r.StartMs)), plainCell(a.formatLocalTime(r.EndMs)), plainCell(formatReservedCapacity(r, nodes)), plainCell(who), plainCell(cmp.Or(r.Reason, "-")))
+		t.AddRow(clibase.PlainCell(r.Name), state, clibase.PlainCell(a.FormatLocalTime(r.StartMs)), clibase.PlainCell(a.FormatLocalTime(r.EndMs)), clibase.PlainCell(formatReservedCapacity(r, nodes)), clibase.PlainCell(who), clibase.PlainCell(cmp.Or(r.Reason, "-")))
 	}
-	a.printTable(t)
+	a.PrintTable(t)
 }
 
-func formatReservationState(a *app, r *pb.Reservation) string {
-	now := a.now().UnixMilli()
+func formatReservationState(a *clibase.App, r *pb.Reservation) string {
+	now := a.Now().UnixMilli()
 	switch {
 	case now < r.StartMs:
-		return "in " + formatDuration(time.Duration(r.StartMs-now)*time.Millisecond)
+		return "in " + clibase.FormatDuration(time.Duration(r.StartMs-now)*time.Millisecond)
 	case now < r.EndMs:
 		return "now"
 	}
@@ -232,7 +233,7 @@ func formatReservedCapacity(r *pb.Reservation, names map[string]string) string {
 		for i, id := range r.NodeIds {
 			words[i] = cmp.Or(names[id], id)
 		}
-		text = joinWithAnd(words)
+		text = clibase.JoinWithAnd(words)
 	case r.Nodes > 0:
 		text = humanize.Plural(int(r.Nodes), "node")
 	default:
@@ -246,21 +247,21 @@ func formatReservedCapacity(r *pb.Reservation, names map[string]string) string {
 
 const maxNamedReservationNodes = 4 // a reservation with more nodes shows only the node count
 
-func reserveRemoveCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func reserveRemoveCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	cmd := &cobra.Command{
-		Use: "rm NAME", Short: "Delete a reservation and release its capacity", Args: requireArgCount(1, 1, "the name of one reservation"),
+		Use: "rm NAME", Short: "Delete a reservation and release its capacity", Args: clibase.RequireArgCount(1, 1, "the name of one reservation"),
 		Example: "  llmos reserve rm friday",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				if _, err := s.RemoveReservation(ctx, &pb.RemoveReservationRequest{Name: args[0]}); err != nil {
 					return err
 				}
-				a.printf("deleted reservation %s\n", args[0])
+				a.Printf("deleted reservation %s\n", args[0])
 				return nil
 			})
 		},
 	}
-	c.addFlags(cmd)
+	c.AddFlags(cmd)
 	return cmd
 }

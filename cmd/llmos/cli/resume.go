@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -25,18 +26,18 @@ Tasks that started after the backup keep running, and their GPUs stay allocated.
 that are not in the backup, run "llmos stop --stray".`
 
 // resumeCommand returns the `llmos resume` command.
-func resumeCommand(a *app) *cobra.Command {
+func resumeCommand(a *clibase.App) *cobra.Command {
 	var dryRun bool
-	cmd := &cobra.Command{Use: "resume", Short: "Resume scheduling after restoring from a backup", Long: resumeLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "resume", Short: "Resume scheduling after restoring from a backup", Long: resumeLong, Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos resume --look\n  llmos resume"}
-	var c connectionFlags
-	c.addFlags(cmd)
+	var c clibase.ConnectionFlags
+	c.AddFlags(cmd)
 	cmd.Flags().BoolVar(&dryRun, "look", false, "show which jobs would restart, without resuming scheduling")
 	cmd.RunE = func(*cobra.Command, []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			found, err := pb.NewRecoveryServiceClient(s).Resume(ctx, &pb.ResumeRequest{Look: dryRun})
 			if err == nil {
-				a.printf("%s", formatResumeResult(found, dryRun))
+				a.Printf("%s", formatResumeResult(found, dryRun))
 			}
 			return err
 		})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -17,17 +18,17 @@ import (
 
 // removeFlags holds the flags of `llmos rm`.
 type removeFlags struct {
-	conn      connectionFlags
-	output    outputFormat
+	conn      clibase.ConnectionFlags
+	output    clibase.OutputFormat
 	labels    []string
-	olderThan ageFlag
+	olderThan clibase.AgeFlag
 	user      string
 	all       bool
 	dryRun    bool
 	yes       bool
 }
 
-func removeCommand(a *app) *cobra.Command {
+func removeCommand(a *clibase.App) *cobra.Command {
 	o := &removeFlags{}
 	cmd := &cobra.Command{
 		Use:   "rm JOB...",
@@ -44,55 +45,55 @@ user's jobs instead, add --user. On a terminal, the command asks before it delet
 		Example: "  llmos rm train-1 train-2\n  llmos rm --older-than 30d --dry-run\n  llmos rm --label study=lr",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if o.selects() {
-				return requireArgCount(0, 0, "no job arguments when --all, --label or --older-than is set")(cmd, args)
+				return clibase.RequireArgCount(0, 0, "no job arguments when --all, --label or --older-than is set")(cmd, args)
 			}
-			return requireArgCount(1, -1, "the IDs or names of one or more jobs, or --all, --label or --older-than")(cmd, args)
+			return clibase.RequireArgCount(1, -1, "the IDs or names of one or more jobs, or --all, --label or --older-than")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := o.validate(cmd); err != nil {
 				return err
 			}
-			return a.withUntimedSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+			return a.WithUntimedSession(cmd, &o.conn, func(ctx context.Context, s *clibase.Session) error {
 				return removeJobs(ctx, a, s, o, args)
 			})
 		},
 	}
-	o.conn.addFlags(cmd)
-	o.output.addFlag(cmd)
+	o.conn.AddFlags(cmd)
+	o.output.AddFlag(cmd)
 	f := cmd.Flags()
 	f.BoolVar(&o.all, "all", false, "delete all of your finished jobs")
 	f.StringArrayVar(&o.labels, "label", nil, "delete your jobs that have the label `NAME=VALUE` (repeatable; a job must have every label)")
-	f.StringVar(&o.olderThan.text, "older-than", "", "delete your jobs that finished more than `DURATION` ago, such as 30d or 12h")
+	f.StringVar(&o.olderThan.Text, "older-than", "", "delete your jobs that finished more than `DURATION` ago, such as 30d or 12h")
 	f.StringVar(&o.user, "user", "", "with --all, --label or --older-than, delete the jobs of `USER` instead of your own")
 	f.BoolVar(&o.dryRun, "dry-run", false, "print the jobs without deleting them")
 	f.BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd
 }
 
-func (f *removeFlags) selects() bool { return f.all || len(f.labels) > 0 || f.olderThan.text != "" }
+func (f *removeFlags) selects() bool { return f.all || len(f.labels) > 0 || f.olderThan.Text != "" }
 
 func (f *removeFlags) validate(cmd *cobra.Command) error {
-	if err := f.olderThan.parse(cmd); err != nil {
+	if err := f.olderThan.Parse(cmd); err != nil {
 		return err
 	}
 	switch {
 	case !f.selects():
 		return cmdutil.RejectFlags(cmd.Flags(), "with job arguments", "remove the flag", "user")
 	case f.user == "" && cmd.Flags().Changed("user"):
-		return invalidInputf("--user is empty").Hint("specify a user, or omit --user to delete your own jobs")
+		return clibase.InvalidInputf("--user is empty").Hint("specify a user, or omit --user to delete your own jobs")
 	case f.all:
 		return cmdutil.RejectFlags(cmd.Flags(), "with --all", "remove one of the flags", "label", "older-than")
 	}
 	return joblabels.Validate(f.labels, "--label")
 }
 
-func removeJobs(ctx context.Context, a *app, s *session, f *removeFlags, names []string) (err error) {
+func removeJobs(ctx context.Context, a *clibase.App, s *clibase.Session, f *removeFlags, names []string) (err error) {
 	if f.selects() {
 		if names, err = selectJobsToRemove(ctx, a, s, f); err != nil {
 			return err
 		}
 		if len(names) == 0 {
-			a.eprintf("no finished jobs match the selection\n")
+			a.Eprintf("no finished jobs match the selection\n")
 		}
 	}
 	// The dry run resolves names. A retry of a request with a name could delete an older job of that name.
@@ -116,8 +117,8 @@ func removeJobs(ctx context.Context, a *app, s *session, f *removeFlags, names [
 		}
 	}
 	if !f.dryRun && len(ids) > 0 {
-		cost := fmt.Sprintf("This deletes the logs, checkpoints and files of %s", summarizeNames(ids))
-		if f.selects() && !a.confirmDeletion(f.yes, cost) {
+		cost := fmt.Sprintf("This deletes the logs, checkpoints and files of %s", clibase.SummarizeNames(ids))
+		if f.selects() && !a.ConfirmDeletion(f.yes, cost) {
 			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no jobs were deleted")
 		}
 		results, err = f.deleteJobs(ctx, s, ids, false)
@@ -131,9 +132,9 @@ func removeJobs(ctx context.Context, a *app, s *session, f *removeFlags, names [
 }
 
 // deleteJobs calls DeleteJobs in batches. After an error, it returns the results of the earlier batches.
-func (f *removeFlags) deleteJobs(ctx context.Context, s *session, names []string, dryRun bool) (results []*pb.JobDeletion, _ error) {
+func (f *removeFlags) deleteJobs(ctx context.Context, s *clibase.Session, names []string, dryRun bool) (results []*pb.JobDeletion, _ error) {
 	for batch := range slices.Chunk(names, limits.JobsPerDelete) {
-		ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+		ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 		resp, err := s.DeleteJobs(ctx, &pb.DeleteJobsRequest{JobIds: batch, DryRun: dryRun})
 		cancel()
 		if err != nil {
@@ -145,20 +146,20 @@ func (f *removeFlags) deleteJobs(ctx context.Context, s *session, names []string
 }
 
 // reportJobDeletions prints the results, and returns an error if any job was rejected.
-func reportJobDeletions(a *app, f *removeFlags, results []*pb.JobDeletion) error {
+func reportJobDeletions(a *clibase.App, f *removeFlags, results []*pb.JobDeletion) error {
 	var faults []*pb.Fault
 	for _, result := range results {
 		if result.Fault != nil {
 			faults = append(faults, result.Fault)
 		}
 	}
-	err := a.printResult(&f.output, &pb.DeleteJobsResponse{Jobs: results}, func() {
+	err := a.PrintResult(&f.output, &pb.DeleteJobsResponse{Jobs: results}, func() {
 		for _, result := range results {
 			if result.Fault == nil {
-				a.printf("%s %s\n", deletedVerb(f.dryRun), result.JobId)
+				a.Printf("%s %s\n", clibase.DeletedVerb(f.dryRun), result.JobId)
 			}
 			for _, version := range result.KeptVersions {
-				a.printf("  the written files in %s are kept, because the version is pinned or tagged\n", version)
+				a.Printf("  the written files in %s are kept, because the version is pinned or tagged\n", version)
 			}
 		}
 	})
@@ -169,24 +170,24 @@ func reportJobDeletions(a *app, f *removeFlags, results []*pb.JobDeletion) error
 		return fault.Of(faults[0])
 	}
 	for _, one := range faults {
-		a.eprintf("llmos: %s\n", one.Message)
+		a.Eprintf("llmos: %s\n", one.Message)
 	}
 	return fault.New(faults[0].Kind, "cannot delete %d of the %d jobs", len(faults), len(results)).Hint("%s", faults[0].Hint)
 }
 
 // selectJobsToRemove returns the IDs of the finished jobs that the flags select. It omits the jobs that
 // are deleted with their parent.
-func selectJobsToRemove(ctx context.Context, a *app, s *session, f *removeFlags) (ids []string, err error) {
+func selectJobsToRemove(ctx context.Context, a *clibase.App, s *clibase.Session, f *removeFlags) (ids []string, err error) {
 	owner := f.user
 	if owner == "" {
-		ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+		ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 		defer cancel()
-		if owner, err = a.callerID(ctx, s); err != nil {
+		if owner, err = a.CallerID(ctx, s); err != nil {
 			return nil, err
 		}
 	}
 	req := &pb.ListJobsRequest{All: true, Gathered: true, Label: f.labels, User: owner, StoredOnly: true, Brief: true}
-	views, err := client.AllJobs(ctx, s.listJobsWithin(f.conn.timeout), req)
+	views, err := client.AllJobs(ctx, s.ListJobsWithin(f.conn.Timeout), req)
 	if err != nil {
 		return nil, err
 	}
@@ -194,7 +195,7 @@ func selectJobsToRemove(ctx context.Context, a *app, s *session, f *removeFlags)
 	for _, view := range views {
 		job := view.Job
 		isOwned := f.user != "" || job.User == owner // an empty user filter would match every job
-		isOld := client.Finished(job.State) && f.olderThan.accepts(a.sinceUnixMilli(job.FinishedMs))
+		isOld := client.Finished(job.State) && f.olderThan.Accepts(a.SinceUnixMilli(job.FinishedMs))
 		if isOwned && isOld && !isReplica(job) {
 			selected[job.Id] = true
 		} else if job.Parent != "" && !isReplica(job) {

@@ -6,30 +6,31 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/serviceupdate"
 )
 
-func rollbackCommand(a *app) *cobra.Command {
+func rollbackCommand(a *clibase.App) *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{
-		Use: "rollback SERVICE", Short: "Roll back a service to its previous revision", Args: requireArgCount(1, 1, "one service"), Example: "  llmos rollback chat",
+		Use: "rollback SERVICE", Short: "Roll back a service to its previous revision", Args: clibase.RequireArgCount(1, 1, "one service"), Example: "  llmos rollback chat",
 		Long: `Roll back a service to the revision that ran before the last "llmos serve" update.
 
 If the update is still in progress, llmos keeps the old replicas and removes the new replicas. If
 the update is complete, llmos replaces the replicas in a rolling update. In-flight requests finish
 before a replica stops.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.openSession(cmd.Context(), &o.conn)
+			s, err := a.OpenSession(cmd.Context(), &o.conn)
 			if err != nil {
 				return err
 			}
-			defer s.close()
-			ctx, cancel := context.WithTimeout(cmd.Context(), o.conn.timeout)
+			defer s.SaveAndClose()
+			ctx, cancel := context.WithTimeout(cmd.Context(), o.conn.Timeout)
 			defer cancel()
 			spec, err := serviceupdate.PreviousSpec(ctx, s, args[0])
 			if err != nil {
-				return s.diagnoseError(err)
+				return s.DiagnoseError(err)
 			}
 			return deployServiceRevision(cmd.Context(), a, s, o, &submission{specs: []*pb.JobSpec{spec}}, proto.CloneOf(spec))
 		},

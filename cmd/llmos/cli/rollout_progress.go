@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/inference"
@@ -20,7 +21,7 @@ const maxCrashRounds = 3
 // do not print or read the clock.
 type rolloutStatusFormatter struct {
 	tty      bool
-	colors   colorizer
+	colors   clibase.Colorizer
 	revision uint64 // target revision; 0 means the latest in the first view
 	blocked  bool   // the server reported at submission that no new replica can start
 
@@ -42,8 +43,8 @@ type timedReason struct {
 	at     time.Time
 }
 
-// observe records a new view of the service and returns one message for each notable change.
-func (f *rolloutStatusFormatter) observe(v *pb.JobView, now time.Time) (messages []string) {
+// Observe records a new view of the service and returns one message for each notable change.
+func (f *rolloutStatusFormatter) Observe(v *pb.JobView, now time.Time) (messages []string) {
 	first := f.last == nil
 	if first {
 		f.startTime, f.reportedByReplica, f.pendingByReplica = now, map[string]string{}, map[string]timedReason{}
@@ -62,12 +63,12 @@ func (f *rolloutStatusFormatter) observe(v *pb.JobView, now time.Time) (messages
 			addMessage("%s %s", r.JobId, word)
 		}
 	}
-	if reason := sanitizeLine(status.GetReason()); reason != f.reason && reason != "" {
+	if reason := clibase.SanitizeLine(status.GetReason()); reason != f.reason && reason != "" {
 		f.reason = reason
 		addMessage("%s: %s", v.GetJob().GetId(), reason)
 	}
 	f.evaluateOutcome(v)
-	return append(messages, f.delayedMessages(now)...)
+	return append(messages, f.DelayedMessages(now)...)
 }
 
 // isTargetReplica reports whether r belongs to the target revision and is not being retired.
@@ -83,7 +84,7 @@ func (f *rolloutStatusFormatter) observeReplica(r *pb.ReplicaView, now time.Time
 	}
 	if r.State != pb.JobState_JOB_STATE_PENDING {
 		delete(f.pendingByReplica, r.JobId)
-	} else if reason := sanitizeLine(r.Reason); f.pendingByReplica[r.JobId].reason != reason {
+	} else if reason := clibase.SanitizeLine(r.Reason); f.pendingByReplica[r.JobId].reason != reason {
 		f.pendingByReplica[r.JobId] = timedReason{reason, now}
 	}
 	switch {
@@ -136,7 +137,7 @@ func (f *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
 	case client.Finished(job.GetState()) || job.GetState() == pb.JobState_JOB_STATE_STOPPING:
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", job.GetId())
 	case status.GetFailedRevision() == f.revision && f.revision > 0:
-		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the update of %s to revision %d failed: %s", job.GetId(), f.revision, cmp.Or(sanitizeLine(status.GetReason()), "the revision was rolled back")).
+		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the update of %s to revision %d failed: %s", job.GetId(), f.revision, cmp.Or(clibase.SanitizeLine(status.GetReason()), "the revision was rolled back")).
 			Hint("the service returns to the previous revision, and has %d of %s ready; for details, run: llmos why -v %s",
 				countServingReplicas(v), humanize.Plural(int(wanted), "replica"), job.GetId())
 	case status.GetRevision() > f.revision:
@@ -161,14 +162,14 @@ func (f *rolloutStatusFormatter) err() error {
 	return f.failure
 }
 
-// delayedMessages returns the pending reasons that have persisted for pendingReasonDelay. On a
+// DelayedMessages returns the pending reasons that have persisted for PendingReasonDelay. On a
 // terminal it returns nothing, because the status line shows a reason.
-func (f *rolloutStatusFormatter) delayedMessages(now time.Time) (messages []string) {
+func (f *rolloutStatusFormatter) DelayedMessages(now time.Time) (messages []string) {
 	if f.tty || f.last == nil {
 		return nil
 	}
 	for _, r := range f.last.Replicas {
-		if w, isPending := f.pendingByReplica[r.JobId]; isPending && w.reason != "" && now.Sub(w.at) >= pendingReasonDelay && f.reportedByReplica[r.JobId] != w.reason {
+		if w, isPending := f.pendingByReplica[r.JobId]; isPending && w.reason != "" && now.Sub(w.at) >= clibase.PendingReasonDelay && f.reportedByReplica[r.JobId] != w.reason {
 			f.reportedByReplica[r.JobId] = w.reason
 			messages = append(messages, r.JobId+" is pending: "+w.reason)
 		}
@@ -176,15 +177,15 @@ func (f *rolloutStatusFormatter) delayedMessages(now time.Time) (messages []stri
 	return messages
 }
 
-// statusLine returns the terminal status line, at most width columns wide. It returns "" once the
+// StatusLine returns the terminal status line, at most width columns wide. It returns "" once the
 // rollout has completed or failed.
-func (f *rolloutStatusFormatter) statusLine(now time.Time, width int) string {
+func (f *rolloutStatusFormatter) StatusLine(now time.Time, width int) string {
 	if f.done || f.failure != nil {
 		return ""
 	}
 	ready, wanted := f.countReadyReplicas()
-	spin := string(spinnerFrames[int(now.Sub(f.startTime)/spinnerInterval)%len(spinnerFrames)])
-	text := fmt.Sprintf("%s %s %s  %d of %s ready", spin, f.last.GetJob().GetId(), formatDuration(now.Sub(f.startTime)), ready, humanize.Plural(int(wanted), "replica"))
+	spin := string(clibase.SpinnerFrames[int(now.Sub(f.startTime)/clibase.SpinnerInterval)%len(clibase.SpinnerFrames)])
+	text := fmt.Sprintf("%s %s %s  %d of %s ready", spin, f.last.GetJob().GetId(), clibase.FormatDuration(now.Sub(f.startTime)), ready, humanize.Plural(int(wanted), "replica"))
 	if f.last.GetJob().GetServing().GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY {
 		text += ", canary phase"
 	}
@@ -194,23 +195,23 @@ func (f *rolloutStatusFormatter) statusLine(now time.Time, width int) string {
 			break
 		}
 	}
-	return truncateText(text, width)
+	return clibase.TruncateText(text, width)
 }
 
 // formatServiceUsage formats a service's URLs and an example request.
-func formatServiceUsage(t colorizer, spec *pb.JobSpec, s serviceEndpoints) string {
+func formatServiceUsage(t clibase.Colorizer, spec *pb.JobSpec, s serviceEndpoints) string {
 	var b strings.Builder
 	replicas := formatReplicaRange(spec.GetService())
 	if s.ReadyReplicas < s.DesiredReplicas {
 		replicas = fmt.Sprintf("%d of %d replicas", s.ReadyReplicas, s.DesiredReplicas)
 	}
-	state := t.colorize(colorGreen, "is ready")
+	state := t.Colorize(clibase.ColorGreen, "is ready")
 	if !s.ready {
-		state = t.colorize(colorYellow, "is starting")
+		state = t.Colorize(clibase.ColorYellow, "is starting")
 	}
-	fmt.Fprintf(&b, "%s %s: revision %d, %s\n", t.colorize(styleBold, s.JobID), state, s.Revision, replicas)
+	fmt.Fprintf(&b, "%s %s: revision %d, %s\n", t.Colorize(clibase.StyleBold, s.JobID), state, s.Revision, replicas)
 	line := func(name, text string) {
-		fmt.Fprintf(&b, "  %s %s\n", t.colorize(styleFaint, fmt.Sprintf("%-8s", name)), text)
+		fmt.Fprintf(&b, "  %s %s\n", t.Colorize(clibase.StyleFaint, fmt.Sprintf("%-8s", name)), text)
 	}
 	if s.URL == "" {
 		line("gateway", "none found; to start a gateway, run: llmos gateway")
@@ -219,7 +220,7 @@ func formatServiceUsage(t colorizer, spec *pb.JobSpec, s serviceEndpoints) strin
 	key := ""
 	if !s.keyOptional {
 		key = ` -H "Authorization: Bearer $LLMOS_API_KEY"`
-		line("key", "export LLMOS_API_KEY=$(llmos key create --quiet --queue "+cmp.Or(spec.GetQueue(), defaultQueueName)+")")
+		line("key", "export LLMOS_API_KEY=$(llmos key create --quiet --queue "+cmp.Or(spec.GetQueue(), clibase.DefaultQueueName)+")")
 	}
 	if !isOpenAICompatible(spec.GetService()) {
 		line("url", s.URL)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -41,14 +42,14 @@ func TestServiceRolloutPrintsProgress(t *testing.T) {
 		plain, drawn := &rolloutStatusFormatter{}, &rolloutStatusFormatter{tty: true}
 		for i, v := range story.views {
 			now := fixedNow.Add(time.Duration(2*i) * time.Second)
-			for _, line := range plain.observe(v, now) {
+			for _, line := range plain.Observe(v, now) {
 				fmt.Fprintf(&b, "%s\n", line)
 			}
-			drawn.observe(v, now)
-			for _, line := range plain.delayedMessages(now.Add(pendingReasonDelay)) {
+			drawn.Observe(v, now)
+			for _, line := range plain.DelayedMessages(now.Add(clibase.PendingReasonDelay)) {
 				fmt.Fprintf(&b, "%s\n", line)
 			}
-			if live := drawn.statusLine(now, defaultTerminalWidth); live != "" {
+			if live := drawn.StatusLine(now, clibase.DefaultTerminalWidth); live != "" {
 				fmt.Fprintf(&b, "    %s\n", live)
 			}
 		}

@@ -6,16 +6,16 @@ import (
 
 	"github.com/spf13/cobra"
 
-	pb "llmos/proto/llmos/v1"
-
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/daemon/daemonconfig"
+	pb "llmos/proto/llmos/v1"
 )
 
 // commandFactory builds a top-level command on demand. Building all commands took 10% of the
 // startup time.
 type commandFactory struct {
 	name  string
-	build func(*app) *cobra.Command
+	build func(*clibase.App) *cobra.Command
 }
 
 // commandGroups lists the sections of the top-level help, in display order.
@@ -74,7 +74,7 @@ func commandsByGroup() map[string][]commandFactory {
 
 // addSubcommands adds only the command that args names. If args names no known command, it adds all
 // commands, for help and suggestions.
-func addSubcommands(a *app, root *cobra.Command, args []string) {
+func addSubcommands(a *clibase.App, root *cobra.Command, args []string) {
 	commands := commandsByGroup()
 	for _, only := range []bool{true, false} {
 		for _, group := range commandGroups {
@@ -94,21 +94,21 @@ func addSubcommands(a *app, root *cobra.Command, args []string) {
 }
 
 // run executes one command line and returns the exit code.
-func run(ctx context.Context, a *app, args []string) int {
-	a.buildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
+func run(ctx context.Context, a *clibase.App, args []string) int {
+	a.BuildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
 	var err error
-	code := a.runGuarded(ctx, func(ctx context.Context, a *app) error {
+	code := a.RunGuarded(ctx, func(ctx context.Context, a *clibase.App) error {
 		err = execute(ctx, a, args)
 		return err
 	})
 	if isServerRemoved(err) {
-		return exitOutdated
+		return clibase.ExitOutdated
 	}
 	return code
 }
 
 // buildNamedCommand returns the top-level command with the given name, or nil.
-func buildNamedCommand(a *app, name string) *cobra.Command {
+func buildNamedCommand(a *clibase.App, name string) *cobra.Command {
 	for _, factories := range commandsByGroup() {
 		for _, factory := range factories {
 			if factory.name == name {
@@ -119,7 +119,7 @@ func buildNamedCommand(a *app, name string) *cobra.Command {
 	return nil
 }
 
-func execute(ctx context.Context, a *app, args []string) error {
+func execute(ctx context.Context, a *clibase.App, args []string) error {
 	root := rootCommand(a, args...)
 	if len(args) > 0 && (args[0] == cobra.ShellCompRequestCmd || args[0] == cobra.ShellCompNoDescRequestCmd) { // registering always would take 20% of the startup time
 		dial := func(cmd *cobra.Command) (pb.ClusterServiceClient, func(), error) { return dialForCompletion(a, cmd) }
@@ -129,12 +129,12 @@ func execute(ctx context.Context, a *app, args []string) error {
 	started := false
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		started = true
-		a.recordClusterFlags(cmd)
+		a.RecordClusterFlags(cmd)
 		return applyEnvToFlags(a, cmd)
 	}
 	cmd, err := root.ExecuteContextC(ctx)
 	if !started { // an error in the arguments suggests an example
-		a.recordClusterFlags(cmd)
+		a.RecordClusterFlags(cmd)
 	}
 	return err
 }
@@ -157,7 +157,7 @@ var commandsOfOtherTools = map[string]string{
 }
 
 // rootCommand returns the root command, with the subcommands that args requires.
-func rootCommand(a *app, args ...string) *cobra.Command {
+func rootCommand(a *clibase.App, args ...string) *cobra.Command {
 	var showVersion bool
 	root := &cobra.Command{
 		Use: "llmos", Short: "Run training jobs and serve models on a GPU cluster", Long: rootLong,
@@ -167,7 +167,7 @@ func rootCommand(a *app, args ...string) *cobra.Command {
 			if len(args) == 0 {
 				return nil
 			}
-			e := invalidInputf("unknown command %q", args[0])
+			e := clibase.InvalidInputf("unknown command %q", args[0])
 			if name := commandsOfOtherTools[args[0]]; name != "" {
 				return e.Hint("did you mean llmos %s?", name)
 			}
@@ -186,11 +186,11 @@ func rootCommand(a *app, args ...string) *cobra.Command {
 	}
 	root.Flags().BoolVar(&showVersion, "version", false, "print the llmos version")
 	addExitCodesToHelp(root)
-	root.SetIn(a.in)
-	root.SetOut(a.out)
-	root.SetErr(a.errOut)
+	root.SetIn(a.In)
+	root.SetOut(a.Out)
+	root.SetErr(a.ErrOut)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return invalidInputf("%s", strings.TrimPrefix(err.Error(), "pflag: ")).Hint("to list the flags, run: %s --help", cmd.CommandPath())
+		return clibase.InvalidInputf("%s", strings.TrimPrefix(err.Error(), "pflag: ")).Hint("to list the flags, run: %s --help", cmd.CommandPath())
 	})
 	for _, group := range commandGroups {
 		if group.ID != "" {
@@ -202,6 +202,6 @@ func rootCommand(a *app, args ...string) *cobra.Command {
 }
 
 // applyEnvToFlags fills in unset flags from their environment variables.
-func applyEnvToFlags(a *app, cmd *cobra.Command) error {
-	return daemonconfig.ApplyEnv(cmd.Flags(), cmd.CommandPath(), a.lookupEnv)
+func applyEnvToFlags(a *clibase.App, cmd *cobra.Command) error {
+	return daemonconfig.ApplyEnv(cmd.Flags(), cmd.CommandPath(), a.LookupEnv)
 }

@@ -4,12 +4,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"llmos/cmd/llmos/cli/clibase"
 )
 
 // TestRootCommandBuildsOnlyInvokedSubcommand checks that rootCommand constructs only the subcommand
 // named in the arguments, and that each subcommand is registered under its own name.
 func TestRootCommandBuildsOnlyInvokedSubcommand(t *testing.T) {
-	a := newApp()
+	a := clibase.NewApp()
 	all := rootCommand(a).Commands()
 	if len(all) < 50 {
 		t.Errorf("rootCommand() has %d subcommands, want at least 50", len(all))
@@ -33,7 +35,7 @@ func TestUnknownCommandFailsWithSuggestion(t *testing.T) {
 		"submit": "llmos run?", "jobs": "llmos ps?", "kill train": "llmos stop?", "describe": "llmos why?",
 		"service restart": "the subcommand install", "service install gateway": "server or agent",
 	} {
-		if got := rig.runCommand(t, strings.Fields(line)); got.code != exitInvalid || !strings.Contains(got.errors, want) {
+		if got := rig.runCommand(t, strings.Fields(line)); got.code != clibase.ExitInvalid || !strings.Contains(got.errors, want) {
 			t.Errorf("llmos %s exited with code %d and printed %q, want a usage error that contains %q", line, got.code, got.errors, want)
 		}
 	}
@@ -55,7 +57,7 @@ func TestPSCommandSendsFiltersToServer(t *testing.T) {
 			t.Errorf("llmos ps sent the request %q, want it to contain %q", got.requests, want)
 		}
 	}
-	if got := rig.runCommand(t, strings.Fields("ps --state done")); got.code != exitInvalid || !strings.Contains(got.errors, "succeeded") {
+	if got := rig.runCommand(t, strings.Fields("ps --state done")); got.code != clibase.ExitInvalid || !strings.Contains(got.errors, "succeeded") {
 		t.Errorf("llmos ps --state done exited with code %d and printed %q, want a usage error that lists the states",
 			got.code, got.errors)
 	}

@@ -6,14 +6,15 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
 
 // runFlags holds the flags of `llmos run`.
 type runFlags struct {
-	conn      connectionFlags
-	output    outputFormat
+	conn      clibase.ConnectionFlags
+	output    clibase.OutputFormat
 	wait      bool
 	follow    bool
 	requestID string
@@ -69,7 +70,7 @@ If the nodes do not share your working directory, llmos uploads the directory, e
 .gitignore and .llmosignore. llmos then installs the dependencies from uv.lock, pyproject.toml or
 requirements.txt. To download the files that the job wrote, use "llmos pull".`
 
-func runCommand(a *app) *cobra.Command {
+func runCommand(a *clibase.App) *cobra.Command {
 	r := &runFlags{}
 	cmd := &cobra.Command{
 		Use: "run (FILE... | --again JOB | --continue JOB | -- COMMAND [ARGUMENT...])", Short: "Submit a job", Long: runLong,
@@ -88,10 +89,10 @@ func runCommand(a *app) *cobra.Command {
 			"  llmos run --continue train-1 --time-limit 12h",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if r.again != "" && r.continued != "" {
-				return invalidInputf("--again and --continue cannot be used together").Hint("use --again to start from the beginning, or --continue to start from the latest checkpoint")
+				return clibase.InvalidInputf("--again and --continue cannot be used together").Hint("use --again to start from the beginning, or --continue to start from the latest checkpoint")
 			}
 			if flag, job := r.earlierJob(); job != "" && len(args) > 0 {
-				return invalidInputf("%s %s resubmits an earlier job and cannot be used with the argument %s", flag, job, args[0]).Hint("omit either %s or the argument", flag)
+				return clibase.InvalidInputf("%s %s resubmits an earlier job and cannot be used with the argument %s", flag, job, args[0]).Hint("omit either %s or the argument", flag)
 			} else if job != "" {
 				return nil
 			}
@@ -99,14 +100,14 @@ func runCommand(a *app) *cobra.Command {
 		},
 		RunE: func(cmd *cobra.Command, args []string) error { return runJobs(a, cmd, r, args) },
 	}
-	r.conn.addFlags(cmd)
-	r.output.addFlag(cmd)
+	r.conn.AddFlags(cmd)
+	r.output.AddFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	cmd.SetUsageFunc(printJobCommandUsage)
 	flags.BoolVarP(&r.wait, "wait", "w", false, "wait for the job to end, and exit with the job's exit code")
 	flags.BoolVarP(&r.follow, "follow", "f", false, "stream the job's logs until the job ends, and exit with the job's exit code")
-	flags.BoolVar(&a.stopsOnInterrupt, "stop-on-interrupt", false, "with --wait or --follow, stop the job if this command receives SIGINT or SIGTERM")
+	flags.BoolVar(&a.StopsOnInterrupt, "stop-on-interrupt", false, "with --wait or --follow, stop the job if this command receives SIGINT or SIGTERM")
 	flags.StringVar(&r.again, "again", "", "resubmit an earlier `JOB`; for a job array, resubmit only the indices that did not succeed")
 	flags.StringVar(&r.continued, "continue", "", "resubmit an earlier `JOB`, and start from that job's latest checkpoint")
 	flags.StringVar(&r.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not create a second job (default: a random key)")
@@ -114,9 +115,9 @@ func runCommand(a *app) *cobra.Command {
 	return cmd
 }
 
-func runJobs(a *app, cmd *cobra.Command, r *runFlags, args []string) error {
-	if a.stopsOnInterrupt && !r.wait && !r.follow {
-		return invalidInputf("--stop-on-interrupt needs --wait or --follow").Hint("add one of those flags")
+func runJobs(a *clibase.App, cmd *cobra.Command, r *runFlags, args []string) error {
+	if a.StopsOnInterrupt && !r.wait && !r.follow {
+		return clibase.InvalidInputf("--stop-on-interrupt needs --wait or --follow").Hint("add one of those flags")
 	}
 	if _, job := r.earlierJob(); job != "" {
 		return resubmitJob(a, cmd, r)
@@ -128,12 +129,12 @@ func runJobs(a *app, cmd *cobra.Command, r *runFlags, args []string) error {
 	if err := r.validateWaitFlags(b); err != nil {
 		return err
 	}
-	s, err := a.openSession(cmd.Context(), &r.conn)
+	s, err := a.OpenSession(cmd.Context(), &r.conn)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	p := newJobPreparer(a, s, &r.spec, r.conn.timeout)
+	defer s.SaveAndClose()
+	p := newJobPreparer(a, s, &r.spec, r.conn.Timeout)
 	p.HasRequestID = r.requestID != ""
 	p.WaitsForJobs = r.wait || r.follow
 	p.LocateError = b.addErrorLocation
@@ -141,13 +142,13 @@ func runJobs(a *app, cmd *cobra.Command, r *runFlags, args []string) error {
 		return err
 	}
 	b.digests = p.Digests
-	if s.taskSocket != "" {
-		clearPrivateWorkdirs(a.getenv("HOME"), b.specs)
+	if s.TaskSocket != "" {
+		clearPrivateWorkdirs(a.Getenv("HOME"), b.specs)
 	}
-	if s.taskSocket != "" && !r.follow && !a.stopsOnInterrupt {
-		code, err := submitViaTaskSocket(cmd.Context(), s.taskSocket, taskSubmitRequest{Specs: b.specs, Needs: b.dependencies, RequestID: cmp.Or(r.requestID, newRequestID()),
-			Digests: b.digests, Wait: r.wait, JSON: r.output.json, Timeout: r.conn.timeout, Out: a.out, Warn: a.printWarnings})
-		return cmp.Or(err, error(exitStatus(code)))
+	if s.TaskSocket != "" && !r.follow && !a.StopsOnInterrupt {
+		code, err := submitViaTaskSocket(cmd.Context(), s.TaskSocket, taskSubmitRequest{Specs: b.specs, Needs: b.dependencies, RequestID: cmp.Or(r.requestID, clibase.NewRequestID()),
+			Digests: b.digests, Wait: r.wait, JSON: r.output.JSON, Timeout: r.conn.Timeout, Out: a.Out, Warn: a.PrintWarnings})
+		return cmp.Or(err, error(clibase.ExitStatus(code)))
 	}
 	return submitAll(cmd.Context(), a, s, r, b)
 }
@@ -161,27 +162,27 @@ func (r *runFlags) validateWaitFlags(b *submission) error {
 	for _, spec := range b.specs {
 		switch {
 		case spec.Kind == pb.JobKind_JOB_KIND_SERVICE:
-			return invalidInputf("--wait and --follow cannot be used with a service, because a service runs until it is stopped").Hint("to deploy the service and wait until it is ready, run: llmos serve FILE")
+			return clibase.InvalidInputf("--wait and --follow cannot be used with a service, because a service runs until it is stopped").Hint("to deploy the service and wait until it is ready, run: llmos serve FILE")
 		case spec.Cron != nil:
-			return invalidInputf("--wait and --follow cannot be used with a cron job, because a cron job stays scheduled until it is stopped").Hint("omit --wait and --follow; to see the time of the next run, use: llmos ps")
+			return clibase.InvalidInputf("--wait and --follow cannot be used with a cron job, because a cron job stays scheduled until it is stopped").Hint("omit --wait and --follow; to see the time of the next run, use: llmos ps")
 		}
 	}
 	if r.follow && len(b.specs) > 1 {
-		return invalidInputf("--follow works with only one job, but %d jobs were specified", len(b.specs)).Hint("use --wait instead, and follow each job with: llmos logs -f JOB")
+		return clibase.InvalidInputf("--follow works with only one job, but %d jobs were specified", len(b.specs)).Hint("use --wait instead, and follow each job with: llmos logs -f JOB")
 	}
 	return nil
 }
 
-func submitJob(ctx context.Context, a *app, s *session, r *runFlags, requestID string, spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.conn.timeout)
+func submitJob(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, requestID string, spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.conn.Timeout)
 	defer cancel()
 	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: requestID, Spec: spec})
-	a.printWarnings(resp.GetWarnings())
+	a.PrintWarnings(resp.GetWarnings())
 	return resp, r.explainSubmitError(s, spec, err)
 }
 
 // explainSubmitError adds a hint and a cluster diagnosis to an error from submitting spec.
-func (r *runFlags) explainSubmitError(s *session, spec *pb.JobSpec, err error) error {
+func (r *runFlags) explainSubmitError(s *clibase.Session, spec *pb.JobSpec, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -192,5 +193,5 @@ func (r *runFlags) explainSubmitError(s *session, spec *pb.JobSpec, err error) e
 	if f.Fault.Kind == pb.ErrorKind_ERROR_KIND_CONFLICT && spec.Kind == pb.JobKind_JOB_KIND_SERVICE {
 		f.Hint("to update the running service with the same file, run: llmos serve FILE")
 	}
-	return s.diagnoseError(f)
+	return s.DiagnoseError(f)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
@@ -28,15 +29,15 @@ func (r *runFlags) earlierJob() (flag, job string) {
 
 // resubmitJob implements `llmos run --again` and `llmos run --continue`. It submits the spec of an
 // earlier job, modified by the flags.
-func resubmitJob(a *app, cmd *cobra.Command, r *runFlags) error {
+func resubmitJob(a *clibase.App, cmd *cobra.Command, r *runFlags) error {
 	if err := r.rejectFlagsForRerun(cmd); err != nil {
 		return err
 	}
-	s, err := a.openSession(cmd.Context(), &r.conn)
+	s, err := a.OpenSession(cmd.Context(), &r.conn)
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer s.SaveAndClose()
 	spec, id, err := specForRerun(a, cmd, s, r)
 	if err != nil {
 		return err
@@ -70,50 +71,50 @@ func (r *runFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
 }
 
 // specForRerun returns the spec of the earlier job, modified by the flags, and that job's ID.
-func specForRerun(a *app, cmd *cobra.Command, s *session, r *runFlags) (*pb.JobSpec, string, error) {
+func specForRerun(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *runFlags) (*pb.JobSpec, string, error) {
 	id, err := resolveRerunJob(cmd.Context(), s, r)
 	if err == nil && r.continued != "" {
 		err = waitUntilFilesAreStored(cmd.Context(), a, s, r, id)
 	}
 	if err != nil {
-		return nil, "", s.diagnoseError(err)
+		return nil, "", s.DiagnoseError(err)
 	}
-	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.timeout)
+	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.Timeout)
 	defer cancel()
-	options := submit.RerunOptions{Now: a.now(), ReplacesIndices: cmd.Flags().Changed("array")}
+	options := submit.RerunOptions{Now: a.Now(), ReplacesIndices: cmd.Flags().Changed("array")}
 	spec, err := submit.BuildRerunSpec(ctx, s, id, options)
 	if err != nil {
-		return nil, "", s.diagnoseError(err)
+		return nil, "", s.DiagnoseError(err)
 	}
 	if r.continued != "" {
 		if err := continueFrom(ctx, a, s, id, spec); err != nil {
-			return nil, "", s.diagnoseError(err)
+			return nil, "", s.DiagnoseError(err)
 		}
 	} else {
 		removeWrittenFilesInput(spec.Roles[0])
 	}
 	submit.RemoveSharedGitLabels(spec)
 	if err := labelSweepRerun(ctx, s, id, spec); err != nil {
-		return nil, "", s.diagnoseError(err)
+		return nil, "", s.DiagnoseError(err)
 	}
 	if spec.Array != nil && (cmd.Flags().Changed("array") || cmd.Flags().Changed("after")) {
 		if err := submit.RestorePerIndexDependencies(ctx, s, id, spec); err != nil {
-			return nil, "", s.diagnoseError(err)
+			return nil, "", s.DiagnoseError(err)
 		}
 	}
 	if err := applyFlagsToRerunSpec(a, cmd.Flags(), &r.spec, spec); err != nil {
 		return nil, "", err
 	}
 	if err := linkRerunOutputs(ctx, s, id, cmd.Flags().Lookup("array").Value.String(), spec); err != nil {
-		return nil, "", s.diagnoseError(err)
+		return nil, "", s.DiagnoseError(err)
 	}
 	if cmd.Flags().Changed("after") && slices.ContainsFunc(subjobs.Roles(spec), func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
 		if err := submit.UnpinUpstreamInputs(ctx, s, spec); err != nil {
-			return nil, "", s.diagnoseError(err)
+			return nil, "", s.DiagnoseError(err)
 		}
 	}
 	if cmd.Flags().Changed("env") || cmd.Flags().Changed("env-file") {
-		a.printWarnings(submit.LiteralReferenceWarnings(spec))
+		a.PrintWarnings(submit.LiteralReferenceWarnings(spec))
 	}
 	warnIfCodeChanged(cmd.Context(), a, s, id, spec)
 	return spec, id, nil
@@ -139,17 +140,17 @@ func digestRerun(flags *pflag.FlagSet, r *runFlags, id string, spec *pb.JobSpec)
 // resolveRerunJob returns the ID of the job to resubmit. A retry selects the same job as the first try.
 // A job that another user wrote must be selected by its ID, because any user can submit a newer job
 // with the same name.
-func resolveRerunJob(ctx context.Context, s *session, r *runFlags) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.conn.timeout)
+func resolveRerunJob(ctx context.Context, s *clibase.Session, r *runFlags) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.conn.Timeout)
 	defer cancel()
 	_, idOrName := r.earlierJob()
 	req := &pb.GetJobRequest{JobId: idOrName}
 	if r.requestID != "" {
-		req.BeforeRequestId = submit.JobRequestID(r.requestID, 0, s.taskSocket != "")
+		req.BeforeRequestId = submit.JobRequestID(r.requestID, 0, s.TaskSocket != "")
 	}
 	view, err := s.GetJob(ctx, req, client.DiscardNotices())
 	job := view.GetJob()
-	if err != nil || job.GetId() == idOrName || s.taskSocket != "" { // a task sees only the jobs that it submitted
+	if err != nil || job.GetId() == idOrName || s.TaskSocket != "" { // a task sees only the jobs that it submitted
 		return job.GetId(), err
 	}
 	users, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{})
@@ -161,7 +162,7 @@ func resolveRerunJob(ctx context.Context, s *session, r *runFlags) (string, erro
 }
 
 // applyFlagsToRerunSpec applies the flags that the user set to the spec of an earlier job.
-func applyFlagsToRerunSpec(a *app, set changedFlags, flags *specFlags, spec *pb.JobSpec) error {
+func applyFlagsToRerunSpec(a *clibase.App, set changedFlags, flags *specFlags, spec *pb.JobSpec) error {
 	roles, err := flags.selectRoles(set, spec, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	if err != nil {
 		return err

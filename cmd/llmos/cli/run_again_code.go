@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/project"
 	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
@@ -16,7 +17,7 @@ import (
 
 // warnIfCodeChanged prints a warning if an earlier job's code was uploaded from this machine, and the
 // local files no longer match the snapshot that a rerun uses.
-func warnIfCodeChanged(ctx context.Context, a *app, s *session, jobID string, spec *pb.JobSpec) {
+func warnIfCodeChanged(ctx context.Context, a *clibase.App, s *clibase.Session, jobID string, spec *pb.JobSpec) {
 	var checked []string
 	for _, role := range subjobs.Roles(spec) {
 		for _, in := range role.Inputs {
@@ -24,8 +25,8 @@ func warnIfCodeChanged(ctx context.Context, a *app, s *session, jobID string, sp
 				continue
 			}
 			checked = append(checked, in.Artifact.GetName())
-			if dir := changedSnapshotDir(ctx, s, cmp.Or(spec.Queue, defaultQueueName), in.Artifact); dir != "" {
-				a.eprintf("llmos: warning: the files in %s have changed since %s was submitted, but the new job runs the earlier code; "+
+			if dir := changedSnapshotDir(ctx, s, cmp.Or(spec.Queue, clibase.DefaultQueueName), in.Artifact); dir != "" {
+				a.Eprintf("llmos: warning: the files in %s have changed since %s was submitted, but the new job runs the earlier code; "+
 					"to use your changes, submit the command or the job file again\n", dir, jobID)
 			}
 		}
@@ -34,7 +35,7 @@ func warnIfCodeChanged(ctx context.Context, a *app, s *session, jobID string, sp
 
 // changedSnapshotDir returns the local directory from which a snapshot was uploaded, if its content
 // differs now. It returns "" if the content is the same, or if that cannot be determined.
-func changedSnapshotDir(ctx context.Context, s *session, queue string, ref *pb.ArtifactRef) string {
+func changedSnapshotDir(ctx context.Context, s *clibase.Session, queue string, ref *pb.ArtifactRef) string {
 	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: ref.GetName(), AsQueue: queue})
 	if err != nil || len(list.Artifacts) == 0 {
 		return ""

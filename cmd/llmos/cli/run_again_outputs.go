@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
@@ -15,7 +16,7 @@ const arrayOutputsStateVersion = 10
 
 // linkRerunOutputs makes the outputs of spec complete those of the array that spec reruns. id is that array or
 // one of its jobs. arrayFlag is the value of --array.
-func linkRerunOutputs(ctx context.Context, s *session, id, arrayFlag string, spec *pb.JobSpec) error {
+func linkRerunOutputs(ctx context.Context, s *clibase.Session, id, arrayFlag string, spec *pb.JobSpec) error {
 	outputs := allOutputs(spec)
 	for _, out := range outputs {
 		out.Completes = ""

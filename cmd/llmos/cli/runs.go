@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
@@ -22,8 +23,8 @@ const (
 	maxParameterColumns = 24  // width of a parameter value on a terminal
 )
 
-func runsCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "runs JOB...", Short: "Compare the runs of a sweep, or other jobs, by their metrics", Args: requireArgCount(1, maxComparedJobs, "1 to 100 jobs"),
+func runsCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "runs JOB...", Short: "Compare the runs of a sweep, or other jobs, by their metrics", Args: clibase.RequireArgCount(1, maxComparedJobs, "1 to 100 jobs"),
 		Long: `List runs with their parameters and metrics, best run first. A sweep or job array stands for all of
 its jobs. A job reports metrics with llmos.report() or with "@llmos" lines.
 
@@ -38,11 +39,11 @@ JSON, the line goes to standard error.
 A rerun from "llmos run --again" contains only the repeated runs. To compare all runs, name both the
 original sweep and the rerun.`,
 		Example: "  llmos runs sweep\n  llmos runs --metric accuracy --goal max train-1 train-2\n  llmos runs -o csv sweep > runs.csv"}
-	var c connectionFlags
+	var c clibase.ConnectionFlags
 	var goal string
-	output, req := outputFormat{hasCSV: true}, &pb.ListRunsRequest{}
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	output, req := clibase.OutputFormat{HasCSV: true}, &pb.ListRunsRequest{}
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().StringVar(&req.Metric, "metric", "", "rank the runs by the metric `NAME` (default: the sweep's metric, else a validation loss, else the loss)")
 	cmd.Flags().StringVar(&goal, "goal", "", "rank the runs by this `GOAL`: min or max (default: the sweep's goal, else derived from the metric's name)")
 	cmd.RunE = func(_ *cobra.Command, args []string) (err error) {
@@ -52,7 +53,7 @@ original sweep and the rerun.`,
 			}
 		}
 		req.JobIds = args
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := s.ListRuns(ctx, req)
 			if err != nil {
 				return err
@@ -62,18 +63,18 @@ original sweep and the rerun.`,
 			}
 			jobs := findNamedJobs(ctx, s, args)
 			defer notePartialReruns(ctx, a, s, jobs) // the note follows the table
-			storedModel := sanitizeLine(describeBestStoredModel(resp, jobs))
-			if storedModel != "" && (output.csv || output.json) {
-				defer a.eprintf("%s\n", storedModel)
+			storedModel := clibase.SanitizeLine(describeBestStoredModel(resp, jobs))
+			if storedModel != "" && (output.CSV || output.JSON) {
+				defer a.Eprintf("%s\n", storedModel)
 			}
-			if output.csv {
-				a.printData("%s", formatRunsCSV(resp))
+			if output.CSV {
+				a.PrintData("%s", formatRunsCSV(resp))
 				return nil
 			}
-			return a.printResult(&output, resp, func() {
+			return a.PrintResult(&output, resp, func() {
 				showRuns(a, resp)
 				if storedModel != "" {
-					a.printData("%s\n", storedModel)
+					a.PrintData("%s\n", storedModel)
 				}
 			})
 		})
@@ -81,51 +82,53 @@ original sweep and the rerun.`,
 	return cmd
 }
 
-func showRuns(a *app, resp *pb.ListRunsResponse) {
-	t := &table{header: slices.Concat([]string{"ID", "STATE"}, resp.ParameterNames)}
+func showRuns(a *clibase.App, resp *pb.ListRunsResponse) {
+	t := &clibase.Table{Header: slices.Concat([]string{"ID", "STATE"}, resp.ParameterNames)}
 	if resp.Metric != "" {
-		t.header = append(t.header, "BEST "+resp.Metric, "LAST "+resp.Metric)
+		t.Header = append(t.Header, "BEST "+resp.Metric, "LAST "+resp.Metric)
 	}
 	extra := slices.DeleteFunc(slices.Clone(resp.MetricNames), func(name string) bool { return name == resp.Metric })
 	extra = extra[:min(len(extra), maxExtraMetrics)]
 	for _, name := range extra {
-		t.optionalColumns = slices.Insert(t.optionalColumns, 0, len(t.header))
-		t.header = append(t.header, name)
+		t.OptionalColumns = slices.Insert(t.OptionalColumns, 0, len(t.Header))
+		t.Header = append(t.Header, name)
 	}
-	t.header = append(t.header, "NOTE")
+	t.Header = append(t.Header, "NOTE")
 	for _, run := range resp.Runs {
-		t.addRow(runCells(a, resp, run, extra)...)
+		t.AddRow(runCells(a, resp, run, extra)...)
 	}
-	a.printTable(t)
-	a.printData("%s\n", sanitizeLine(describeBestRun(resp)))
+	a.PrintTable(t)
+	a.PrintData("%s\n", clibase.SanitizeLine(describeBestRun(resp)))
 }
 
-func runCells(a *app, resp *pb.ListRunsResponse, run *pb.Run, extraMetrics []string) []tableCell {
+func runCells(a *clibase.App, resp *pb.ListRunsResponse, run *pb.Run, extraMetrics []string) []clibase.TableCell {
 	state := runStateName(run)
-	cells := []tableCell{plainCell(run.JobId), {state, stateColor(state)}}
+	cells := []clibase.TableCell{clibase.PlainCell(run.JobId), {Text: state, Color: clibase.StateColor(state)}}
 	for _, name := range resp.ParameterNames {
 		value, isSet := run.Parameters[name]
 		if !isSet {
 			value = "-"
-		} else if a.outTTY {
-			value = truncateText(value, maxParameterColumns)
+		} else if a.OutTTY {
+			value = clibase.TruncateText(value, maxParameterColumns)
 		}
-		cells = append(cells, plainCell(value))
+		cells = append(cells, clibase.PlainCell(value))
 	}
 	if resp.Metric != "" {
 		m := runmetrics.Find(run.Metrics, resp.Metric)
-		cells = append(cells, plainCell(cmp.Or(bestValue(m, resp.Goal, formatMetricValue), "-")), plainCell(cmp.Or(lastValue(m, formatMetricValue), "-")))
+		cells = append(cells, clibase.PlainCell(cmp.Or(bestValue(m, resp.Goal, clibase.FormatMetricValue), "-")), clibase.PlainCell(cmp.Or(lastValue(m, clibase.FormatMetricValue), "-")))
 	}
 	for _, name := range extraMetrics {
-		cells = append(cells, plainCell(cmp.Or(lastValue(runmetrics.Find(run.Metrics, name), formatMetricValue), "-")))
+		cells = append(cells, clibase.PlainCell(cmp.Or(lastValue(runmetrics.Find(run.Metrics, name), clibase.FormatMetricValue), "-")))
 	}
 	if run.JobId == resp.BestJobId {
-		return append(cells, tableCell{runNote(resp, run), colorGreen})
+		return append(cells, clibase.TableCell{Text: runNote(resp, run), Color: clibase.ColorGreen})
 	}
-	return append(cells, tableCell{runNote(resp, run), colorYellow})
+	return append(cells, clibase.TableCell{Text: runNote(resp, run), Color: clibase.ColorYellow})
 }
 
-func runStateName(run *pb.Run) string { return enumDisplayName(run.State.String(), "JOB_STATE_") }
+func runStateName(run *pb.Run) string {
+	return clibase.EnumDisplayName(run.State.String(), "JOB_STATE_")
+}
 
 // runNote marks the best run, and a run that has a problem or did not succeed.
 func runNote(resp *pb.ListRunsResponse, run *pb.Run) string {
@@ -172,7 +175,7 @@ func describeBestRun(resp *pb.ListRunsResponse) string {
 	if resp.Goal == pb.MetricGoal_METRIC_GOAL_MAX {
 		extreme, step = "highest", metric.GetMaxStep()
 	}
-	score := bestValue(metric, resp.Goal, formatMetricValue)
+	score := bestValue(metric, resp.Goal, clibase.FormatMetricValue)
 	if strings.HasPrefix(resp.Metric, runmetrics.EvaluationPrefix) { // the step identifies the checkpoint
 		score += " at step " + strconv.FormatInt(step, 10)
 	}

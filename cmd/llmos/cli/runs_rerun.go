@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
@@ -20,7 +21,7 @@ const (
 )
 
 // labelSweepRerun records in spec that it reruns the sweep, or the run of a sweep, with the given ID.
-func labelSweepRerun(ctx context.Context, s *session, id string, spec *pb.JobSpec) error {
+func labelSweepRerun(ctx context.Context, s *clibase.Session, id string, spec *pb.JobSpec) error {
 	if !isSweep(spec) {
 		return nil
 	}
@@ -46,7 +47,7 @@ func isPartialRerun(job *pb.Job) bool {
 
 // findEarlierSweeps returns the IDs of the sweeps that job reruns, oldest first. complete is true if
 // the first of those sweeps has all runs.
-func findEarlierSweeps(ctx context.Context, s *session, job *pb.Job) (ids []string, complete bool) {
+func findEarlierSweeps(ctx context.Context, s *clibase.Session, job *pb.Job) (ids []string, complete bool) {
 	for isPartialRerun(job) {
 		id := job.Spec.Labels[rerunOfLabel]
 		if id == "" || len(ids) == maxRerunChain {
@@ -63,7 +64,7 @@ func findEarlierSweeps(ctx context.Context, s *session, job *pb.Job) (ids []stri
 
 // notePartialReruns prints a note for each job that reruns only some indices of an array, unless jobs
 // includes the original array.
-func notePartialReruns(ctx context.Context, a *app, s *session, jobs []*pb.Job) {
+func notePartialReruns(ctx context.Context, a *clibase.App, s *clibase.Session, jobs []*pb.Job) {
 	var listed []string
 	for _, job := range jobs {
 		listed = append(listed, job.Id)
@@ -84,13 +85,13 @@ func notePartialReruns(ctx context.Context, a *app, s *session, jobs []*pb.Job) 
 		} else if slices.ContainsFunc(jobs, func(j *pb.Job) bool { return j.Spec.GetArray() != nil && slices.Equal(indices.Of(j.Spec.Array), whole) }) {
 			continue // that array is probably the original
 		}
-		a.eprintf("note: %s is a rerun and covers only %d of %d runs; %s\n", job.Id, indices.Of(job.Spec.Array).Count(), whole.Count(), advice)
+		a.Eprintf("note: %s is a rerun and covers only %d of %d runs; %s\n", job.Id, indices.Of(job.Spec.Array).Count(), whole.Count(), advice)
 	}
 }
 
 // findNamedJobs returns the jobs that the arguments of llmos runs name. It omits a job that it cannot
 // read.
-func findNamedJobs(ctx context.Context, s *session, args []string) (jobs []*pb.Job) {
+func findNamedJobs(ctx context.Context, s *clibase.Session, args []string) (jobs []*pb.Job) {
 	for name := range strings.FieldsFuncSeq(strings.Join(args, ","), func(r rune) bool { return r == ',' || r == ' ' }) {
 		if view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: name}); err == nil {
 			jobs = append(jobs, view.Job)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
 )
@@ -25,7 +26,7 @@ func describeBestStoredModel(ranking *pb.ListRunsResponse, jobs []*pb.Job) strin
 		return ""
 	}
 	line := fmt.Sprintf("Best stored model: %s (%s %s), because %s did not store a model with a better value.",
-		best.JobId, ranking.Metric, formatMetricValue(value), ranking.BestJobId)
+		best.JobId, ranking.Metric, clibase.FormatMetricValue(value), ranking.BestJobId)
 	if sweep.BestRun.GetJobId() == best.JobId {
 		line += fmt.Sprintf(" The sweep's tags and dependent jobs use %s.", best.JobId)
 	}

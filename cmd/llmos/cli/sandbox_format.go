@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
@@ -22,7 +23,7 @@ func formatSandboxProblems(counts map[string]int32, multiUser bool) string {
 		if len(counts) > 1 {
 			reason = fmt.Sprintf("%d: %s", counts[reason], reason)
 		}
-		reasons = append(reasons, sanitizeLine(reason))
+		reasons = append(reasons, clibase.SanitizeLine(reason))
 	}
 	if total == 0 {
 		return ""
@@ -36,15 +37,15 @@ func formatSandboxProblems(counts map[string]int32, multiUser bool) string {
 
 // sandboxSummary returns the colored line about nodes without a sandbox, or "". The line is faint on a
 // single-user cluster, where a sandbox matters little.
-func sandboxSummary(a *app, counts map[string]int32, multiUser bool) string {
+func sandboxSummary(a *clibase.App, counts map[string]int32, multiUser bool) string {
 	text := formatSandboxProblems(counts, multiUser)
 	switch {
 	case text == "":
 		return ""
 	case multiUser:
-		return a.stdoutColorizer().colorize(colorYellow, text)
+		return a.StdoutColorizer().Colorize(clibase.ColorYellow, text)
 	}
-	return a.stdoutColorizer().colorize(styleFaint, text)
+	return a.StdoutColorizer().Colorize(clibase.StyleFaint, text)
 }
 
 func countSandboxProblems(nodes []*pb.NodeView) map[string]int32 {
@@ -57,9 +58,9 @@ func countSandboxProblems(nodes []*pb.NodeView) map[string]int32 {
 	return counts
 }
 
-func sandboxCell(n *pb.NodeView) tableCell {
+func sandboxCell(n *pb.NodeView) clibase.TableCell {
 	if n.SandboxProblem == "" {
-		return plainCell("yes")
+		return clibase.PlainCell("yes")
 	}
-	return tableCell{"no: " + sanitizeLine(n.SandboxProblem), colorYellow}
+	return clibase.TableCell{Text: "no: " + clibase.SanitizeLine(n.SandboxProblem), Color: clibase.ColorYellow}
 }

@@ -6,15 +6,16 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
 
-func scaleCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func scaleCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "scale SERVICE REPLICAS", Short: "Set a service's replica count or autoscaling range", Args: requireArgCount(2, 2, "a service and a replica count or range"),
+		Use: "scale SERVICE REPLICAS", Short: "Set a service's replica count or autoscaling range", Args: clibase.RequireArgCount(2, 2, "a service and a replica count or range"),
 		Long: `Set the number of replicas of a service. REPLICAS is a fixed count or an autoscaling range:
   4     Always run 4 replicas.
   1..8  Autoscale between 1 and 8 replicas, based on load.
@@ -27,18 +28,18 @@ When a service scales down, each replica finishes its in-flight requests before 
 			if err != nil {
 				return err
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				resp, err := s.ScaleService(ctx, &pb.ScaleServiceRequest{JobId: args[0], ReplicasMin: low, ReplicasMax: high})
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() {
-					a.printf("scaled %s to %s\n", cmp.Or(resp.JobId, args[0]), formatReplicaRange(&pb.ServiceSpec{ReplicasMin: low, ReplicasMax: high}))
+				return a.PrintResult(&f, resp, func() {
+					a.Printf("scaled %s to %s\n", cmp.Or(resp.JobId, args[0]), formatReplicaRange(&pb.ServiceSpec{ReplicasMin: low, ReplicasMax: high}))
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/usagereport"
@@ -140,11 +141,11 @@ func exampleJobsOfAllKinds() *pb.ListJobsResponse {
 func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 	a, out, _ := newTestApp()
 	part := func(name string, show func()) {
-		a.printf("--- %s\n", name)
+		a.Printf("--- %s\n", name)
 		show()
 	}
-	part("queue ls", func() { a.printTable(queueTable(exampleQueues(), false)) })
-	part("queue ls --stale", func() { a.printTable(queueTable(exampleQueues(), true)) })
+	part("queue ls", func() { a.PrintTable(queueTable(exampleQueues(), false)) })
+	part("queue ls --stale", func() { a.PrintTable(queueTable(exampleQueues(), true)) })
 	part("queue usage", func() { showQueueUsage(a, exampleUsageDays(), usagereport.Layout{By: []string{"queue", "user"}}) })
 	part("reserve ls", func() { showReservations(a, exampleReservations(), map[string]string{"n-a": "gpu-1"}) })
 	part("config get", func() {
@@ -172,7 +173,7 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 func TestSchedulingCommandsSendExpectedRequests(t *testing.T) {
 	s := &fakeServer{}
 	a, out, errOut, _ := startFakeServer(t, s)
-	a.in = strings.NewReader("queues:\n  - name: a\n    children: [{name: b}]\n")
+	a.In = strings.NewReader("queues:\n  - name: a\n    children: [{name: b}]\n")
 	for _, c := range []struct {
 		line string
 		code int
@@ -193,9 +194,9 @@ func TestSchedulingCommandsSendExpectedRequests(t *testing.T) {
 		{"config set elastic_every=off backfill=default", 0, "scheduler.backfill changed to easy (was none)\nscheduler.elastic_every changed to off (was 1m)\n", ""},
 		{"reserve x --for 2h --node gpu-1,gpu-2 --maintenance", 0, "created reservation x: gpu-1 and gpu-2 from ", ""},
 		{"reserve ls", 0, "cooling", ""},
-		{"reserve rm x", exitNotFound, "", "there is no reservation"},
+		{"reserve rm x", clibase.ExitNotFound, "", "there is no reservation"},
 		{"plan -- true", 0, "true would start now: 5 tasks on 2 nodes\n", "preview only: the job was not submitted"},
-		{"plan --queue gone -- true", exitNotFound, "", "llmos: --queue: there is no queue gone"},
+		{"plan --queue gone -- true", clibase.ExitNotFound, "", "llmos: --queue: there is no queue gone"},
 		{"plan -o json -- true", 0, `"starts_now":true`, ""},
 	} {
 		out.Reset()
@@ -224,7 +225,7 @@ func TestSchedulingCommandsSendExpectedRequests(t *testing.T) {
 func TestTimesAreFormattedInLocalZone(t *testing.T) {
 	a, _, _ := newTestApp()
 	for want, at := range map[string]time.Time{"13:30": fixedNow.Add(90 * time.Minute), "Mar 2 12:00": fixedNow.Add(24 * time.Hour), "2027-03-01 12:00": fixedNow.AddDate(1, 0, 0)} {
-		if got := a.formatLocalTime(at.UnixMilli()); got != want {
+		if got := a.FormatLocalTime(at.UnixMilli()); got != want {
 			t.Errorf("formatLocalTime(%v) = %s, want %s", at, got, want)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -29,8 +30,8 @@ import (
 const secretExample = "  llmos secret set vision/hf-token < ~/.cache/huggingface/token\n  llmos run --secret HF_TOKEN=hf-token:env --queue vision -- python train.py"
 
 // secretCommand returns the `llmos secret` command.
-func secretCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "secret", Short: "Manage secrets, such as access tokens, for jobs", Args: requireArgCount(0, 0, "a subcommand"), Example: secretExample,
+func secretCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "secret", Short: "Manage secrets, such as access tokens, for jobs", Args: clibase.RequireArgCount(0, 0, "a subcommand"), Example: secretExample,
 		Long: `Manage secrets, such as access tokens and passwords. A secret belongs to a queue, and jobs in that
 queue and its child queues can use the secret. A personal secret belongs to you, and only your own
 jobs receive it. The servers store secrets encrypted.
@@ -41,8 +42,8 @@ To pass a secret to a job, use "llmos run --secret" or the "secrets" field of th
 	return cmd
 }
 
-func secretSetCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "set QUEUE/NAME", Short: "Create or update a secret from standard input", Args: requireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: secretExample,
+func secretSetCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "set QUEUE/NAME", Short: "Create or update a secret from standard input", Args: clibase.RequireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: secretExample,
 		Long: `Create or update a secret with the value from standard input. If the value is a single line, llmos
 removes the trailing newline.
 
@@ -57,10 +58,10 @@ with "llmos exec" in such a job. If you share the job, so can the members of its
 
 No command displays a secret's value. Only tasks that request the secret receive the value. After
 you update a secret, running tasks keep the previous value.`}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	personal := cmd.Flags().Bool("personal", false, "store a personal secret, which only your own jobs receive")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		queue, name, err := parseSecretArgument(args[0], *personal)
@@ -71,16 +72,16 @@ you update a secret, running tasks keep the previous value.`}
 		if err != nil {
 			return err
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewSecretServiceClient(s).SetSecret(ctx, &pb.SetSecretRequest{Queue: queue, Name: name, Value: value})
 			if err != nil {
 				return explainSecretError(err, queue)
 			}
 			if resp.ReplacedUser != "" {
-				a.eprintf("note: you replaced the value that %s set, for all jobs that use secret %s\n", resp.ReplacedUser, args[0])
-				a.eprintf("to store a secret for only your own jobs, run: llmos secret set --personal %s < FILE\n", name)
+				a.Eprintf("note: you replaced the value that %s set, for all jobs that use secret %s\n", resp.ReplacedUser, args[0])
+				a.Eprintf("to store a secret for only your own jobs, run: llmos secret set --personal %s < FILE\n", name)
 			}
-			return a.printResult(&output, resp, func() { a.printf("stored secret %s, version %d\n", args[0], resp.Version) })
+			return a.PrintResult(&output, resp, func() { a.Printf("stored secret %s, version %d\n", args[0], resp.Version) })
 		})
 	}
 	return cmd
@@ -121,11 +122,11 @@ func splitSecretPath(path string) (queue, name string) {
 
 // readSecretValue reads a secret from standard input. It stops reading once the size limit is
 // exceeded.
-func readSecretValue(ctx context.Context, a *app) ([]byte, error) {
-	if f, is := a.in.(*os.File); is && term.IsTerminal(int(f.Fd())) {
-		a.eprintf("enter the secret, and then press Ctrl-D on an empty line (to read the secret from a file, use < FILE)\n")
+func readSecretValue(ctx context.Context, a *clibase.App) ([]byte, error) {
+	if f, is := a.In.(*os.File); is && term.IsTerminal(int(f.Fd())) {
+		a.Eprintf("enter the secret, and then press Ctrl-D on an empty line (to read the secret from a file, use < FILE)\n")
 	}
-	in := open.CancelableReader(ctx, a.in)
+	in := open.CancelableReader(ctx, a.In)
 	defer in.Close()
 	value, err := io.ReadAll(io.LimitReader(in, limits.SecretBytes+1))
 	if ctx.Err() != nil {
@@ -150,20 +151,20 @@ func trimSingleLineNewline(value []byte) []byte {
 	return line
 }
 
-func secretListCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List secrets and the jobs that use them", Args: requireArgCount(0, 1, "at most one queue"), Example: "  llmos secret ls"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+func secretListCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List secrets and the jobs that use them", Args: clibase.RequireArgCount(0, 1, "at most one queue"), Example: "  llmos secret ls"}
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewSecretServiceClient(s).ListSecrets(ctx, &pb.ListSecretsRequest{Queue: strings.Join(args, "")})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() {
-				replaceUserIDs(ctx, s, resp.Secrets, func(v *pb.SecretView) *string { return &v.User })
+			return a.PrintResult(&output, resp, func() {
+				clibase.ReplaceUserIDs(ctx, s, resp.Secrets, func(v *pb.SecretView) *string { return &v.User })
 				showSecrets(a, resp.Secrets)
 			})
 		})
@@ -171,12 +172,12 @@ func secretListCommand(a *app) *cobra.Command {
 	return cmd
 }
 
-func showSecrets(a *app, all []*pb.SecretView) {
+func showSecrets(a *clibase.App, all []*pb.SecretView) {
 	if len(all) == 0 {
-		a.eprintf("no secrets found; to create a secret, run: llmos secret set QUEUE/NAME < FILE\n")
+		a.Eprintf("no secrets found; to create a secret, run: llmos secret set QUEUE/NAME < FILE\n")
 		return
 	}
-	w := tabwriter.NewWriter(a.out, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(a.Out, 0, 0, 2, ' ', 0)
 	defer w.Flush()
 	fmt.Fprintln(w, "SECRET\tVERSION\tSET\tBY\tUSED BY")
 	for _, k := range all {
@@ -189,32 +190,32 @@ func showSecrets(a *app, all []*pb.SecretView) {
 			name = k.Name + " (personal)"
 		}
 		fmt.Fprintln(w, strings.Join([]string{name, strconv.FormatUint(k.Version, 10),
-			time.UnixMilli(k.SetMs).In(a.location).Format(time.DateOnly), k.User, used}, "\t"))
+			time.UnixMilli(k.SetMs).In(a.Location).Format(time.DateOnly), k.User, used}, "\t"))
 	}
 }
 
-func secretRemoveCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "rm QUEUE/NAME", Short: "Delete a secret", Args: requireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: "  llmos secret rm vision/hf-token",
+func secretRemoveCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "rm QUEUE/NAME", Short: "Delete a secret", Args: clibase.RequireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: "  llmos secret rm vision/hf-token",
 		Long: `Delete a secret. Running tasks keep their copy of the value. New tasks that require the secret fail
 to start.
 
 If the secret has leaked, also revoke the credential with the provider that issued it.`}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	personal := cmd.Flags().Bool("personal", false, "delete one of your personal secrets")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		queue, name, err := parseSecretArgument(args[0], *personal)
 		if err != nil {
 			return err
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewSecretServiceClient(s).RemoveSecret(ctx, &pb.RemoveSecretRequest{Queue: queue, Name: name})
 			if err != nil {
 				return explainSecretError(err, queue)
 			}
-			return a.printResult(&output, resp, func() { a.printf("deleted secret %s\n", args[0]) })
+			return a.PrintResult(&output, resp, func() { a.Printf("deleted secret %s\n", args[0]) })
 		})
 	}
 	return cmd

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
@@ -14,9 +15,9 @@ import (
 // maxObjectsShown is the number of affected objects that the text output lists for one finding.
 const maxObjectsShown = 10
 
-func securityCommand(a *app) *cobra.Command {
+func securityCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "security", Short: "Check whether the cluster is safe for several teams", Args: requireArgCount(0, 0, "the subcommand check"),
+		Use: "security", Short: "Check whether the cluster is safe for several teams", Args: clibase.RequireArgCount(0, 0, "the subcommand check"),
 		Example: "  llmos security check",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -24,11 +25,11 @@ func securityCommand(a *app) *cobra.Command {
 	return cmd
 }
 
-func securityCheckCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func securityCheckCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "check", Short: "List the cluster's security gaps and their fixes", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "check", Short: "List the cluster's security gaps and their fixes", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Check the servers, nodes, queues, credentials and artifacts against the security checklist for
 teams that do not trust each other. The command changes nothing, and requires the admin role.
 
@@ -38,54 +39,54 @@ FILE, are placeholders. An unreachable server or node is a gap, because its sett
 The exit code is 1 if the cluster has a gap. Notes do not affect the exit code.`,
 		Example: "  llmos security check\n  llmos security check -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				report, err := s.CheckSecurity(ctx, &pb.CheckSecurityRequest{})
 				if err != nil {
 					return err
 				}
-				if err := a.printResult(&f, report, func() { showSecurityReport(a, report) }); err != nil {
+				if err := a.PrintResult(&f, report, func() { showSecurityReport(a, report) }); err != nil {
 					return err
 				}
 				if report.Gaps > 0 {
-					return exitStatus(exitFailed)
+					return clibase.ExitStatus(clibase.ExitFailed)
 				}
 				return nil
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
-func showSecurityReport(a *app, report *pb.SecurityReport) {
-	t := a.stdoutColorizer()
+func showSecurityReport(a *clibase.App, report *pb.SecurityReport) {
+	t := a.StdoutColorizer()
 	for _, f := range report.Findings {
-		label := t.colorize(colorRed, "GAP ")
+		label := t.Colorize(clibase.ColorRed, "GAP ")
 		if f.Severity == pb.SecuritySeverity_SECURITY_SEVERITY_NOTE {
-			label = t.colorize(colorYellow, "NOTE")
+			label = t.Colorize(clibase.ColorYellow, "NOTE")
 		}
-		a.printf("%s  %s\n      %s\n", label, f.Id, f.Problem)
+		a.Printf("%s  %s\n      %s\n", label, f.Id, f.Problem)
 		if f.ObjectCount > 0 {
-			a.printf("      %s: %s\n", humanize.Plural(f.ObjectCount, f.ObjectKind), formatAffectedObjects(f))
+			a.Printf("      %s: %s\n", humanize.Plural(f.ObjectCount, f.ObjectKind), formatAffectedObjects(f))
 		}
-		a.printf("      Fix: %s\n", f.Fix)
+		a.Printf("      Fix: %s\n", f.Fix)
 		for _, command := range f.Commands {
-			a.printf("        %s\n", sanitizeLine(command))
+			a.Printf("        %s\n", clibase.SanitizeLine(command))
 		}
-		a.printf("\n")
+		a.Printf("\n")
 	}
 	notes := humanize.Plural(report.Notes, "note")
 	if report.Gaps == 0 {
-		a.printf("%s: no gaps, %s\n", t.colorize(colorGreen, "passed"), notes)
+		a.Printf("%s: no gaps, %s\n", t.Colorize(clibase.ColorGreen, "passed"), notes)
 	} else {
-		a.printf("%s: %s, %s; apply the fixes, and then run the check again\n", t.colorize(colorRed, "failed"), humanize.Plural(report.Gaps, "gap"), notes)
+		a.Printf("%s: %s, %s; apply the fixes, and then run the check again\n", t.Colorize(clibase.ColorRed, "failed"), humanize.Plural(report.Gaps, "gap"), notes)
 	}
 }
 
 func formatAffectedObjects(f *pb.SecurityFinding) string {
 	shown := f.Objects[:min(len(f.Objects), maxObjectsShown)]
-	text := sanitizeLine(strings.Join(shown, ", "))
+	text := clibase.SanitizeLine(strings.Join(shown, ", "))
 	if more := int(f.ObjectCount) - len(shown); more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}

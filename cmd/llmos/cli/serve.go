@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/serviceupdate"
@@ -22,8 +23,8 @@ const explainCrashesTimeout = 10 * time.Second
 
 // serveFlags holds the flags of `llmos serve`.
 type serveFlags struct {
-	conn       connectionFlags
-	output     outputFormat
+	conn       clibase.ConnectionFlags
+	output     clibase.OutputFormat
 	noWait     bool
 	stopFirst  bool
 	allowFewer bool
@@ -73,7 +74,7 @@ Example service file:
 
 To install the llmos server or agent as a systemd unit, see "llmos service".`
 
-func serveCommand(a *app) *cobra.Command {
+func serveCommand(a *clibase.App) *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{
 		Use: "serve (FILE | URL | -- COMMAND [ARGUMENT...])", Short: "Deploy or update a model service", Long: serveLong,
@@ -88,7 +89,7 @@ func serveCommand(a *app) *cobra.Command {
 				return nil
 			}
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
-				return invalidInputf("llmos serve takes one job file, but got %d arguments", len(args)).Hint("to serve a command, put the command after --")
+				return clibase.InvalidInputf("llmos serve takes one job file, but got %d arguments", len(args)).Hint("to serve a command, put the command after --")
 			}
 			return validateRunArgs(a, cmd, args)
 		},
@@ -111,10 +112,10 @@ func serveCommand(a *app) *cobra.Command {
 	return cmd
 }
 
-// addFlags registers the flags shared by the commands that deploy a service revision.
+// AddFlags registers the flags shared by the commands that deploy a service revision.
 func (f *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
-	f.conn.addFlags(cmd)
-	f.output.addFlag(cmd)
+	f.conn.AddFlags(cmd)
+	f.output.AddFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	cmd.SetUsageFunc(printJobCommandUsage)
@@ -125,7 +126,7 @@ func (f *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
 	return flags
 }
 
-func runServe(a *app, cmd *cobra.Command, o *serveFlags, args []string) error {
+func runServe(a *clibase.App, cmd *cobra.Command, o *serveFlags, args []string) error {
 	if namesModel(cmd, args) {
 		return serveModel(a, cmd, o, args[0], args[1:])
 	}
@@ -135,18 +136,18 @@ func runServe(a *app, cmd *cobra.Command, o *serveFlags, args []string) error {
 	}
 	spec := b.specs[0]
 	if spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
-		return invalidInputf("%s describes a batch job, not a service", args[0]).Hint("add kind: service to the file, or submit the batch job with: llmos run FILE")
+		return clibase.InvalidInputf("%s describes a batch job, not a service", args[0]).Hint("add kind: service to the file, or submit the batch job with: llmos run FILE")
 	}
 	shown := proto.CloneOf(spec)
 	if !cmd.Flags().Changed("replicas") {
 		b.unsetDefaultReplicas()
 	}
-	s, err := a.openSession(cmd.Context(), &o.conn)
+	s, err := a.OpenSession(cmd.Context(), &o.conn)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	p := newJobPreparer(a, s, &o.spec, o.conn.timeout)
+	defer s.SaveAndClose()
+	p := newJobPreparer(a, s, &o.spec, o.conn.Timeout)
 	p.HasRequestID = o.requestID != ""
 	p.LocateError = b.addErrorLocation
 	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
@@ -159,19 +160,19 @@ func runServe(a *app, cmd *cobra.Command, o *serveFlags, args []string) error {
 // deployServiceRevision submits a new revision, waits for the rollout and prints the service's
 // endpoints. shown is the spec to display, which keeps the default replica count that the submitted
 // spec omits.
-func deployServiceRevision(ctx context.Context, a *app, s *session, o *serveFlags, b *submission, shown *pb.JobSpec) error {
-	callCtx, cancel := context.WithTimeout(ctx, o.conn.timeout)
+func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, b *submission, shown *pb.JobSpec) error {
+	callCtx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
 	defer cancel()
 	gap, err := serviceupdate.PredictDowntime(callCtx, s, b.specs[0].Name, b.specs[0])
 	if gap != nil && !o.stopFirst {
-		err = confirmDowntime(gap, a.in, a.messageErrOut(), a.errTTY)
+		err = confirmDowntime(gap, a.In, a.MessageErrOut(), a.ErrTTY)
 	}
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	resp, err := submitService(ctx, a, s, o, b)
-	if cost := conflictAt(err, serviceupdate.AllowFewerField); cost != "" {
-		if !canPrompt(a.in, a.errTTY) || !promptToContinue(a.in, a.messageErrOut(), cost) {
+	if cost := clibase.ConflictAt(err, serviceupdate.AllowFewerField); cost != "" {
+		if !clibase.CanPrompt(a.In, a.ErrTTY) || !clibase.PromptToContinue(a.In, a.MessageErrOut(), cost) {
 			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", cost).
 				Hint("no changes were made; free more capacity, or to accept the loss, add --allow-fewer-replicas")
 		}
@@ -184,7 +185,7 @@ func deployServiceRevision(ctx context.Context, a *app, s *session, o *serveFlag
 	if o.stopFirst || gap != nil {
 		err = serviceupdate.AcceptDowntime(ctx, s, resp, gap)
 	}
-	a.printWarnings(resp.Warnings)
+	a.PrintWarnings(resp.Warnings)
 	out := serviceEndpoints{JobID: resp.JobId, Revision: resp.Revision}
 	if err == nil && !o.noWait {
 		err = waitForServiceReady(ctx, a, s, shown, resp, &out)
@@ -193,17 +194,17 @@ func deployServiceRevision(ctx context.Context, a *app, s *session, o *serveFlag
 		return err
 	}
 	if metric := shown.GetService().GetScale().GetMetric(); metric != "" && !o.noWait && isScaleMetricMissing(ctx, s, resp.JobId) {
-		a.printWarnings([]string{"no replica exports the metric " + metric + ", so the service cannot scale on it; check service.scale.metric against the names on the replicas' /metrics page"})
+		a.PrintWarnings([]string{"no replica exports the metric " + metric + ", so the service cannot scale on it; check service.scale.metric against the names on the replicas' /metrics page"})
 	}
 	return showServiceEndpoints(ctx, a, s, o, shown, out)
 }
 
-func submitService(ctx context.Context, a *app, s *session, o *serveFlags, b *submission) (*pb.SubmitJobResponse, error) {
+func submitService(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, b *submission) (*pb.SubmitJobResponse, error) {
 	spec := b.specs[0]
 	if o.requestID == "" {
-		o.requestID = newRequestID()
+		o.requestID = clibase.NewRequestID()
 	}
-	ctx, cancel := context.WithTimeout(ctx, o.conn.timeout)
+	ctx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
 	defer cancel()
 	req := &pb.SubmitJobRequest{RequestId: o.requestID, RequestDigests: b.digests[spec], Spec: spec, Update: true}
 	req.AllowFewerReplicas = o.allowFewer || o.stopFirst
@@ -215,7 +216,7 @@ func submitService(ctx context.Context, a *app, s *session, o *serveFlags, b *su
 	if k := f.Fault.Kind; k == pb.ErrorKind_ERROR_KIND_UNKNOWN || k == pb.ErrorKind_ERROR_KIND_TIMEOUT {
 		f.Hint("the service may have been deployed; you can safely run the same command again")
 	}
-	return nil, s.diagnoseError(f)
+	return nil, s.DiagnoseError(f)
 }
 
 // errServiceReady stops the watch when the service is ready.
@@ -223,12 +224,12 @@ var errServiceReady = errors.New("the service is ready")
 
 // waitForServiceReady waits for the rollout to complete and copies the actual replica range into
 // shown and the replica counts into out. An interrupt ends the wait, but not the rollout.
-func waitForServiceReady(ctx context.Context, a *app, s *session, shown *pb.JobSpec, resp *pb.SubmitJobResponse, out *serviceEndpoints) error {
-	u := &rolloutStatusFormatter{tty: a.errTTY, colors: a.stderrColorizer(), revision: resp.Revision, blocked: resp.UpdateBlocked}
-	w := &statusPrinter{a: a, formatter: u, useStatusLine: a.errTTY}
-	stopDrawing := w.startRedrawLoop()
+func waitForServiceReady(ctx context.Context, a *clibase.App, s *clibase.Session, shown *pb.JobSpec, resp *pb.SubmitJobResponse, out *serviceEndpoints) error {
+	u := &rolloutStatusFormatter{tty: a.ErrTTY, colors: a.StderrColorizer(), revision: resp.Revision, blocked: resp.UpdateBlocked}
+	w := &clibase.StatusPrinter{A: a, Formatter: u, UseStatusLine: a.ErrTTY}
+	stopDrawing := w.StartRedrawLoop()
 	err := s.WatchJob(ctx, resp.JobId, func(v *pb.JobView) error {
-		w.update(v)
+		w.Update(v)
 		if u.done {
 			if has := v.GetJob().GetSpec().GetService(); has != nil {
 				shown.Service.ReplicasMin, shown.Service.ReplicasMax = has.ReplicasMin, has.ReplicasMax
@@ -243,27 +244,27 @@ func waitForServiceReady(ctx context.Context, a *app, s *session, shown *pb.JobS
 		if ready, wanted := u.countReadyReplicas(); ready < wanted {
 			out.ReadyReplicas = ready
 			out.DesiredReplicas = wanted
-			a.printWarnings([]string{fmt.Sprintf("the update is complete, but only %d of %d replicas are ready; for the cause, run: llmos why %s", ready, wanted, resp.JobId)})
+			a.PrintWarnings([]string{fmt.Sprintf("the update is complete, but only %d of %d replicas are ready; for the cause, run: llmos why %s", ready, wanted, resp.JobId)})
 		}
 		return nil
 	case ctx.Err() != nil:
-		a.eprintf("detached; the deployment of %s continues\n  llmos why %s   # show the status\n  llmos stop %s  # stop the service\n", resp.JobId, resp.JobId, resp.JobId)
-		return exitStatus(exitInterrupted)
+		a.Eprintf("detached; the deployment of %s continues\n  llmos why %s   # show the status\n  llmos stop %s  # stop the service\n", resp.JobId, resp.JobId, resp.JobId)
+		return clibase.ExitStatus(clibase.ExitInterrupted)
 	case u.crashing:
 		return explainCrashes(ctx, s, resp.JobId, u.failure)
 	case err == nil: // the watch ended because the service finished
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", resp.JobId).Hint("for details, run: llmos why %s", resp.JobId)
 	}
-	return s.diagnoseError(err)
+	return s.DiagnoseError(err)
 }
 
 // explainCrashes adds the server's explanation to the failure of a service, if one is available.
-func explainCrashes(ctx context.Context, s *session, serviceID string, failure *fault.Error) error {
+func explainCrashes(ctx context.Context, s *clibase.Session, serviceID string, failure *fault.Error) error {
 	ctx, cancel := context.WithTimeout(ctx, explainCrashesTimeout)
 	defer cancel()
 	if x, err := s.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: serviceID}); err == nil {
-		failure.Fault.Message += "; " + sanitizeLine(x.Reason)
-		failure.Fault.Hint = cmp.Or(sanitizeLine(x.Remedy), failure.Fault.Hint)
+		failure.Fault.Message += "; " + clibase.SanitizeLine(x.Reason)
+		failure.Fault.Hint = cmp.Or(clibase.SanitizeLine(x.Remedy), failure.Fault.Hint)
 	}
 	return failure
 }
@@ -284,8 +285,8 @@ type serviceEndpoints struct {
 }
 
 // showServiceEndpoints prints the URLs at which clients reach the service.
-func showServiceEndpoints(ctx context.Context, a *app, s *session, o *serveFlags, spec *pb.JobSpec, out serviceEndpoints) error {
-	ctx, cancel := context.WithTimeout(ctx, o.conn.timeout)
+func showServiceEndpoints(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, spec *pb.JobSpec, out serviceEndpoints) error {
+	ctx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
 	defer cancel()
 	out.Models = spec.GetService().GetModels()
 	out.ready = !o.noWait
@@ -296,11 +297,11 @@ func showServiceEndpoints(ctx context.Context, a *app, s *session, o *serveFlags
 		out.BaseURL, out.URL = gatewayURL+"/v1", gatewayURL+"/services/"+spec.Name+"/"
 		// Only the gateway of `llmos dev` exempts local clients. Other gateways require an API key
 		// even on a loopback address.
-		out.keyOptional = s.clientConfig.Dev && isLoopbackURL(gatewayURL)
+		out.keyOptional = s.ClientConfig.Dev && clibase.IsLoopbackURL(gatewayURL)
 	}
-	if o.output.json {
-		return json.NewEncoder(a.out).Encode(out)
+	if o.output.JSON {
+		return json.NewEncoder(a.Out).Encode(out)
 	}
-	a.printf("%s\n", formatServiceUsage(a.stdoutColorizer(), spec, out))
+	a.Printf("%s\n", formatServiceUsage(a.StdoutColorizer(), spec, out))
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/serviceupdate"
@@ -22,10 +23,10 @@ func confirmDowntime(d *serviceupdate.Downtime, in io.Reader, out io.Writer, ter
 		_, _ = fmt.Fprintf(out, "note: %s\n", d.Warning())
 		return nil
 	}
-	if !canPrompt(in, terminal) {
+	if !clibase.CanPrompt(in, terminal) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", d.Warning()).Hint("no changes were made; to accept the downtime, add --stop-first")
 	}
-	if promptToContinue(in, out, d.Warning()) {
+	if clibase.PromptToContinue(in, out, d.Warning()) {
 		return nil
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the update was cancelled; %s stays at revision %d", d.Service, d.Revision).Hint("to update without downtime, free enough capacity for a second replica")

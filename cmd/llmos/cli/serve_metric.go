@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -15,7 +16,7 @@ const (
 
 // isScaleMetricMissing waits for the first metrics of a ready service, and reports whether they lack the
 // metric on which the service scales. Without an answer, for example from an older server, it returns false.
-func isScaleMetricMissing(ctx context.Context, s *session, jobID string) bool {
+func isScaleMetricMissing(ctx context.Context, s *clibase.Session, jobID string) bool {
 	ctx, cancel := context.WithTimeout(ctx, scaleMetricTimeout)
 	defer cancel()
 	tick := time.NewTicker(scaleMetricPollInterval)

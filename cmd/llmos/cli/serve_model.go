@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
@@ -51,7 +52,7 @@ func parseModelSource(url string) (*modelSource, error) {
 		return nil, err
 	}
 	locate := func(ctx context.Context, p *modelPreparer, spec *pb.JobSpec) (inference.StagedModel, string, error) {
-		resolver := storedModelResolver{modelPreparer: p, queue: cmp.Or(spec.Queue, defaultQueueName)}
+		resolver := storedModelResolver{modelPreparer: p, queue: cmp.Or(spec.Queue, clibase.DefaultQueueName)}
 		model, err := resolver.resolve(ctx, scheme, ref)
 		if err != nil {
 			return inference.StagedModel{}, "", err
@@ -69,7 +70,7 @@ func parseHubModelSource(url string) (*modelSource, error) {
 		return nil, err
 	}
 	if repo.Dataset {
-		return nil, invalidInputf("%s is a dataset, not a model", url).Hint("use hf://ORG/NAME")
+		return nil, clibase.InvalidInputf("%s is a dataset, not a model", url).Hint("use hf://ORG/NAME")
 	}
 	locate := func(ctx context.Context, p *modelPreparer, spec *pb.JobSpec) (inference.StagedModel, string, error) {
 		model, err := p.locateHubModel(ctx, spec)
@@ -79,7 +80,7 @@ func parseHubModelSource(url string) (*modelSource, error) {
 }
 
 // serveModel deploys a service that runs an installed inference engine on the model at url.
-func serveModel(a *app, cmd *cobra.Command, o *serveFlags, url string, engineArgs []string) error {
+func serveModel(a *clibase.App, cmd *cobra.Command, o *serveFlags, url string, engineArgs []string) error {
 	ctx, flags := cmd.Context(), &o.spec
 	source, err := parseModelSource(url)
 	if err != nil {
@@ -97,18 +98,18 @@ func serveModel(a *app, cmd *cobra.Command, o *serveFlags, url string, engineArg
 		role.Workdir, local.Dir = "", ""
 		flags.sources.Projects[role] = local
 	}
-	s, err := a.openSession(ctx, &o.conn)
+	s, err := a.OpenSession(ctx, &o.conn)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	p := &modelPreparer{Preparer: newJobPreparer(a, s, flags, o.conn.timeout), s: s}
+	defer s.SaveAndClose()
+	p := &modelPreparer{Preparer: newJobPreparer(a, s, flags, o.conn.Timeout), s: s}
 	p.WaitForBuilds = true
 	p.HasRequestID = o.requestID != ""
 	p.ResolveQueue(ctx, spec)
 	model, defaultName, err := source.locate(ctx, p, spec)
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	if !cmd.Flags().Changed("name") {
 		spec.Name = jobspec.ServiceNameFromCommand([]string{"vllm", "serve", defaultName})
@@ -118,7 +119,7 @@ func serveModel(a *app, cmd *cobra.Command, o *serveFlags, url string, engineArg
 	}
 	model.Names = service.Models
 	if err := p.setModelCommand(ctx, spec, url, model, !cmd.Flags().Changed("gpus"), engineArgs); err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	jobspec.ApplyDefaults(spec)
 	if err := validateSpec(spec, nil); err != nil {
@@ -138,7 +139,7 @@ func serveModel(a *app, cmd *cobra.Command, o *serveFlags, url string, engineArg
 // modelPreparer prepares the service for a model URL.
 type modelPreparer struct {
 	*submit.Preparer
-	s *session
+	s *clibase.Session
 }
 
 // locateHubModel returns the place of the model in the service's first input, which is a hub repository.
@@ -171,7 +172,7 @@ func (p *modelPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, u
 	}
 	engine, usable := spec.Service.Engine, model.Engines()
 	if engine != "" && !slices.Contains(usable, engine) {
-		return invalidInputf("llmos cannot start the engine %s for %s", engine, url).Hint("use --engine %s, or pass the engine's command after -- and the model with --input", strings.Join(usable, " or "))
+		return clibase.InvalidInputf("llmos cannot start the engine %s for %s", engine, url).Hint("use --engine %s, or pass the engine's command after -- and the model with --input", strings.Join(usable, " or "))
 	}
 	if engine == "" {
 		if engine, err = p.findEngine(ctx, spec, usable); err != nil {
@@ -209,7 +210,7 @@ func (p *modelPreparer) findEngine(ctx context.Context, service *pb.JobSpec, eng
 	}
 	callCtx, cancel := context.WithTimeout(ctx, p.Timeout)
 	defer cancel()
-	resp, err := p.s.SubmitJob(callCtx, &pb.SubmitJobRequest{RequestId: newRequestID(), Spec: probe})
+	resp, err := p.s.SubmitJob(callCtx, &pb.SubmitJobRequest{RequestId: clibase.NewRequestID(), Spec: probe})
 	if err != nil {
 		return "", err
 	}

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/inference"
 	"llmos/proto/util/lazyregexp"
 )
@@ -35,7 +36,7 @@ func findModel(source string, files []string) (inference.StagedModel, error) {
 	}
 	candidates = keepPreferredModels(candidates)
 	if len(candidates) > 1 {
-		return inference.StagedModel{}, invalidInputf("%s contains several models: %s", source, formatPathList(candidates)).
+		return inference.StagedModel{}, clibase.InvalidInputf("%s contains several models: %s", source, formatPathList(candidates)).
 			Hint("name the model in the engine's command, as in: llmos serve --input model=%s -- COMMAND '${LLMOS_INPUTS}/model/PATH'", source)
 	}
 	if isGGUF {
@@ -115,7 +116,7 @@ func comparePathDepth(a, b string) int {
 }
 
 func noModelError(source string, files []string) error {
-	err := invalidInputf("%s contains no model; it contains %s", source, cmp.Or(formatPathList(files), "no files"))
+	err := clibase.InvalidInputf("%s contains no model; it contains %s", source, cmp.Or(formatPathList(files), "no files"))
 	if slices.ContainsFunc(files, isAdapterFile) {
 		return err.Hint("a LoRA adapter needs its base model; merge the two with merge_and_unload(), and save the result")
 	}
@@ -130,5 +131,5 @@ func formatPathList(paths []string) string {
 	if len(paths) > maxListedPaths {
 		text += fmt.Sprintf(" and %d more", len(paths)-maxListedPaths)
 	}
-	return sanitizeLine(text)
+	return clibase.SanitizeLine(text)
 }

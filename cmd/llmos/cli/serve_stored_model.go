@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/inference"
@@ -39,7 +40,7 @@ func (m *storedModel) String() string {
 	if m.jobID != "" {
 		text += " from job " + m.jobID
 	}
-	return sanitizeLine(text)
+	return clibase.SanitizeLine(text)
 }
 
 // storedModelResolver finds stored models on behalf of a service in queue.
@@ -63,7 +64,7 @@ func parseStoredModelURL(url string) (scheme string, ref *pb.ArtifactRef, err er
 	case scheme == jobspec.CheckpointScheme && (ref.Name == text || ref.Version > 0):
 		return scheme, ref, nil
 	}
-	return "", nil, invalidInputf("invalid model URL").
+	return "", nil, clibase.InvalidInputf("invalid model URL").
 		Hint("use hf://ORG/NAME, artifact://NAME[:TAG], job://JOB or checkpoint://JOB[@STEP]; to use another URL, import it first with llmos data push --from")
 }
 
@@ -140,7 +141,7 @@ func (r storedModelResolver) findRun(ctx context.Context, name string) (*pb.Job,
 	}
 	job := view.Job
 	if job.Spec.Kind == pb.JobKind_JOB_KIND_SERVICE || job.Spec.Cron != nil {
-		return nil, invalidInputf("%s is a service or a cron job", job.Id).Hint("use the ID of the run that trained the model; to list the jobs, run: llmos ps --all")
+		return nil, clibase.InvalidInputf("%s is a service or a cron job", job.Id).Hint("use the ID of the run that trained the model; to list the jobs, run: llmos ps --all")
 	}
 	if job.Spec.Array == nil {
 		return job, nil
@@ -182,7 +183,7 @@ func (r storedModelResolver) resolveJobOutput(ctx context.Context, name string) 
 			return nil, err
 		case model != nil:
 			first := jobspec.FormatArtifact(model.ref)
-			return nil, invalidInputf("several outputs of job %s contain a model, such as %s and %s", job.Id, first, jobspec.FormatArtifact(found.ref)).
+			return nil, clibase.InvalidInputf("several outputs of job %s contain a model, such as %s and %s", job.Id, first, jobspec.FormatArtifact(found.ref)).
 				Hint("select one output, as in: llmos serve artifact://%s", first)
 		default:
 			model = found
@@ -193,7 +194,7 @@ func (r storedModelResolver) resolveJobOutput(ctx context.Context, name string) 
 		return model, nil
 	}
 	if len(rejected) == 0 {
-		return nil, invalidInputf("job %s has no output", job.Id).Hint("run the job with --save PATH, or serve its latest checkpoint with: llmos serve checkpoint://%s", job.Id)
+		return nil, clibase.InvalidInputf("job %s has no output", job.Id).Hint("run the job with --save PATH, or serve its latest checkpoint with: llmos serve checkpoint://%s", job.Id)
 	}
 	for _, other := range rejected[1:] {
 		rejected[0].Fault.Message += "; " + other.Fault.Message

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -91,7 +92,7 @@ func TestServiceCommandsSendExpectedRequests(t *testing.T) {
 				fmt.Fprintf(&b, "2> %s", text)
 			}
 		}
-		if code != exitOK {
+		if code != clibase.ExitOK {
 			fmt.Fprintf(&b, "exit code %d\n", code)
 		}
 	}

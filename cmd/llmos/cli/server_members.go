@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/ctxtime"
@@ -16,11 +17,11 @@ import (
 
 const replacePollInterval = time.Second // between checks of whether the new server is a voter
 
-func serverRemoveCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func serverRemoveCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	compromised := false
 	cmd := &cobra.Command{
-		Use: "rm SERVER", Short: "Permanently remove a server from the cluster", Args: requireArgCount(1, 1, "the ID, name or address of one server"),
+		Use: "rm SERVER", Short: "Permanently remove a server from the cluster", Args: clibase.RequireArgCount(1, 1, "the ID, name or address of one server"),
 		Long: `Permanently remove a running or stopped server from the cluster. SERVER is the server's ID, name or
 address.
 
@@ -33,24 +34,24 @@ servers would not have quorum.`,
 				return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "server %s was not removed: its host has the cluster's keys, and llmos cannot yet replace the keys of a compromised server", args[0]).At("--compromised", 0).
 					Hint("remove the server without --compromised, disconnect its host from the network, and move your jobs to a new cluster")
 			}
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				resp, err := s.RemoveServer(ctx, &pb.RemoveServerRequest{Server: args[0]})
 				if err == nil {
-					a.printf("removed server %s from the cluster\n", resp.ServerId)
+					a.Printf("removed server %s from the cluster\n", resp.ServerId)
 				}
 				return err
 			})
 		},
 	}
-	c.addFlags(cmd)
+	c.AddFlags(cmd)
 	cmd.Flags().BoolVar(&compromised, "compromised", false, "print what to do if the server's host is compromised, without removing the server")
 	return cmd
 }
 
-func serverReplaceCommand(a *app) *cobra.Command {
-	var c connectionFlags
+func serverReplaceCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
 	cmd := &cobra.Command{
-		Use: "replace SERVER", Short: "Remove a server after its replacement has joined", Args: requireArgCount(1, 1, "the ID, name or address of one server"),
+		Use: "replace SERVER", Short: "Remove a server after its replacement has joined", Args: clibase.RequireArgCount(1, 1, "the ID, name or address of one server"),
 		Long: `Wait until a new server has joined the cluster as a voting member, and then permanently remove the
 old server. SERVER is the old server's ID, name or address.
 
@@ -58,17 +59,17 @@ Start the new server before you run this command, or while the command waits. Cr
 server's join token with "llmos token create --role server".`,
 		Example: "  llmos server replace rack3",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSession(cmd, &c, func(_ context.Context, s *session) error {
-				return awaitReplacement(cmd.Context(), a, s, c.timeout, args[0])
+			return a.WithSession(cmd, &c, func(_ context.Context, s *clibase.Session) error {
+				return awaitReplacement(cmd.Context(), a, s, c.Timeout, args[0])
 			})
 		},
 	}
-	c.addFlags(cmd)
+	c.AddFlags(cmd)
 	return cmd
 }
 
 // awaitReplacement polls until the leader has removed the server. The timeout applies to each request.
-func awaitReplacement(ctx context.Context, a *app, s *session, timeout time.Duration, server string) error {
+func awaitReplacement(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, server string) error {
 	req, reported := &pb.RemoveServerRequest{Server: server, Replace: true}, ""
 	for {
 		callCtx, cancel := context.WithTimeout(ctx, timeout)
@@ -78,12 +79,12 @@ func awaitReplacement(ctx context.Context, a *app, s *session, timeout time.Dura
 			return err
 		}
 		if resp.WaitsFor == "" {
-			a.printf("server %s was replaced and removed from the cluster\n", resp.ServerId)
+			a.Printf("server %s was replaced and removed from the cluster\n", resp.ServerId)
 			return nil
 		}
 		if req.Server, req.Voters = resp.ServerId, resp.Voters; resp.WaitsFor != reported {
 			reported = resp.WaitsFor
-			a.eprintf("waiting: %s\n", reported)
+			a.Eprintf("waiting: %s\n", reported)
 		}
 		if ctxtime.Sleep(ctx, replacePollInterval) != nil {
 			return context.Cause(ctx)

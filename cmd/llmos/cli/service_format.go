@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -64,7 +65,7 @@ func formatRequestRate(v *pb.ServiceView) string {
 	if v.GetRequestsPerS() <= 0 {
 		return "-"
 	}
-	return formatMetricValue(roundForDisplay(v.GetRequestsPerS())) + "/s"
+	return clibase.FormatMetricValue(roundForDisplay(v.GetRequestsPerS())) + "/s"
 }
 
 // roundForDisplay rounds v to one decimal place, or to an integer if v is at least 100.

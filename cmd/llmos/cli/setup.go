@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/credentials"
 	"llmos/cmd/llmos/setup"
 	"llmos/proto/fault"
@@ -49,7 +50,7 @@ type setupFlags struct {
 }
 
 // setupCommand returns the `llmos setup` command.
-func setupCommand(a *app) *cobra.Command {
+func setupCommand(a *clibase.App) *cobra.Command {
 	o, r := &setupFlags{}, &setup.Runner{SSH: &setup.SSH{}}
 	cmd := &cobra.Command{Use: "setup [HOST...]", Short: "Create, extend or upgrade a cluster over SSH", Long: setupLong, Args: cobra.ArbitraryArgs,
 		Example: "  llmos setup gpu-1 gpu-2 gpu-3\n  llmos setup --hosts-file hosts.txt --network 10.0.0.0/24 --dry-run\n  llmos setup --server-host ctl-1 ubuntu@gpu-1 ubuntu@gpu-2:2222",
@@ -72,11 +73,11 @@ func setupCommand(a *app) *cobra.Command {
 	f.BoolVar(&r.NewCluster, "new-cluster", false, "create a cluster even though you are logged in to another cluster")
 	f.BoolVar(&r.AllowDowngrade, "allow-downgrade", false, "install the binary even if the cluster runs a newer version")
 	f.StringVar(&o.clientDir, "client-dir", "", "save your credentials in `DIR` (default: "+credentials.DefaultClientDirHelp+")")
-	bindFlagToEnv(f, "client-dir", "LLMOS_CLIENT_DIR")
+	clibase.BindFlagToEnv(f, "client-dir", "LLMOS_CLIENT_DIR")
 	return cmd
 }
 
-func runSetup(ctx context.Context, a *app, o *setupFlags, r *setup.Runner, args []string) error {
+func runSetup(ctx context.Context, a *clibase.App, o *setupFlags, r *setup.Runner, args []string) error {
 	targets, err := o.targets(ctx, args)
 	if err != nil {
 		return err
@@ -84,7 +85,7 @@ func runSetup(ctx context.Context, a *app, o *setupFlags, r *setup.Runner, args 
 	if err := o.configure(r); err != nil {
 		return err
 	}
-	contexts, err := a.listContexts(o.clientDir)
+	contexts, err := a.ListContexts(o.clientDir)
 	if err != nil {
 		return err
 	}
@@ -98,8 +99,8 @@ func runSetup(ctx context.Context, a *app, o *setupFlags, r *setup.Runner, args 
 			return err
 		}
 	}
-	r.Print = func(line string) { a.printData("%s\n", line) }
-	r.Warn = func(line string) { a.eprintData("warning: %s\n", line) }
+	r.Print = func(line string) { a.PrintData("%s\n", line) }
+	r.Warn = func(line string) { a.EprintData("warning: %s\n", line) }
 	r.LogIn = func(ctx context.Context, c setup.Cluster) error {
 		_, err := loginAfterSetup(ctx, a, r, c, o.clientDir)
 		return err
@@ -108,17 +109,17 @@ func runSetup(ctx context.Context, a *app, o *setupFlags, r *setup.Runner, args 
 	if problems, ok := errors.AsType[setup.Problems](err); ok {
 		for _, p := range problems {
 			f := fault.From(p.Err).Fault
-			if a.eprintData("%s: %s\n", p.Host, f.Message); f.Hint != "" {
-				a.eprintData("  hint: %s\n", f.Hint)
+			if a.EprintData("%s: %s\n", p.Host, f.Message); f.Hint != "" {
+				a.EprintData("  hint: %s\n", f.Hint)
 			}
 		}
-		return invalidInputf("found %s; nothing was changed", humanize.Plural(len(problems), "problem"))
+		return clibase.InvalidInputf("found %s; nothing was changed", humanize.Plural(len(problems), "problem"))
 	}
 	if err != nil || r.DryRun {
 		return err
 	}
 	s := cluster.Status
-	a.printf("cluster %s has %s, and %d of %d nodes are ready\n", s.ClusterId, humanize.Plural(len(s.Servers), "server"), s.NodesReady, s.NodesTotal)
+	a.Printf("cluster %s has %s, and %d of %d nodes are ready\n", s.ClusterId, humanize.Plural(len(s.Servers), "server"), s.NodesReady, s.NodesTotal)
 	reachable, err := loginAfterSetup(ctx, a, r, cluster, o.clientDir)
 	if err == nil && !reachable {
 		showTunnelHint(a, r.SSH, cluster)
@@ -139,17 +140,17 @@ func (o *setupFlags) targets(ctx context.Context, args []string) (targets []setu
 	if o.hostsFile != "" {
 		text, err := open.ReadFile(ctx, o.hostsFile, maxHostsFileBytes)
 		if err != nil {
-			return nil, invalidInputf("cannot read the hosts file: %w", err).Hint("set --hosts-file to a text file with one host on each line")
+			return nil, clibase.InvalidInputf("cannot read the hosts file: %w", err).Hint("set --hosts-file to a text file with one host on each line")
 		}
 		listed, err := setup.ParseHostsFile(string(text))
 		if err != nil {
 			f := fault.From(err).Fault
-			return nil, invalidInputf("%s:%d: %s", o.hostsFile, f.Line, f.Message).Hint("%s", f.Hint)
+			return nil, clibase.InvalidInputf("%s:%d: %s", o.hostsFile, f.Line, f.Message).Hint("%s", f.Hint)
 		}
 		targets = append(targets, listed...)
 	}
 	if len(targets) == 0 {
-		return nil, invalidInputf("no hosts were specified").Hint("for example: llmos setup gpu-1 gpu-2 gpu-3")
+		return nil, clibase.InvalidInputf("no hosts were specified").Hint("for example: llmos setup gpu-1 gpu-2 gpu-3")
 	}
 	return targets, nil
 }
@@ -159,21 +160,21 @@ func (o *setupFlags) configure(r *setup.Runner) (err error) {
 	_, rangeErr := netip.ParsePrefix(r.Network)
 	switch {
 	case r.Servers < 0:
-		return invalidInputf("--servers cannot be negative").Hint("use 1, 3 or 5")
+		return clibase.InvalidInputf("--servers cannot be negative").Hint("use 1, 3 or 5")
 	case r.Parallel < 1:
-		return invalidInputf("--parallel must be at least 1").Hint("for example: --parallel 8")
+		return clibase.InvalidInputf("--parallel must be at least 1").Hint("for example: --parallel 8")
 	case r.Timeout < time.Second:
-		return invalidInputf("--timeout must be at least 1s").Hint("for example: --timeout 5m")
+		return clibase.InvalidInputf("--timeout must be at least 1s").Hint("for example: --timeout 5m")
 	case strings.Contains(r.Network, "/") && rangeErr != nil:
-		return invalidInputf("invalid --network %s", fault.Quoted(r.Network)).Hint("use an interface such as eth1, or a CIDR range such as 10.0.0.0/24")
+		return clibase.InvalidInputf("invalid --network %s", fault.Quoted(r.Network)).Hint("use an interface such as eth1, or a CIDR range such as 10.0.0.0/24")
 	case !unixUserPattern().MatchString(r.TaskUser):
-		return invalidInputf("invalid --task-user %s", fault.Quoted(r.TaskUser)).Hint("use the name of a Unix user, such as train")
+		return clibase.InvalidInputf("invalid --task-user %s", fault.Quoted(r.TaskUser)).Hint("use the name of a Unix user, such as train")
 	}
 	if r.AgentFlags, err = setup.SettingFlags(o.agentSettings); err != nil {
-		return errorAtField(err, "--agent-setting")
+		return clibase.ErrorAtField(err, "--agent-setting")
 	}
 	if r.ServerFlags, err = setup.SettingFlags(o.serverSettings); err != nil {
-		return errorAtField(err, "--server-setting")
+		return clibase.ErrorAtField(err, "--server-setting")
 	}
 	if len(o.binaries) == 0 && runtime.GOOS == "linux" {
 		self, err := os.Executable()
@@ -186,16 +187,16 @@ func (o *setupFlags) configure(r *setup.Runner) (err error) {
 		return err
 	}
 	if _, err := exec.LookPath("ssh"); err != nil {
-		return invalidInputf("llmos setup needs the ssh program, which is not in PATH").Hint("install the OpenSSH client")
+		return clibase.InvalidInputf("llmos setup needs the ssh program, which is not in PATH").Hint("install the OpenSSH client")
 	}
 	return nil
 }
 
 // readSudoPassword reads one line from standard input. A terminal does not show the line.
-func readSudoPassword(ctx context.Context, a *app) (password string, err error) {
-	in := open.CancelableReader(ctx, a.in)
+func readSudoPassword(ctx context.Context, a *clibase.App) (password string, err error) {
+	in := open.CancelableReader(ctx, a.In)
 	defer in.Close()
-	if f, ok := a.in.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+	if f, ok := a.In.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		state, rawErr := term.MakeRaw(int(f.Fd()))
 		if rawErr != nil {
 			return "", rawErr
@@ -204,12 +205,12 @@ func readSudoPassword(ctx context.Context, a *app) (password string, err error) 
 		password, err = term.NewTerminal(struct {
 			io.Reader
 			io.Writer
-		}{in, a.errOut}, "").ReadPassword("sudo password: ")
+		}{in, a.ErrOut}, "").ReadPassword("sudo password: ")
 	} else {
 		password, err = bufio.NewReader(io.LimitReader(in, maxSudoPasswordBytes)).ReadString('\n')
 	}
 	if password = strings.TrimRight(password, "\r\n"); password == "" {
-		return "", cmp.Or[error](context.Cause(ctx), invalidInputf("no sudo password was entered").Hint("enter the password, or omit --ask-sudo-password"))
+		return "", cmp.Or[error](context.Cause(ctx), clibase.InvalidInputf("no sudo password was entered").Hint("enter the password, or omit --ask-sudo-password"))
 	}
 	if errors.Is(err, io.EOF) {
 		err = nil

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/credentials"
 	"llmos/cmd/llmos/setup"
 	"llmos/proto/fault"
@@ -28,14 +29,14 @@ const (
 //
 // The login goes through SSH if necessary. A user therefore always has a context, which keeps a
 // later setup from creating a second cluster by accident.
-func loginAfterSetup(ctx context.Context, a *app, r *setup.Runner, c setup.Cluster, clientDir string) (reachable bool, err error) {
-	contexts, err := a.listContexts(clientDir)
+func loginAfterSetup(ctx context.Context, a *clibase.App, r *setup.Runner, c setup.Cluster, clientDir string) (reachable bool, err error) {
+	contexts, err := a.ListContexts(clientDir)
 	if err != nil {
 		return false, err
 	}
 	direct := reachableServerAddrs(ctx, r.SSH, c)
 	if saved := contexts.OfCluster(c.Status.ClusterId); saved != nil {
-		if file, creds, err := credentials.Load(saved.Dir); err == nil && a.now().Before(creds.NotAfter()) {
+		if file, creds, err := credentials.Load(saved.Dir); err == nil && a.Now().Before(creds.NotAfter()) {
 			if addServerAddrs(file, direct, c.Status) {
 				err = file.Write(saved.Dir)
 			}
@@ -77,7 +78,7 @@ func loginAfterSetup(ctx context.Context, a *app, r *setup.Runner, c setup.Clust
 	if err := flow.saveCredentials(ctx, replace, file, joined.Credentials); err != nil {
 		return false, err
 	}
-	a.printf("logged in to cluster %s\n", joined.ClusterID)
+	a.Printf("logged in to cluster %s\n", joined.ClusterID)
 	return len(direct) > 0, nil
 }
 
@@ -123,12 +124,12 @@ func reachableServerAddrs(ctx context.Context, ssh *setup.SSH, c setup.Cluster) 
 }
 
 // showTunnelHint explains how to use a cluster whose servers this machine cannot reach.
-func showTunnelHint(a *app, ssh *setup.SSH, c setup.Cluster) {
+func showTunnelHint(a *clibase.App, ssh *setup.SSH, c setup.Cluster) {
 	forwards, local := []string{"-N"}, []string{}
 	for i, s := range c.Status.Servers {
 		local = append(local, fmt.Sprintf("127.0.0.1:%d", firstTunnelPort+i))
 		forwards = append(forwards, "-L", local[i]+":"+s.Addr)
 	}
-	a.eprintData("warning: this machine cannot connect to the servers; open TCP port 7300 in the firewall, or use an SSH tunnel:\n  %s\n  llmos status --server %s\n",
+	a.EprintData("warning: this machine cannot connect to the servers; open TCP port 7300 in the firewall, or use an SSH tunnel:\n  %s\n  llmos status --server %s\n",
 		ssh.CommandLine(c.JumpHost, forwards...), strings.Join(local, ","))
 }

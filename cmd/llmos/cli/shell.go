@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/taskattach"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -23,7 +24,7 @@ type shellFlags struct {
 	keep bool
 }
 
-func shellCommand(a *app) *cobra.Command {
+func shellCommand(a *clibase.App) *cobra.Command {
 	f := &shellFlags{}
 	cmd := &cobra.Command{
 		Use: "shell [-- COMMAND [ARGUMENT...]]", Short: "Start an interactive shell on a cluster node",
@@ -38,7 +39,7 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 		Example: "  llmos shell --gpus 1\n  llmos shell --gpus 1 --memory 32Gi -- python\n  llmos shell --keep --gpus 1",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if dash := cmd.ArgsLenAtDash(); len(args) > 0 && dash != 0 {
-				return invalidInputf("%s requires -- before the command", cmd.CommandPath()).Hint("run: llmos shell -- %s", strings.Join(args, " "))
+				return clibase.InvalidInputf("%s requires -- before the command", cmd.CommandPath()).Hint("run: llmos shell -- %s", strings.Join(args, " "))
 			}
 			return nil
 		},
@@ -51,7 +52,7 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 }
 
 func (f *shellFlags) addFlags(cmd *cobra.Command) {
-	f.run.conn.addFlags(cmd)
+	f.run.conn.AddFlags(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	cmd.SetUsageFunc(printJobCommandUsage)
@@ -61,13 +62,13 @@ func (f *shellFlags) addFlags(cmd *cobra.Command) {
 
 func (f *shellFlags) checkIdleTimeout() error {
 	if f.idle < time.Second {
-		return invalidInputf("invalid --idle %s: must be at least 1s", f.idle).
+		return clibase.InvalidInputf("invalid --idle %s: must be at least 1s", f.idle).
 			Hint("use a longer duration, or omit --idle for the default of %s", defaultShellIdleTimeout)
 	}
 	return nil
 }
 
-func runShell(a *app, cmd *cobra.Command, f *shellFlags, args []string) error {
+func runShell(a *clibase.App, cmd *cobra.Command, f *shellFlags, args []string) error {
 	spec, err := specForInteractiveJob(a, cmd.Flags(), &f.run.spec, "shell", taskconventions.ShellCommand())
 	if err != nil {
 		return err
@@ -77,11 +78,11 @@ func runShell(a *app, cmd *cobra.Command, f *shellFlags, args []string) error {
 	}
 	spec.Roles[0].IdleAfterMs = f.idle.Milliseconds()
 	ctx := cmd.Context()
-	s, err := a.openSession(ctx, &f.run.conn)
+	s, err := a.OpenSession(ctx, &f.run.conn)
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer s.SaveAndClose()
 	if spec, err = prepareInteractiveJob(a, cmd, s, &f.run, spec); err != nil {
 		return err
 	}
@@ -89,8 +90,8 @@ func runShell(a *app, cmd *cobra.Command, f *shellFlags, args []string) error {
 }
 
 // startShell submits a shell job, and runs a shell or the command args in the job.
-func startShell(ctx context.Context, a *app, s *session, f *shellFlags, spec *pb.JobSpec, args []string) error {
-	f.run.requestID = newRequestID()
+func startShell(ctx context.Context, a *clibase.App, s *clibase.Session, f *shellFlags, spec *pb.JobSpec, args []string) error {
+	f.run.requestID = clibase.NewRequestID()
 	resp, err := submitJob(ctx, a, s, &f.run, f.run.requestID, spec)
 	if err != nil {
 		return err
@@ -100,7 +101,7 @@ func startShell(ctx context.Context, a *app, s *session, f *shellFlags, spec *pb
 		stopOrDetachShellJob(a, s, job, true)
 		return err
 	}
-	a.eprintf("%s is running; exit the shell to stop the job\n", job)
+	a.Eprintf("%s is running; exit the shell to stop the job\n", job)
 	err = execInTask(ctx, a, s, &pb.ExecStart{JobId: job, Command: args, EndsJob: !f.keep}, true)
 	if !taskattach.IsJobEnding(err) {
 		stopOrDetachShellJob(a, s, job, execExitedOnItsOwn(ctx, err) && !f.keep)
@@ -112,15 +113,15 @@ func startShell(ctx context.Context, a *app, s *session, f *shellFlags, spec *pb
 var errJobStarted = errors.New("the shell job has started")
 
 // waitForShellJobStart waits until the job is running, and prints the pending reason meanwhile.
-func waitForShellJobStart(ctx context.Context, a *app, s *session, job string) error {
+func waitForShellJobStart(ctx context.Context, a *clibase.App, s *clibase.Session, job string) error {
 	reported := ""
 	err := s.WatchJob(ctx, job, func(v *pb.JobView) error {
 		if v.GetJob().GetState() == pb.JobState_JOB_STATE_RUNNING && v.GetJob().GetStartedMs() > 0 {
 			return errJobStarted
 		}
-		if reason := sanitizeLine(v.WaitingReason); v.GetJob().GetState() == pb.JobState_JOB_STATE_PENDING && reason != "" && reason != reported {
+		if reason := clibase.SanitizeLine(v.WaitingReason); v.GetJob().GetState() == pb.JobState_JOB_STATE_PENDING && reason != "" && reason != reported {
 			reported = reason
-			a.eprintf("%s is pending: %s\n", job, reason)
+			a.Eprintf("%s is pending: %s\n", job, reason)
 		}
 		return nil
 	})
@@ -128,9 +129,9 @@ func waitForShellJobStart(ctx context.Context, a *app, s *session, job string) e
 	case errors.Is(err, errJobStarted):
 		return nil
 	case ctx.Err() != nil:
-		return exitStatus(exitInterrupted)
+		return clibase.ExitStatus(clibase.ExitInterrupted)
 	case err != nil:
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
-	return invalidInputf("job %s finished before the shell started", job).Hint("for details, run llmos ps -a or llmos logs %s", job)
+	return clibase.InvalidInputf("job %s finished before the shell started", job).Hint("for details, run llmos ps -a or llmos logs %s", job)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -17,9 +18,9 @@ import (
 // trigger a checkpoint. The agents select the processes that receive the signal.
 
 // signalCommand returns the `llmos signal` command.
-func signalCommand(a *app) *cobra.Command {
+func signalCommand(a *clibase.App) *cobra.Command {
 	req, name := &pb.SignalJobRequest{}, ""
-	cmd := &cobra.Command{Use: "signal JOB[.RANK] SIGNAL", Short: "Send a signal to a running job", Args: requireArgCount(1, 2, "a job and a signal"),
+	cmd := &cobra.Command{Use: "signal JOB[.RANK] SIGNAL", Short: "Send a signal to a running job", Args: clibase.RequireArgCount(1, 2, "a job and a signal"),
 		Long: `Send a Unix signal to a running job, for example to trigger a checkpoint. JOB signals all ranks, and
 JOB.RANK signals one rank.
 
@@ -28,10 +29,10 @@ running. The signal reaches the training process even if a shell script or a lau
 torchrun started the process. If no process handles the signal, llmos sends nothing unless you set
 --force.`,
 		Example: "  llmos signal train USR1\n  llmos signal train.0 --signal SIGUSR2"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().StringVarP(&name, "signal", "s", "", "send this `SIGNAL`, given as a name or number, such as USR1, SIGUSR1 or 10")
 	cmd.Flags().BoolVar(&req.Force, "force", false, "send the signal even if no process handles it, which can terminate the job")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
@@ -39,13 +40,13 @@ torchrun started the process. If no process handles the signal, llmos sends noth
 		if err != nil {
 			return err
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			req.JobId = job
 			resp, err := s.SignalJob(ctx, req)
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { showSignalResult(a, resp, taskconventions.CanonicalSignalName(req.Signal)) })
+			return a.PrintResult(&output, resp, func() { showSignalResult(a, resp, taskconventions.CanonicalSignalName(req.Signal)) })
 		})
 	}
 	return cmd
@@ -57,17 +58,17 @@ func parseSignalArgs(req *pb.SignalJobRequest, name string, args []string) (job 
 	job = args[0]
 	if len(args) == 2 {
 		if name != "" {
-			return "", invalidInputf("--signal cannot be used with a signal argument").Hint("specify the signal once, as in: llmos signal %s %s", job, name)
+			return "", clibase.InvalidInputf("--signal cannot be used with a signal argument").Hint("specify the signal once, as in: llmos signal %s %s", job, name)
 		}
 		if name = args[1]; taskconventions.ParseSignal(name) == 0 && taskconventions.ParseSignal(job) != 0 {
 			job, name = name, job
 		}
 	}
 	if name == "" {
-		return "", invalidInputf("no signal was specified").Hint("for example: llmos signal %s USR1", job)
+		return "", clibase.InvalidInputf("no signal was specified").Hint("for example: llmos signal %s USR1", job)
 	}
 	if taskconventions.ParseSignal(name) == 0 {
-		return "", invalidInputf("unknown signal %s", fault.Quoted(name)).Hint("use a signal name or number, such as USR1")
+		return "", clibase.InvalidInputf("unknown signal %s", fault.Quoted(name)).Hint("use a signal name or number, such as USR1")
 	}
 	req.Signal = name
 	target := job
@@ -75,7 +76,7 @@ func parseSignalArgs(req *pb.SignalJobRequest, name string, args []string) (job 
 	if one {
 		n, err := strconv.ParseUint(number, 10, 31)
 		if err != nil || job == "" {
-			return "", invalidInputf("invalid task %s", fault.Quoted(target)).Hint("use JOB.RANK, such as train-1.3; ranks start at 0")
+			return "", clibase.InvalidInputf("invalid task %s", fault.Quoted(target)).Hint("use JOB.RANK, such as train-1.3; ranks start at 0")
 		}
 		rank := int32(n)
 		req.Rank = &rank
@@ -85,16 +86,16 @@ func parseSignalArgs(req *pb.SignalJobRequest, name string, args []string) (job 
 
 // showSignalResult prints how many processes received the signal, and the reason for each rank that
 // did not.
-func showSignalResult(a *app, resp *pb.SignalJobResponse, name string) {
+func showSignalResult(a *clibase.App, resp *pb.SignalJobResponse, name string) {
 	processes, ranks := int32(0), 0
 	for _, r := range resp.Ranks {
 		processes += r.Processes
 		if r.Processes > 0 {
 			ranks++
 		} else {
-			a.eprintf("rank %d did not receive the signal: %s\n", r.Rank, r.Problem)
+			a.Eprintf("rank %d did not receive the signal: %s\n", r.Rank, r.Problem)
 		}
 	}
-	a.printf("%s: sent %s to %d %s in %d of %s\n", resp.JobId, name, processes, humanize.PluralForm(int(processes), "process", "processes"),
+	a.Printf("%s: sent %s to %d %s in %d of %s\n", resp.JobId, name, processes, humanize.PluralForm(int(processes), "process", "processes"),
 		ranks, humanize.Plural(len(resp.Ranks), "running rank"))
 }

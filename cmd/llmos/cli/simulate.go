@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/proto/util/humanize"
 	"llmos/proto/util/textfile/open"
@@ -26,17 +27,17 @@ type simulateFlags struct {
 	seed              int64
 	checkpoint        time.Duration
 	restart           time.Duration
-	format            outputFormat
+	format            clibase.OutputFormat
 }
 
-func simulateCommand(a *app) *cobra.Command {
+func simulateCommand(a *clibase.App) *cobra.Command {
 	var s simulateFlags
 	var names []string
 	for _, p := range simulate.Policies() {
 		names = append(names, fmt.Sprintf("  %-18s %s", p.Name, p.Description))
 	}
 	cmd := &cobra.Command{
-		Use: "simulate --nodes NODES --trace FILE", Short: "Simulate scheduling policies on a recorded workload", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "simulate --nodes NODES --trace FILE", Short: "Simulate scheduling policies on a recorded workload", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Replay a recorded workload on a simulated cluster to compare scheduling policies or cluster sizes.
 The simulation runs the real llmos scheduler in simulated time and needs no running cluster. Times
 are in seconds unless a unit is shown.
@@ -63,21 +64,21 @@ Policies:
 	flags.Int64Var(&s.seed, "seed", 0, "shuffle jobs that have the same submit time, with this random `SEED` (default: keep the order of the trace)")
 	flags.DurationVar(&s.checkpoint, "checkpoint", simulate.DefaultCheckpointInterval, "assume that simulated jobs save a checkpoint every `DURATION`; with a negative value, preempted jobs lose no work")
 	flags.DurationVar(&s.restart, "restart", simulate.DefaultRestartOverhead, "assume that a simulated job needs `DURATION` to restart after preemption; a negative value means no delay")
-	s.format.addFlag(cmd)
+	s.format.AddFlag(cmd)
 	return cmd
 }
 
 // simulationGCPercent is the GOGC value during a simulation.
 const simulationGCPercent = 400
 
-func runSimulation(ctx context.Context, a *app, s *simulateFlags) error {
+func runSimulation(ctx context.Context, a *clibase.App, s *simulateFlags) error {
 	nodes, jobs, err := loadSimulationInputs(ctx, a, s)
 	if err != nil {
 		return err
 	}
 	if s.out != "" {
 		if err := os.MkdirAll(s.out, 0o755); err != nil {
-			return invalidInputf("cannot create the directory for the charts: %w", err).Hint("use a writable directory").At("--out", 0)
+			return clibase.InvalidInputf("cannot create the directory for the charts: %w", err).Hint("use a writable directory").At("--out", 0)
 		}
 	}
 	var results []*simulate.Result
@@ -100,28 +101,28 @@ func runSimulation(ctx context.Context, a *app, s *simulateFlags) error {
 	if s.out == "" {
 		return nil
 	}
-	a.eprintf("creating charts ...\n")
+	a.Eprintf("creating charts ...\n")
 	files, err := simulate.WriteCharts(ctx, s.out, results)
 	if err != nil {
 		return err
 	}
-	a.eprintf("wrote %s to %s\n", humanize.Plural(len(files), "chart file"), s.out)
+	a.Eprintf("wrote %s to %s\n", humanize.Plural(len(files), "chart file"), s.out)
 	return nil
 }
 
 // loadSimulationInputs validates the flags and loads the nodes and the trace.
-func loadSimulationInputs(ctx context.Context, a *app, s *simulateFlags) ([]simulate.Node, []simulate.TraceJob, error) {
+func loadSimulationInputs(ctx context.Context, a *clibase.App, s *simulateFlags) ([]simulate.Node, []simulate.TraceJob, error) {
 	switch {
 	case s.nodes == "":
-		return nil, nil, invalidInputf("no simulated nodes were specified").Hint("set --nodes to a CSV file or a cluster size such as 64x8xH100-80GB").At("--nodes", 0)
+		return nil, nil, clibase.InvalidInputf("no simulated nodes were specified").Hint("set --nodes to a CSV file or a cluster size such as 64x8xH100-80GB").At("--nodes", 0)
 	case s.trace == "":
-		return nil, nil, invalidInputf("no trace was specified").Hint("set --trace to a trace file; to create one, run: llmos history export").At("--trace", 0)
+		return nil, nil, clibase.InvalidInputf("no trace was specified").Hint("set --trace to a trace file; to create one, run: llmos history export").At("--trace", 0)
 	case !(s.scale > 0 && s.scale <= 1000) || math.IsNaN(s.scale):
-		return nil, nil, invalidInputf("invalid scale factor %v", s.scale).Hint("use a factor greater than 0 and at most 1000").At("--scale-nodes", 0)
+		return nil, nil, clibase.InvalidInputf("invalid scale factor %v", s.scale).Hint("use a factor greater than 0 and at most 1000").At("--scale-nodes", 0)
 	case len(s.policies) == 0:
-		return nil, nil, invalidInputf("no policy was specified").Hint("to list the policies, run: llmos simulate --help").At("--policy", 0)
+		return nil, nil, clibase.InvalidInputf("no policy was specified").Hint("to list the policies, run: llmos simulate --help").At("--policy", 0)
 	case s.maxJobs < 0:
-		return nil, nil, invalidInputf("invalid job count %d: must not be negative", s.maxJobs).Hint("omit --jobs to simulate all jobs").At("--jobs", 0)
+		return nil, nil, clibase.InvalidInputf("invalid job count %d: must not be negative", s.maxJobs).Hint("omit --jobs to simulate all jobs").At("--jobs", 0)
 	}
 	for _, p := range s.policies {
 		if err := simulate.ValidatePolicyName(p); err != nil {
@@ -145,22 +146,22 @@ func loadSimulationInputs(ctx context.Context, a *app, s *simulateFlags) ([]simu
 	return simulate.ScaleCluster(nodes, s.scale), t.Jobs, nil
 }
 
-func loadSimulatedNodes(ctx context.Context, a *app, text string) ([]simulate.Node, error) {
+func loadSimulatedNodes(ctx context.Context, a *clibase.App, text string) ([]simulate.Node, error) {
 	if simulate.IsClusterShape(text) {
 		return simulate.ParseClusterShape(text)
 	}
-	f, err := a.openInputFile(ctx, inputFile{name: text, description: "file", maxBytes: open.Unlimited, notFoundHint: "use an existing CSV file, or a cluster size such as 64x8xH100-80GB"})
+	f, err := a.OpenInputFile(ctx, clibase.InputFile{Name: text, Description: "file", MaxBytes: open.Unlimited, NotFoundHint: "use an existing CSV file, or a cluster size such as 64x8xH100-80GB"})
 	if err != nil {
-		return nil, errorAtField(err, "--nodes")
+		return nil, clibase.ErrorAtField(err, "--nodes")
 	}
 	defer f.Close()
 	return simulate.ReadNodes(text, f)
 }
 
-func readTrace(ctx context.Context, a *app, name string) (*simulate.Trace, error) {
-	f, err := a.openInputFile(ctx, inputFile{name: name, description: "file", maxBytes: open.Unlimited, notFoundHint: "to create a trace, run: llmos history export > FILE"})
+func readTrace(ctx context.Context, a *clibase.App, name string) (*simulate.Trace, error) {
+	f, err := a.OpenInputFile(ctx, clibase.InputFile{Name: name, Description: "file", MaxBytes: open.Unlimited, NotFoundHint: "to create a trace, run: llmos history export > FILE"})
 	if err != nil {
-		return nil, errorAtField(err, "--trace")
+		return nil, clibase.ErrorAtField(err, "--trace")
 	}
 	defer f.Close()
 	if name == "-" {
@@ -178,9 +179,9 @@ func readTrace(ctx context.Context, a *app, name string) (*simulate.Trace, error
 }
 
 // showSimulation prints the results, with one table column or one JSON object per policy.
-func showSimulation(a *app, s *simulateFlags, results []*simulate.Result) error {
-	if s.format.json {
-		out := json.NewEncoder(a.out)
+func showSimulation(a *clibase.App, s *simulateFlags, results []*simulate.Result) error {
+	if s.format.JSON {
+		out := json.NewEncoder(a.Out)
 		for _, r := range results {
 			if err := out.Encode(r.Summary()); err != nil {
 				return fmt.Errorf("cannot print the result: %w", err)
@@ -189,61 +190,61 @@ func showSimulation(a *app, s *simulateFlags, results []*simulate.Result) error 
 		return nil
 	}
 	first := results[0]
-	a.printf("%s on %s\n", humanize.Plural(first.Jobs, "job"), humanize.Plural(first.Devices, "device"))
+	a.Printf("%s on %s\n", humanize.Plural(first.Jobs, "job"), humanize.Plural(first.Devices, "device"))
 	if first.Impossible > 0 {
-		a.printf("%s could not run on this cluster even if it were empty, and %s excluded\n", humanize.Plural(first.Impossible, "job"), isOrAre(first.Impossible))
+		a.Printf("%s could not run on this cluster even if it were empty, and %s excluded\n", humanize.Plural(first.Impossible, "job"), clibase.IsOrAre(first.Impossible))
 	}
-	t := &table{header: []string{""}}
+	t := &clibase.Table{Header: []string{""}}
 	for _, r := range results {
-		t.header = append(t.header, r.Policy)
+		t.Header = append(t.Header, r.Policy)
 		if r.Refused > 0 {
-			a.printf("%s: %s rejected at submission\n", r.Policy, humanize.Plural(r.Refused, "job"))
+			a.Printf("%s: %s rejected at submission\n", r.Policy, humanize.Plural(r.Refused, "job"))
 		}
 	}
 	for i, f := range first.MetricRows() {
-		row := []tableCell{plainCell(f.Name)}
+		row := []clibase.TableCell{clibase.PlainCell(f.Name)}
 		for _, r := range results {
-			row = append(row, plainCell(r.MetricRows()[i].Text))
+			row = append(row, clibase.PlainCell(r.MetricRows()[i].Text))
 		}
-		t.addRow(row...)
+		t.AddRow(row...)
 	}
-	a.printTable(t)
+	a.PrintTable(t)
 	return nil
 }
 
 // progressBar shows the progress of a long operation if standard error is a terminal.
 type progressBar struct {
-	a         *app
+	a         *clibase.App
 	label     string
 	startTime time.Time
 	lastDraw  time.Time
 }
 
-func newProgressBar(a *app, what string) *progressBar {
-	return &progressBar{a: a, label: what, startTime: a.now()}
+func newProgressBar(a *clibase.App, what string) *progressBar {
+	return &progressBar{a: a, label: what, startTime: a.Now()}
 }
 
 const simulationBarWidth = 30 // in columns
 
 func (b *progressBar) update(done, all int) {
-	if !b.a.errTTY || all == 0 {
+	if !b.a.ErrTTY || all == 0 {
 		return
 	}
-	now := b.a.now()
-	if now.Sub(b.lastDraw) < spinnerInterval {
+	now := b.a.Now()
+	if now.Sub(b.lastDraw) < clibase.SpinnerInterval {
 		return
 	}
 	b.lastDraw = now
 	full := simulationBarWidth * done / all
 	left := ""
 	if spent := now.Sub(b.startTime); done > 0 && spent > time.Second {
-		left = ", " + formatDuration(time.Duration(float64(spent)/float64(done)*float64(all-done))) + " left"
+		left = ", " + clibase.FormatDuration(time.Duration(float64(spent)/float64(done)*float64(all-done))) + " left"
 	}
-	b.a.eprintf("\r\x1b[K%s %s%s %d/%d%s", b.label, strings.Repeat("█", full), strings.Repeat("░", simulationBarWidth-full), done, all, left)
+	b.a.Eprintf("\r\x1b[K%s %s%s %d/%d%s", b.label, strings.Repeat("█", full), strings.Repeat("░", simulationBarWidth-full), done, all, left)
 }
 
 func (b *progressBar) clear() {
-	if b.a.errTTY {
-		b.a.eprintf("\r\x1b[K")
+	if b.a.ErrTTY {
+		b.a.Eprintf("\r\x1b[K")
 	}
 }

@@ -7,23 +7,24 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/slurmcluster"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/transport"
 )
 
-func slurmCommand(a *app) *cobra.Command {
+func slurmCommand(a *clibase.App) *cobra.Command {
 	cluster := &slurmcluster.Commands{
 		Process:        process(a),
 		Submitter:      &jobFileSubmitter{a: a},
 		RunAgent:       daemons(a).RunGuestAgent,
-		IsUnavailable:  func(err error) bool { return exitCodeByKind[fault.Kind(err)] == exitUnavailable },
-		ExitFailed:     exitFailed,
-		ExitConflict:   exitConflict,
-		ExitUnfinished: exitUnfinished,
+		IsUnavailable:  func(err error) bool { return clibase.ExitCodeByKind[fault.Kind(err)] == clibase.ExitUnavailable },
+		ExitFailed:     clibase.ExitFailed,
+		ExitConflict:   clibase.ExitConflict,
+		ExitUnfinished: clibase.ExitUnfinished,
 	}
-	cmd := newParentCommand("slurm", "Run Slurm scripts on llmos, or llmos on a Slurm cluster",
+	cmd := clibase.NewParentCommand("slurm", "Run Slurm scripts on llmos, or llmos on a Slurm cluster",
 		slurmCheckCommand(a), slurmInstallCommand(a), cluster.Cluster(), cluster.Node())
 	cmd.Long = `Run Slurm scripts on llmos, or run llmos inside a Slurm allocation.
 
@@ -34,10 +35,10 @@ llmos provides sbatch, srun, salloc, squeue, scancel, sacct, scontrol and sinfo.
 
 // jobFileSubmitter implements slurmcluster.Submitter.
 type jobFileSubmitter struct {
-	a       *app
+	a       *clibase.App
 	flags   runFlags // the defaults of `llmos run`
 	jobs    *submission
-	session *session
+	session *clibase.Session
 }
 
 func (j *jobFileSubmitter) Load(ctx context.Context, names []string) (ordered []string, err error) {
@@ -46,7 +47,7 @@ func (j *jobFileSubmitter) Load(ctx context.Context, names []string) (ordered []
 	}
 	defaults := &cobra.Command{}
 	defaults.SetContext(ctx)
-	j.flags.conn.addFlags(defaults)
+	j.flags.conn.AddFlags(defaults)
 	j.flags.spec.addFlags(defaults.Flags())
 	j.jobs, err = loadSubmission(j.a, defaults, &j.flags.spec, names)
 	if err != nil {
@@ -59,12 +60,12 @@ func (j *jobFileSubmitter) Load(ctx context.Context, names []string) (ordered []
 }
 
 func (j *jobFileSubmitter) Connect(ctx context.Context, clientDir, addr string) (*client.Client, *transport.Credentials, error) {
-	s, err := j.a.openSession(ctx, &connectionFlags{clientDir: clientDir, servers: []string{addr}})
+	s, err := j.a.OpenSession(ctx, &clibase.ConnectionFlags{ClientDir: clientDir, Servers: []string{addr}})
 	if err != nil {
 		return nil, nil, err
 	}
 	j.session = s
-	return s.Client, s.creds, nil
+	return s.Client, s.Creds, nil
 }
 
 func (j *jobFileSubmitter) Submit(ctx context.Context, i int, requestID string, earlierIDs []string) (string, error) {
@@ -74,7 +75,7 @@ func (j *jobFileSubmitter) Submit(ctx context.Context, i int, requestID string, 
 			spec.After[k].Job = earlierIDs[need]
 		}
 	}
-	if err := newJobPreparer(j.a, j.session, &j.flags.spec, j.flags.conn.timeout).PrepareJobs(ctx, spec); err != nil {
+	if err := newJobPreparer(j.a, j.session, &j.flags.spec, j.flags.conn.Timeout).PrepareJobs(ctx, spec); err != nil {
 		return "", err
 	}
 	j.flags.requestID = requestID
@@ -85,4 +86,4 @@ func (j *jobFileSubmitter) Submit(ctx context.Context, i int, requestID string, 
 	return resp.JobId, nil
 }
 
-func (j *jobFileSubmitter) Close() { j.session.close() }
+func (j *jobFileSubmitter) Close() { j.session.SaveAndClose() }

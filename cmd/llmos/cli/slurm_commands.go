@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/slurmnode"
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/daemon/daemonutil"
 	"llmos/cmd/llmos/slurmcli"
 	pb "llmos/proto/llmos/v1"
@@ -22,60 +23,60 @@ import (
 
 func runSlurmCommand(command slurm.Command, args []string) int {
 	daemonutil.DelayFirstGC()
-	connect := func(ctx context.Context) (*slurmcli.Cluster, error) { return connectForSlurm(ctx, newApp()) }
+	connect := func(ctx context.Context) (*slurmcli.Cluster, error) { return connectForSlurm(ctx, clibase.NewApp()) }
 	return slurmcli.Main(command, args, connect)
 }
 
 func connectThroughAgent() pb.ClusterServiceClient {
-	return pb.NewClusterServiceClient(newTaskSession(os.Getenv("LLMOS_API")))
+	return pb.NewClusterServiceClient(clibase.NewTaskSession(os.Getenv("LLMOS_API")))
 }
 
 // connectForSlurm opens a session for a Slurm command. Inside a Slurm job, the session uses the login
 // that submitted the job if that login is available and valid, and otherwise the job's own rights.
-func connectForSlurm(ctx context.Context, a *app) (*slurmcli.Cluster, error) {
-	flags := &connectionFlags{clientDir: a.getenv("LLMOS_CLIENT_DIR"), context: a.getenv(contextEnvVar), servers: slurm.Values{"": a.getenv("LLMOS_SERVER")}.List("")}
-	s, err := a.openSession(ctx, flags)
-	login, inJob := a.getenv(slurmnode.EnvLogin), a.getenv(slurmnode.EnvJob) != "" && a.getenv("LLMOS_API") != ""
-	if err == nil && s.taskSocket == "" {
-		id := s.creds.Identity()
+func connectForSlurm(ctx context.Context, a *clibase.App) (*slurmcli.Cluster, error) {
+	flags := &clibase.ConnectionFlags{ClientDir: a.Getenv("LLMOS_CLIENT_DIR"), Context: a.Getenv(clibase.ContextEnvVar), Servers: slurm.Values{"": a.Getenv("LLMOS_SERVER")}.List("")}
+	s, err := a.OpenSession(ctx, flags)
+	login, inJob := a.Getenv(slurmnode.EnvLogin), a.Getenv(slurmnode.EnvJob) != "" && a.Getenv("LLMOS_API") != ""
+	if err == nil && s.TaskSocket == "" {
+		id := s.Creds.Identity()
 		if own := id.ClusterID + "/" + id.MemberID; !inJob || own == login {
 			login, inJob = own, false
 		}
 	}
 	if inJob {
-		s, err = newTaskSession(a.getenv("LLMOS_API")), nil
+		s, err = clibase.NewTaskSession(a.Getenv("LLMOS_API")), nil
 	}
 	if err != nil {
 		return nil, err
 	}
 	var taskJob string
-	if s.taskSocket != "" {
-		taskJob = a.getenv("LLMOS_JOB_ID")
+	if s.TaskSocket != "" {
+		taskJob = a.Getenv("LLMOS_JOB_ID")
 	}
-	return &slurmcli.Cluster{Client: s.Client, Login: login, TaskJob: taskJob, ContextQueue: s.contextQueue(), DefaultQueue: s.defaultQueue, Diagnose: s.diagnoseError, Finish: s.close,
+	return &slurmcli.Cluster{Client: s.Client, Login: login, TaskJob: taskJob, ContextQueue: s.ContextQueue(), DefaultQueue: s.DefaultQueue, Diagnose: s.DiagnoseError, Finish: s.SaveAndClose,
 		NameUsers: func(ctx context.Context, ids []*string) {
-			replaceUserIDs(ctx, s, ids, func(id *string) *string { return id })
+			clibase.ReplaceUserIDs(ctx, s, ids, func(id *string) *string { return id })
 		}}, nil
 }
 
-func slurmInstallCommand(a *app) *cobra.Command {
-	return &cobra.Command{Use: "install DIR", Short: "Create links named sbatch, srun and so on", Args: requireArgCount(1, 1, "a directory"),
+func slurmInstallCommand(a *clibase.App) *cobra.Command {
+	return &cobra.Command{Use: "install DIR", Short: "Create links named sbatch, srun and so on", Args: clibase.RequireArgCount(1, 1, "a directory"),
 		Long: `Create a link to llmos in DIR for each Slurm command. Existing files are never replaced.
 
 Some libraries, such as submitit, switch to Slurm when they find srun in PATH. Scripts that you submit
 with "llmos sbatch" find the commands without these links.`,
 		Example: "  llmos slurm install ~/.local/bin",
 		RunE: func(_ *cobra.Command, args []string) error {
-			dir, err := a.absPath(args[0])
+			dir, err := a.AbsPath(args[0])
 			if err != nil {
 				return err
 			}
 			if _, err := slurmnode.InstallLinks(dir, stableProgramPath()); err != nil {
-				return invalidInputf("cannot create the links: %w", err).Hint("choose another directory")
+				return clibase.InvalidInputf("cannot create the links: %w", err).Hint("choose another directory")
 			}
-			a.printf("%s has links for the %d Slurm commands\n", args[0], len(slurm.Commands))
-			if !slices.Contains(filepath.SplitList(a.getenv("PATH")), filepath.Clean(dir)) {
-				a.eprintf("note: the directory is not in your PATH\n")
+			a.Printf("%s has links for the %d Slurm commands\n", args[0], len(slurm.Commands))
+			if !slices.Contains(filepath.SplitList(a.Getenv("PATH")), filepath.Clean(dir)) {
+				a.Eprintf("note: the directory is not in your PATH\n")
 			}
 			return nil
 		}}
@@ -92,8 +93,8 @@ func stableProgramPath() string {
 	return self
 }
 
-func slurmCheckCommand(a *app) *cobra.Command {
-	return &cobra.Command{Use: "check SCRIPT...", Short: "Report how llmos treats the options of Slurm scripts", Args: requireArgCount(1, -1, "one or more scripts"),
+func slurmCheckCommand(a *clibase.App) *cobra.Command {
+	return &cobra.Command{Use: "check SCRIPT...", Short: "Report how llmos treats the options of Slurm scripts", Args: clibase.RequireArgCount(1, -1, "one or more scripts"),
 		Long: `Report each option in the #SBATCH lines and Slurm commands of the scripts as supported, without effect,
 or rejected. The check follows variables, arrays, functions and all branches. It also reports calls of
 container runtimes, Slurm commands that llmos lacks, and the parts that it could not check.
@@ -105,16 +106,16 @@ To also check that the cluster can run a script, use "llmos sbatch --test-only".
 		RunE: func(_ *cobra.Command, args []string) error {
 			var result error
 			for _, name := range args {
-				path, err := a.absPath(name)
+				path, err := a.AbsPath(name)
 				if err != nil {
 					return err
 				}
 				lines, ok := slurmcli.CheckScript(name, path)
 				for _, line := range lines {
-					a.printData("%s\n", slurm.Printable(line))
+					a.PrintData("%s\n", slurm.Printable(line))
 				}
 				if !ok {
-					result = exitStatus(1)
+					result = clibase.ExitStatus(1)
 				}
 			}
 			return result

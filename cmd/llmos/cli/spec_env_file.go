@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/util/textfile"
 	"llmos/server/jobspec"
 )
@@ -17,17 +18,17 @@ type envFileFlag struct {
 	err       error
 }
 
-func (f *envFileFlag) read(a *app) error {
+func (f *envFileFlag) read(a *clibase.App) error {
 	f.variables = map[string]string{}
 	for _, name := range f.names {
-		file := inputFile{name: name, description: "environment file", maxBytes: jobspec.MaxFileBytes, notFoundHint: relativePathHint}
-		text, err := a.readInputFile(context.Background(), file)
+		file := clibase.InputFile{Name: name, Description: "environment file", MaxBytes: jobspec.MaxFileBytes, NotFoundHint: clibase.RelativePathHint}
+		text, err := a.ReadInputFile(context.Background(), file)
 		if err != nil {
 			return err
 		}
-		variables, err := textfile.ParseEnv(string(text), a.lookupEnv)
+		variables, err := textfile.ParseEnv(string(text), a.LookupEnv)
 		if err != nil {
-			return invalidInputf("%s: %w", name, err).Hint("write each variable on its own line, as NAME=VALUE or NAME='VALUE'")
+			return clibase.InvalidInputf("%s: %w", name, err).Hint("write each variable on its own line, as NAME=VALUE or NAME='VALUE'")
 		}
 		maps.Copy(f.variables, variables)
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
@@ -18,7 +19,7 @@ import (
 
 // parseJobFileWithFlags parses src, the content of the job file at path, with the flags as
 // overrides. name is the file's name in errors.
-func parseJobFileWithFlags(ctx context.Context, a *app, set changedFlags, flags *specFlags, name, path string, src []byte) (*jobspec.File, error) {
+func parseJobFileWithFlags(ctx context.Context, a *clibase.App, set changedFlags, flags *specFlags, name, path string, src []byte) (*jobspec.File, error) {
 	dir := filepath.Dir(path)
 	readFile := parameterFileReader(ctx)
 	f, err := jobspec.ParseWithOverride(name, path, src, readFile, func(f *jobspec.File) error {
@@ -61,14 +62,14 @@ func parseJobFileWithFlags(ctx context.Context, a *app, set changedFlags, flags 
 }
 
 // overrideFile applies the flags to a file in the directory dir. The spec has no defaults yet.
-func (s *specFlags) overrideFile(a *app, set changedFlags, f *jobspec.File, dir string) error {
+func (s *specFlags) overrideFile(a *clibase.App, set changedFlags, f *jobspec.File, dir string) error {
 	spec := f.Spec
 	if len(spec.Roles) == 0 && s.image != "" { // the image has a default command
 		spec.Roles = []*pb.RoleSpec{{Name: jobspec.DefaultRoleName, Count: 1}}
 	}
 	roles, err := s.selectRoles(set, spec, pb.ErrorKind_ERROR_KIND_INVALID)
 	if err != nil {
-		return errorAtField(err, f.Name)
+		return clibase.ErrorAtField(err, f.Name)
 	}
 	for _, role := range roles {
 		if set.Changed("gpus") && f.HasGPURange(role) {
@@ -80,7 +81,7 @@ func (s *specFlags) overrideFile(a *app, set changedFlags, f *jobspec.File, dir 
 	fileDependencies := spec.After
 	fileParallel := spec.Array.GetParallel()
 	if errs := s.applyFlags(a, set, spec, roles); len(errs) > 0 {
-		return &specErrors{errs: errs}
+		return &clibase.SpecErrors{Errs: errs}
 	}
 	if set.Changed("after") {
 		spec.After = addDependencies(fileDependencies, spec.After)
@@ -125,7 +126,7 @@ func (s *specFlags) overrideProject(set changedFlags, role *pb.RoleSpec, local j
 
 // attributeErrors reports the errors of a file with overrides at their flags or at the file's
 // lines. withoutFlags has the errors of the unchanged file.
-func attributeErrors(set changedFlags, file string, errs, withoutFlags jobspec.ErrorList) *specErrors {
+func attributeErrors(set changedFlags, file string, errs, withoutFlags jobspec.ErrorList) *clibase.SpecErrors {
 	var inFile, inFlags jobspec.ErrorList
 	for _, e := range errs {
 		if slices.ContainsFunc(withoutFlags, func(old *fault.Error) bool { return old.Error() == e.Error() }) {
@@ -133,24 +134,24 @@ func attributeErrors(set changedFlags, file string, errs, withoutFlags jobspec.E
 			continue
 		}
 		field := specFieldForFileField(e.Fault.Field)
-		if set.Changed(strings.TrimPrefix(flagForSpecField(field), "--")) {
+		if set.Changed(strings.TrimPrefix(clibase.FlagForSpecField(field), "--")) {
 			inFlags = append(inFlags, e.At(field, 0))
 		}
 	}
 	switch {
 	case len(inFile) > 0:
-		return &specErrors{file: file, errs: inFile}
+		return &clibase.SpecErrors{File: file, Errs: inFile}
 	case len(inFlags) > 0:
-		return &specErrors{errs: inFlags}
+		return &clibase.SpecErrors{Errs: inFlags}
 	}
-	return &specErrors{file: file, errs: errs, needsFlags: true}
+	return &clibase.SpecErrors{File: file, Errs: errs, NeedsFlags: true}
 }
 
-// specFieldForFileField converts the path of a field in a file to a path for flagForSpecField.
+// specFieldForFileField converts the path of a field in a file to a path for FlagForSpecField.
 func specFieldForFileField(field string) string {
 	if strings.HasPrefix(field, "roles[") {
 		_, field, _ = strings.Cut(field, ".")
-	} else if flagForSpecField(field) != "" {
+	} else if clibase.FlagForSpecField(field) != "" {
 		return field
 	}
 	return "roles[0]." + field

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
 )
@@ -140,7 +141,7 @@ func TestEveryRunFlagHasOverrideCase(t *testing.T) {
 		name, _, _ := strings.Cut(strings.TrimPrefix(c.flags, "--"), "=")
 		covered = append(covered, name)
 	}
-	runCommand(new(app)).Flags().VisitAll(func(f *pflag.Flag) {
+	runCommand(new(clibase.App)).Flags().VisitAll(func(f *pflag.Flag) {
 		if !slices.Contains(covered, f.Name) {
 			t.Errorf("add --%s to overrideCases or runFlagsWithoutField", f.Name)
 		}
@@ -166,7 +167,7 @@ func loadFileWithFlags(t *testing.T, text, args string) (spec *pb.JobSpec, local
 	if err := cmd.ParseFlags(strings.Fields(args)); err != nil {
 		t.Fatal(err)
 	}
-	a := &app{getwd: os.Getwd, lookupEnv: os.LookupEnv, location: time.UTC, errOut: &bytes.Buffer{}}
+	a := &clibase.App{Getwd: os.Getwd, LookupEnv: os.LookupEnv, Location: time.UTC, ErrOut: &bytes.Buffer{}}
 	b, err := loadSubmission(a, cmd, &flags, []string{"job.yaml"})
 	if err != nil {
 		return nil, "", err

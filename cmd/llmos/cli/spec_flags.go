@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/joblabels"
@@ -87,7 +88,7 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&s.stopOnDivergence, "stop-on-divergence", false, "stop the job and mark it as failed as soon as a loss that the job reports is NaN or infinite")
 	f.BoolVar(&s.shared, "shared", false, `allow all members of the job's queue to use "llmos exec" and "llmos forward" on the job`)
 	f.BoolVar(&s.sources.NoEnvironment, "no-environment", false, "do not activate your current Python virtual environment or conda environment in the tasks")
-	bindFlagToEnv(f, "no-environment", "LLMOS_NO_ENVIRONMENT")
+	clibase.BindFlagToEnv(f, "no-environment", "LLMOS_NO_ENVIRONMENT")
 	s.schedule.addFlags(f)
 	s.sweep.addFlags(f)
 }
@@ -109,7 +110,7 @@ func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
 
 // specForInteractiveJob builds the spec of a shell or notebook job. The job may submit other jobs
 // unless --may is set, because its owner types the commands.
-func specForInteractiveJob(a *app, flags *pflag.FlagSet, s *specFlags, kind string, command []string) (*pb.JobSpec, error) {
+func specForInteractiveJob(a *clibase.App, flags *pflag.FlagSet, s *specFlags, kind string, command []string) (*pb.JobSpec, error) {
 	if err := cmdutil.RejectFlags(flags, "with llmos "+kind+", which starts a single job", "to submit a job array or a cron job, use: llmos run", multiJobFlags...); err != nil {
 		return nil, err
 	}
@@ -136,10 +137,10 @@ func specFlagNames() (names []string) {
 
 // applyFlags applies the flags that the user set to a spec from a command, a job file or an earlier
 // job. roles is the result of selectRoles. The caller then fills in the defaults.
-func (s *specFlags) applyFlags(a *app, set changedFlags, spec *pb.JobSpec, roles []*pb.RoleSpec) jobspec.ErrorList {
+func (s *specFlags) applyFlags(a *clibase.App, set changedFlags, spec *pb.JobSpec, roles []*pb.RoleSpec) jobspec.ErrorList {
 	var errs jobspec.ErrorList
 	for _, role := range roles {
-		errs = mergeSpecErrors(errs, s.applyRoleFlags(a, set, role))
+		errs = clibase.MergeSpecErrors(errs, s.applyRoleFlags(a, set, role))
 	}
 	errs = append(errs, s.applyJobFlags(a, set, spec)...)
 	if set.Changed("save") {
@@ -149,7 +150,7 @@ func (s *specFlags) applyFlags(a *app, set changedFlags, spec *pb.JobSpec, roles
 }
 
 // applyJobFlags applies the flags that set a field of the whole job.
-func (s *specFlags) applyJobFlags(a *app, set changedFlags, spec *pb.JobSpec) jobspec.ErrorList {
+func (s *specFlags) applyJobFlags(a *clibase.App, set changedFlags, spec *pb.JobSpec) jobspec.ErrorList {
 	if set.Changed("name") {
 		spec.Name, spec.GenerateName = s.name, ""
 	}
@@ -169,12 +170,12 @@ func (s *specFlags) applyJobFlags(a *app, set changedFlags, spec *pb.JobSpec) jo
 		errs = append(errs, s.sweep.applySettings(set, spec)...)
 	}
 	if err := s.mergeLabels(spec); err != nil {
-		errs = append(errs, errorAtField(err, "labels"))
+		errs = append(errs, clibase.ErrorAtField(err, "labels"))
 	}
 	if set.Changed("framework") {
 		framework, err := jobspec.ParseFramework(s.framework)
 		if err != nil {
-			errs = append(errs, errorAtField(err, "framework"))
+			errs = append(errs, clibase.ErrorAtField(err, "framework"))
 		}
 		spec.Framework = framework
 	}
@@ -199,7 +200,7 @@ func (s *specFlags) mergeLabels(spec *pb.JobSpec) error {
 }
 
 // specFromCommandLine builds a job spec from the flags and the command after "--".
-func specFromCommandLine(a *app, set changedFlags, s *specFlags, command []string) (*pb.JobSpec, error) {
+func specFromCommandLine(a *clibase.App, set changedFlags, s *specFlags, command []string) (*pb.JobSpec, error) {
 	role := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1, Command: command, Resources: &pb.Resources{}, Env: map[string]string{}}
 	spec := &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Priority: jobspec.DefaultPriority, Roles: []*pb.RoleSpec{role}}
 	named := jobspec.CommandOrImageName(s.image, command)
@@ -216,8 +217,8 @@ func specFromCommandLine(a *app, set changedFlags, s *specFlags, command []strin
 	var local jobspec.Project
 	var cwd string
 	if s.workdir == "" && (s.image == "" || s.project.code != "") {
-		if cwd, err = a.getwd(); err != nil {
-			return nil, invalidInputf("cannot determine the working directory: %w", err)
+		if cwd, err = a.Getwd(); err != nil {
+			return nil, clibase.InvalidInputf("cannot determine the working directory: %w", err)
 		}
 	}
 	if s.workdir == "" && s.image == "" {
@@ -236,10 +237,10 @@ func specFromCommandLine(a *app, set changedFlags, s *specFlags, command []strin
 func validateSpec(spec *pb.JobSpec, errs jobspec.ErrorList) error {
 	var more jobspec.ErrorList
 	if errors.As(jobspec.Validate(spec), &more) {
-		errs = mergeSpecErrors(errs, more)
+		errs = clibase.MergeSpecErrors(errs, more)
 	}
 	if len(errs) > 0 {
-		return &specErrors{errs: errs}
+		return &clibase.SpecErrors{Errs: errs}
 	}
 	return nil
 }

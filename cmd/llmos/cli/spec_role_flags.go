@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -31,7 +32,7 @@ func (s *specFlags) selectRoles(set changedFlags, spec *pb.JobSpec, ambiguous pb
 	list := strings.Join(names, ", ")
 	for _, name := range s.roles {
 		if !slices.Contains(names, name) {
-			return nil, invalidInputf("--role %s does not match any role of the job", fault.Quoted(name)).
+			return nil, clibase.InvalidInputf("--role %s does not match any role of the job", fault.Quoted(name)).
 				Hint("use one of these roles: %s", list)
 		}
 	}
@@ -47,7 +48,7 @@ func (s *specFlags) selectRoles(set changedFlags, spec *pb.JobSpec, ambiguous pb
 		}
 	}
 	if len(s.roles) > 0 && !changesRole {
-		return nil, invalidInputf("--role has no effect, because no other flag changes a role").
+		return nil, clibase.InvalidInputf("--role has no effect, because no other flag changes a role").
 			Hint("add a flag such as --gpus or --env, or omit --role")
 	}
 	return selected, nil
@@ -90,7 +91,7 @@ var roleFlags = []struct {
 }
 
 // applyRoleFlags applies the flags that the user set to role, and returns the errors in their values.
-func (s *specFlags) applyRoleFlags(a *app, set changedFlags, role *pb.RoleSpec) jobspec.ErrorList {
+func (s *specFlags) applyRoleFlags(a *clibase.App, set changedFlags, role *pb.RoleSpec) jobspec.ErrorList {
 	e := &roleEditor{a: a, flags: s, set: set, role: role}
 	for _, f := range roleFlags {
 		if set.Changed(f.name) {
@@ -102,7 +103,7 @@ func (s *specFlags) applyRoleFlags(a *app, set changedFlags, role *pb.RoleSpec) 
 
 // roleEditor applies flags to one role and collects errors.
 type roleEditor struct {
-	a     *app
+	a     *clibase.App
 	flags *specFlags
 	set   changedFlags
 	role  *pb.RoleSpec
@@ -112,7 +113,7 @@ type roleEditor struct {
 // record stores err, if it is not nil, under the key that flagBySpecField has for a role's field.
 func (e *roleEditor) record(field string, err error) {
 	if err != nil {
-		e.errs = append(e.errs, errorAtField(err, "roles[0]."+field))
+		e.errs = append(e.errs, clibase.ErrorAtField(err, "roles[0]."+field))
 	}
 }
 
@@ -184,7 +185,7 @@ func (e *roleEditor) setGPUs() {
 	case low == high:
 		r.Gpus = high
 	case e.set.Changed("tasks"):
-		err = invalidInputf("the GPU range %s sets the number of tasks (one GPU each), so it cannot be used with --tasks", text).
+		err = clibase.InvalidInputf("the GPU range %s sets the number of tasks (one GPU each), so it cannot be used with --tasks", text).
 			Hint("use --tasks %s --gpus 1, or omit --tasks", text)
 	default:
 		e.role.CountMin, e.role.Count = low, high
@@ -192,7 +193,7 @@ func (e *roleEditor) setGPUs() {
 	}
 	e.record("resources.gpus", err)
 	if err == nil && r.MigProfile != "" && e.flags.gpuShare == "" {
-		e.a.eprintf("warning: --gpus counts MIG instances, because the job sets mig: %s; for whole GPUs, remove mig from the job file\n", sanitizeLine(r.MigProfile))
+		e.a.Eprintf("warning: --gpus counts MIG instances, because the job sets mig: %s; for whole GPUs, remove mig from the job file\n", clibase.SanitizeLine(r.MigProfile))
 	}
 }
 
@@ -205,10 +206,10 @@ func (e *roleEditor) mergeEnv() {
 	for _, text := range e.flags.env {
 		name, value, found := strings.Cut(text, "=")
 		if !found {
-			value, found = e.a.lookupEnv(name)
+			value, found = e.a.LookupEnv(name)
 		}
 		if !found {
-			e.record("env", invalidInputf("the environment variable %q is not set in your shell", name).
+			e.record("env", clibase.InvalidInputf("the environment variable %q is not set in your shell", name).
 				Hint("specify a value with --env %s=VALUE", name))
 			continue
 		}
@@ -313,7 +314,7 @@ func (e *roleEditor) setWorkdir() {
 		e.role.Workdir = e.flags.workdir
 		return
 	}
-	dir, err := e.a.absPath(e.flags.workdir)
+	dir, err := e.a.AbsPath(e.flags.workdir)
 	e.record("workdir", err)
 	e.role.Workdir = dir
 }

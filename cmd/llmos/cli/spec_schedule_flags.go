@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
 	"llmos/server/jobspec"
@@ -60,10 +61,10 @@ func (s *scheduleFlags) addFlags(f *pflag.FlagSet) {
 }
 
 // applyToSpec applies the flags that the user set to spec.
-func (s *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) (errs jobspec.ErrorList) {
+func (s *scheduleFlags) applyToSpec(a *clibase.App, set changedFlags, spec *pb.JobSpec) (errs jobspec.ErrorList) {
 	fault := func(err error, field string) {
 		if err != nil {
-			errs = append(errs, errorAtField(err, field))
+			errs = append(errs, clibase.ErrorAtField(err, field))
 		}
 	}
 	saving := cmp.Or(spec.Checkpoint, &pb.CheckpointSpec{})
@@ -98,7 +99,7 @@ func (s *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) 
 		subjobs.SetPriority(spec, p)
 	}
 	if set.Changed("deadline") {
-		ms, err := jobspec.ParseTime(s.deadline, a.location)
+		ms, err := jobspec.ParseTime(s.deadline, a.Location)
 		fault(err, "deadline")
 		spec.DeadlineMs = ms
 	}
@@ -141,7 +142,7 @@ func (s *scheduleFlags) applyCronFlags(set changedFlags, spec *pb.JobSpec, fault
 	}
 	for _, flag := range []string{"time-zone", "overlap"} {
 		if set.Changed(flag) && spec.Cron == nil {
-			fault(invalidInputf("the job has no cron schedule").Hint("add a schedule, such as --cron '0 3 * * *'"), "cron."+strings.ReplaceAll(flag, "-", "_"))
+			fault(clibase.InvalidInputf("the job has no cron schedule").Hint("add a schedule, such as --cron '0 3 * * *'"), "cron."+strings.ReplaceAll(flag, "-", "_"))
 			return
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/textfile/open"
@@ -39,17 +40,17 @@ func (s *sweepFlags) addFlags(f *pflag.FlagSet) {
 }
 
 // loadParameterFile reads the file that --param-file names.
-func (s *sweepFlags) loadParameterFile(ctx context.Context, a *app, set changedFlags) error {
+func (s *sweepFlags) loadParameterFile(ctx context.Context, a *clibase.App, set changedFlags) error {
 	if !set.Changed("param-file") {
 		return nil
 	}
-	from := inputFile{name: s.file, description: "parameter file", maxBytes: jobspec.MaxFileBytes, notFoundHint: relativePathHint}
-	text, err := a.readInputFile(ctx, from)
+	from := clibase.InputFile{Name: s.file, Description: "parameter file", MaxBytes: jobspec.MaxFileBytes, NotFoundHint: clibase.RelativePathHint}
+	text, err := a.ReadInputFile(ctx, from)
 	if err != nil {
 		return err
 	}
 	if s.rows, err = jobspec.ParseParameterFile(text); err != nil {
-		return from.contentError(fault.From(err))
+		return from.ContentError(fault.From(err))
 	}
 	return nil
 }
@@ -59,7 +60,7 @@ func parameterFileReader(ctx context.Context) jobspec.ReadFileFunc {
 	return func(path string) ([]byte, error) {
 		text, err := open.ReadFile(ctx, filepath.Clean(path), jobspec.MaxFileBytes)
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, invalidInputf("the file does not exist").Hint("check the path; a relative path starts from the job file's directory")
+			return nil, clibase.InvalidInputf("the file does not exist").Hint("check the path; a relative path starts from the job file's directory")
 		}
 		return text, err
 	}
@@ -72,7 +73,7 @@ func (s *sweepFlags) applyParameters(spec *pb.JobSpec) jobspec.ErrorList {
 	}
 	array, err := s.expand(spec.Array)
 	if err != nil {
-		return jobspec.ErrorList{errorAtField(err, "sweep")}
+		return jobspec.ErrorList{clibase.ErrorAtField(err, "sweep")}
 	}
 	spec.Array = array
 	return nil
@@ -81,7 +82,7 @@ func (s *sweepFlags) applyParameters(spec *pb.JobSpec) jobspec.ErrorList {
 // expand returns the array of the job file's sweep as the flags change it. old may be nil.
 func (s *sweepFlags) expand(old *pb.ArraySpec) (*pb.ArraySpec, error) {
 	if old != nil && len(old.Parameters) == 0 {
-		return nil, invalidInputf("a job file with the field array cannot have parameters").Hint("remove array from the job file")
+		return nil, clibase.InvalidInputf("a job file with the field array cannot have parameters").Hint("remove array from the job file")
 	}
 	sweep := s.base
 	if s.rows != nil {
@@ -94,7 +95,7 @@ func (s *sweepFlags) expand(old *pb.ArraySpec) (*pb.ArraySpec, error) {
 			return nil, err
 		}
 		if slices.Contains(names, p.Name) {
-			return nil, invalidInputf("the parameter %s is given twice", fault.Quoted(p.Name)).Hint("list all values in one flag, such as lr=1e-3,1e-4")
+			return nil, clibase.InvalidInputf("the parameter %s is given twice", fault.Quoted(p.Name)).Hint("list all values in one flag, such as lr=1e-3,1e-4")
 		}
 		names = append(names, p.Name)
 		sweep.SetGridParameter(p)
@@ -107,7 +108,7 @@ func (s *sweepFlags) expand(old *pb.ArraySpec) (*pb.ArraySpec, error) {
 func (s *sweepFlags) applySettings(set changedFlags, spec *pb.JobSpec) jobspec.ErrorList {
 	for _, flag := range []string{"metric", "goal", "stored-model", "parallel"} {
 		if set.Changed(flag) && spec.Array == nil {
-			return jobspec.ErrorList{invalidInputf("the job is not a sweep or a job array").Hint("add parameters, such as --param lr=1e-3,1e-4").At("sweep."+strings.ReplaceAll(flag, "-", "_"), 0)}
+			return jobspec.ErrorList{clibase.InvalidInputf("the job is not a sweep or a job array").Hint("add parameters, such as --param lr=1e-3,1e-4").At("sweep."+strings.ReplaceAll(flag, "-", "_"), 0)}
 		}
 	}
 	if set.Changed("metric") && s.metric != spec.Array.Metric {
@@ -119,14 +120,14 @@ func (s *sweepFlags) applySettings(set changedFlags, spec *pb.JobSpec) jobspec.E
 	if set.Changed("goal") {
 		goal, err := jobspec.ParseGoal(s.goal)
 		if err != nil {
-			return jobspec.ErrorList{errorAtField(err, "sweep.goal")}
+			return jobspec.ErrorList{clibase.ErrorAtField(err, "sweep.goal")}
 		}
 		spec.Array.Goal = goal
 	}
 	if set.Changed("stored-model") {
 		stored, err := jobspec.ParseStoredModel(s.storedModel)
 		if err != nil {
-			return jobspec.ErrorList{errorAtField(err, "sweep.stored_model")}
+			return jobspec.ErrorList{clibase.ErrorAtField(err, "sweep.stored_model")}
 		}
 		spec.Array.StoredModel = stored
 	}

@@ -9,17 +9,18 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/transport"
 )
 
-func statusCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func statusCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var local, events bool
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show the cluster's health and servers", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "status", Short: "Show the cluster's health and servers", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Show the cluster's leader, the state of each server, and the number of nodes, GPUs and jobs.
 The command also lists checkpoints and artifacts that are lost, unavailable or under-replicated,
 lists the nodes whose site hooks fail, and counts the nodes that lack a full task sandbox.
@@ -27,48 +28,50 @@ lists the nodes whose site hooks fail, and counts the nodes that lack a full tas
 The exit code is 1 if the cluster state fails an internal consistency check.`,
 		Example: "  llmos status\n  llmos status --local --server 10.0.0.2:7300",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				status, err := s.GetStatus(ctx, &pb.GetStatusRequest{Local: local, Events: events})
 				if err != nil {
 					return err
 				}
-				if err := a.printResult(&f, status, func() {
-					if showStatus(a, status); s.taskSocket == "" {
-						a.printData("\nif the cluster uses single sign-on, log in with: llmos login %s\n", loginAddress(s))
+				if err := a.PrintResult(&f, status, func() {
+					if showStatus(a, status); s.TaskSocket == "" {
+						a.PrintData("\nif the cluster uses single sign-on, log in with: llmos login %s\n", loginAddress(s))
 					}
 				}); err != nil {
 					return err
 				}
 				if status.InvariantFault != "" {
-					return exitStatus(exitFailed)
+					return clibase.ExitStatus(clibase.ExitFailed)
 				}
 				return nil
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().BoolVar(&local, "local", false, "show the contacted server's own view of the cluster, which works without a leader")
 	cmd.Flags().BoolVar(&events, "events", false, "also show recent cluster events, such as changes to API keys, queues and reservations")
 	return cmd
 }
 
 // loginAddress returns the HOST:PORT#FINGERPRINT address for SSO logins.
-func loginAddress(s *session) string {
-	known := s.creds.TrustedCAs()
+func loginAddress(s *clibase.Session) string {
+	known := s.Creds.TrustedCAs()
 	return s.Servers()[0] + "#" + transport.Pin(transport.ComputeCAPin(known[len(known)-1])).String()
 }
 
-func showStatus(a *app, s *pb.ClusterStatus) {
-	t := a.stdoutColorizer()
-	line := func(name, text string) { a.printf("%s %s\n", t.colorize(styleFaint, fmt.Sprintf("%-9s", name)), text) }
+func showStatus(a *clibase.App, s *pb.ClusterStatus) {
+	t := a.StdoutColorizer()
+	line := func(name, text string) {
+		a.Printf("%s %s\n", t.Colorize(clibase.StyleFaint, fmt.Sprintf("%-9s", name)), text)
+	}
 	cluster := s.ClusterId
 	if s.Name != "" {
 		cluster += " (" + s.Name + ")"
 	}
 	line("cluster", cluster)
 	if s.LeaderId == "" {
-		line("leader", t.colorize(colorRed, "none: a majority of the servers is not reachable (no quorum)"))
+		line("leader", t.Colorize(clibase.ColorRed, "none: a majority of the servers is not reachable (no quorum)"))
 	} else {
 		line("leader", fmt.Sprintf("%s at %s, term %d", s.LeaderId, s.LeaderAddr, s.Term))
 	}
@@ -77,23 +80,23 @@ func showStatus(a *app, s *pb.ClusterStatus) {
 		line("sandbox", summary)
 	}
 	for _, text := range formatHookStatus(s.Hooks) {
-		line("hooks", t.colorize(colorYellow, text))
+		line("hooks", t.Colorize(clibase.ColorYellow, text))
 	}
 	line("devices", fmt.Sprintf("%d of %d free", s.DevicesFree, s.DevicesTotal))
 	for _, p := range s.Pools {
 		if line("pool", p.Spec.Name+": "+formatPoolHosts(p)); p.Problem != "" {
-			line("pool", t.colorize(colorRed, p.Spec.Name+": "+sanitizeLine(p.Problem)))
+			line("pool", t.Colorize(clibase.ColorRed, p.Spec.Name+": "+clibase.SanitizeLine(p.Problem)))
 		}
 	}
 	line("jobs", fmt.Sprintf("%d running, %d pending", s.JobsRunning, s.JobsPending))
 	if lost := s.GetContent().GetLost(); lost != nil {
-		line("data", t.colorize(colorRed, "lost: "+sanitizeLine(humanize.Content(lost))+"; push the same files again, or delete the versions with: llmos data rm"))
+		line("data", t.Colorize(clibase.ColorRed, "lost: "+clibase.SanitizeLine(humanize.Content(lost))+"; push the same files again, or delete the versions with: llmos data rm"))
 	}
 	if away := s.GetContent().GetUnavailable(); away != nil {
-		line("data", t.colorize(colorRed, "unavailable, all copies are on unreachable nodes: "+sanitizeLine(humanize.Content(away))))
+		line("data", t.Colorize(clibase.ColorRed, "unavailable, all copies are on unreachable nodes: "+clibase.SanitizeLine(humanize.Content(away))))
 	}
 	if few := s.GetContent().GetUnderReplicated(); few != nil {
-		line("data", t.colorize(colorYellow, "under-replicated: "+sanitizeLine(humanize.Content(few))))
+		line("data", t.Colorize(clibase.ColorYellow, "under-replicated: "+clibase.SanitizeLine(humanize.Content(few))))
 	}
 	if n := s.GetContent().GetCheckpointsLost(); n > 0 {
 		line("data", humanize.Plural(n, "checkpoint")+" lost since the cluster was created")
@@ -103,26 +106,26 @@ func showStatus(a *app, s *pb.ClusterStatus) {
 	}
 	if s.ClockAheadMs != 0 {
 		off := (time.Duration(s.ClockAheadMs) * time.Millisecond).Round(time.Second)
-		line("clock", t.colorize(colorRed, fmt.Sprintf("the leader's clock differs by %s from most other clocks, so the cluster uses the majority's time; synchronize the leader's clock with NTP", off)))
+		line("clock", t.Colorize(clibase.ColorRed, fmt.Sprintf("the leader's clock differs by %s from most other clocks, so the cluster uses the majority's time; synchronize the leader's clock with NTP", off)))
 	}
 	if len(s.Gateways) > 0 {
 		line("gateways", strings.Join(s.Gateways, ", "))
 	}
 	if s.InvariantFault != "" {
-		line("state", t.colorize(colorRed, s.InvariantFault))
+		line("state", t.Colorize(clibase.ColorRed, s.InvariantFault))
 	} else {
 		line("state", fmt.Sprintf("consistency checks passed at Raft index %d", s.AppliedIndex))
 	}
 	if len(s.Servers) > 0 {
-		a.printf("\n")
-		a.printTable(serverTable(s))
-		a.printf("%s", formatServerWarnings(s.Servers))
+		a.Printf("\n")
+		a.PrintTable(serverTable(s))
+		a.Printf("%s", formatServerWarnings(s.Servers))
 	}
 	showEvents(a, s.Events)
 }
 
-func serverTable(s *pb.ClusterStatus) *table {
-	t := &table{header: []string{"SERVER", "ADDR", "ROLE", "STATE", "APPLIED", "VERSION"}}
+func serverTable(s *pb.ClusterStatus) *clibase.Table {
+	t := &clibase.Table{Header: []string{"SERVER", "ADDR", "ROLE", "STATE", "APPLIED", "VERSION"}}
 	for _, server := range s.Servers {
 		role := "learner"
 		switch {
@@ -133,15 +136,15 @@ func serverTable(s *pb.ClusterStatus) *table {
 		case server.Unreached != "":
 			role = "joining"
 		}
-		state := tableCell{"reachable", colorGreen}
+		state := clibase.TableCell{Text: "reachable", Color: clibase.ColorGreen}
 		if !server.Reachable {
-			state = tableCell{"unreachable", colorRed}
+			state = clibase.TableCell{Text: "unreachable", Color: clibase.ColorRed}
 		}
 		applied := "-"
 		if server.AppliedIndex > 0 {
 			applied = fmt.Sprint(server.AppliedIndex)
 		}
-		t.addRow(plainCell(server.Id), plainCell(server.Addr), plainCell(role), state, plainCell(applied), plainCell(cmp.Or(server.Version, "-")))
+		t.AddRow(clibase.PlainCell(server.Id), clibase.PlainCell(server.Addr), clibase.PlainCell(role), state, clibase.PlainCell(applied), clibase.PlainCell(cmp.Or(server.Version, "-")))
 	}
 	return t
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -17,28 +18,28 @@ import (
 
 // stopFlags holds the flags of `llmos stop`.
 type stopFlags struct {
-	conn          connectionFlags
-	output        outputFormat
+	conn          clibase.ConnectionFlags
+	output        clibase.OutputFormat
 	reason, user  string
 	labels        []string
 	orphans, runs bool
 	all           bool
 }
 
-func stopCommand(a *app) *cobra.Command {
+func stopCommand(a *clibase.App) *cobra.Command {
 	o := &stopFlags{}
 	cmd := &cobra.Command{
 		Use: "stop JOB...", Short: "Stop jobs or services", Args: func(cmd *cobra.Command, args []string) error {
 			if o.orphans {
-				return requireArgCount(0, 0, "no job arguments when --stray is set")(cmd, args)
+				return clibase.RequireArgCount(0, 0, "no job arguments when --stray is set")(cmd, args)
 			}
 			if o.all {
-				return requireArgCount(0, 0, "no job arguments when --all is set")(cmd, args)
+				return clibase.RequireArgCount(0, 0, "no job arguments when --all is set")(cmd, args)
 			}
 			if len(o.labels) > 0 {
-				return requireArgCount(0, 0, "no job arguments when --label is set")(cmd, args)
+				return clibase.RequireArgCount(0, 0, "no job arguments when --label is set")(cmd, args)
 			}
-			return requireArgCount(1, -1, "the IDs or names of one or more jobs")(cmd, args)
+			return clibase.RequireArgCount(1, -1, "the IDs or names of one or more jobs")(cmd, args)
 		},
 		Long: `Stop jobs or services. A pending job is cancelled. The tasks of a running job receive their stop
 signal (SIGTERM by default). Tasks that are still running after the grace period (10s by default)
@@ -56,7 +57,7 @@ Stopping a finished job has no effect.`,
 			if err := o.validate(cmd, args); err != nil {
 				return err
 			}
-			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &o.conn, func(ctx context.Context, s *clibase.Session) error {
 				if o.orphans {
 					return stopOrphanTasks(ctx, a, s)
 				}
@@ -68,8 +69,8 @@ Stopping a finished job has no effect.`,
 			})
 		},
 	}
-	o.conn.addFlags(cmd)
-	o.output.addFlag(cmd)
+	o.conn.AddFlags(cmd)
+	o.output.AddFlag(cmd)
 	f := cmd.Flags()
 	f.StringVar(&o.reason, "reason", "", "record `TEXT` as the reason for stopping the job")
 	f.BoolVar(&o.orphans, "stray", false, "after a restore from backup, stop the running tasks that are not in the backup")
@@ -85,26 +86,26 @@ func (f *stopFlags) validate(cmd *cobra.Command, args []string) error {
 	case f.orphans:
 		return cmdutil.RejectFlags(cmd.Flags(), "with --stray", "remove the flag", "reason", "output", "runs", "label", "user", "all")
 	case f.user == "" && cmd.Flags().Changed("user"):
-		return invalidInputf("--user is empty").Hint("specify a user, or omit --user to stop your own jobs")
+		return clibase.InvalidInputf("--user is empty").Hint("specify a user, or omit --user to stop your own jobs")
 	case f.all:
 		return cmdutil.RejectFlags(cmd.Flags(), "with --all", "remove one of the flags", "label")
 	case len(f.labels) > 0:
 		return joblabels.Validate(f.labels, "--label")
-	case f.output.json && len(args) > 1:
-		return invalidInputf("-o json works with only one job, but %d jobs were specified", len(args)).Hint("stop the jobs one at a time")
+	case f.output.JSON && len(args) > 1:
+		return clibase.InvalidInputf("-o json works with only one job, but %d jobs were specified", len(args)).Hint("stop the jobs one at a time")
 	}
 	return cmdutil.RejectFlags(cmd.Flags(), "without --label", "remove the flag", "user")
 }
 
 // stopNamedJobs stops jobs in order, up to the first job that cannot be stopped.
-func stopNamedJobs(ctx context.Context, a *app, s *session, f *stopFlags, jobs []string) error {
-	for i, result := range s.StopEach(ctx, jobs, f.reason, f.conn.timeout) {
+func stopNamedJobs(ctx context.Context, a *clibase.App, s *clibase.Session, f *stopFlags, jobs []string) error {
+	for i, result := range s.StopEach(ctx, jobs, f.reason, f.conn.Timeout) {
 		resp, err := f.finishStop(ctx, s, result)
 		if err != nil {
 			return err
 		}
 		show := func() { printStopResult(a, cmp.Or(resp.JobId, jobs[i]), resp.ContinuingRuns) }
-		if err := a.printResult(&f.output, resp, show); err != nil {
+		if err := a.PrintResult(&f.output, resp, show); err != nil {
 			return err
 		}
 	}
@@ -113,37 +114,37 @@ func stopNamedJobs(ctx context.Context, a *app, s *session, f *stopFlags, jobs [
 
 // stopSelectedJobs stops the jobs that --all or --label selects. It continues after a job that cannot be
 // stopped, because the user cannot exclude that job from the selection.
-func stopSelectedJobs(ctx context.Context, a *app, s *session, f *stopFlags) error {
+func stopSelectedJobs(ctx context.Context, a *clibase.App, s *clibase.Session, f *stopFlags) error {
 	ids, err := selectJobsToStop(ctx, a, s, f)
 	if err != nil {
 		return err
 	}
 	if len(ids) == 0 && f.all {
-		a.eprintf("there are no unfinished jobs to stop\n")
+		a.Eprintf("there are no unfinished jobs to stop\n")
 	} else if len(ids) == 0 && f.user == "" {
-		a.eprintf("none of your unfinished jobs match the labels; to select another user's jobs, add --user\n")
+		a.Eprintf("none of your unfinished jobs match the labels; to select another user's jobs, add --user\n")
 	} else if len(ids) == 0 {
-		a.eprintf("no unfinished jobs of %s match the labels\n", f.user)
+		a.Eprintf("no unfinished jobs of %s match the labels\n", f.user)
 	}
 	stopped := &pb.StopJobsResponse{}
 	var lastErr error
-	for i, result := range s.StopEach(ctx, ids, f.reason, f.conn.timeout) {
+	for i, result := range s.StopEach(ctx, ids, f.reason, f.conn.Timeout) {
 		resp, err := f.finishStop(ctx, s, result)
 		if err != nil {
 			if ctx.Err() != nil {
 				return err
 			}
-			a.eprintf("llmos: cannot stop job %s: %s\n", ids[i], fault.From(err).Fault.Message)
+			a.Eprintf("llmos: cannot stop job %s: %s\n", ids[i], fault.From(err).Fault.Message)
 			lastErr = err
 			continue
 		}
 		stopped.Jobs = append(stopped.Jobs, resp)
-		if !f.output.json {
+		if !f.output.JSON {
 			printStopResult(a, resp.JobId, resp.ContinuingRuns)
 		}
 	}
-	if f.output.json {
-		if err := a.printJSON(stopped); err != nil {
+	if f.output.JSON {
+		if err := a.PrintJSON(stopped); err != nil {
 			return err
 		}
 	}
@@ -155,23 +156,23 @@ func stopSelectedJobs(ctx context.Context, a *app, s *session, f *stopFlags) err
 }
 
 // selectJobsToStop returns the IDs of the jobs that --label and --user select.
-func selectJobsToStop(ctx context.Context, a *app, s *session, f *stopFlags) ([]string, error) {
+func selectJobsToStop(ctx context.Context, a *clibase.App, s *clibase.Session, f *stopFlags) ([]string, error) {
 	req := &pb.ListJobsRequest{Label: f.labels, User: f.user, StoredOnly: true, Brief: true}
-	jobs, err := client.AllJobs(ctx, s.listJobsWithin(f.conn.timeout), req)
+	jobs, err := client.AllJobs(ctx, s.ListJobsWithin(f.conn.Timeout), req)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
 	// The CLI checks the owner too, because an older server may ignore the user filter.
 	owner := f.user
 	isOwned := func(v *pb.JobView) bool { return v.GetJob().GetUser() == owner }
 	if owner == "" {
-		if owner, err = a.callerID(ctx, s); err != nil {
+		if owner, err = a.CallerID(ctx, s); err != nil {
 			return nil, err
 		}
 	} else if !slices.ContainsFunc(jobs, isOwned) { // --user is a name
-		replaceUserIDs(ctx, s, jobs, func(v *pb.JobView) *string { return &v.Job.User })
+		clibase.ReplaceUserIDs(ctx, s, jobs, func(v *pb.JobView) *string { return &v.Job.User })
 	}
 	jobs = slices.DeleteFunc(jobs, func(v *pb.JobView) bool { return !isOwned(v) })
 	return jobIDsInStopOrder(jobs), nil
@@ -195,13 +196,13 @@ func jobIDsInStopOrder(jobs []*pb.JobView) []string {
 }
 
 // finishStop returns the outcome of a stop. With --runs, it first stops the runs of a cron job.
-func (f *stopFlags) finishStop(ctx context.Context, s *session, result client.StopResult) (*pb.StopJobResponse, error) {
+func (f *stopFlags) finishStop(ctx context.Context, s *clibase.Session, result client.StopResult) (*pb.StopJobResponse, error) {
 	resp := result.Response
 	for f.runs && len(resp.GetContinuingRuns()) > 0 {
 		// The list of runs is bounded, so stop the cron job again to get the remaining runs. A
 		// stopped cron job creates no more runs.
 		ids := append(slices.Clone(resp.ContinuingRuns), resp.JobId)
-		for _, next := range s.StopEach(ctx, ids, f.reason, f.conn.timeout) {
+		for _, next := range s.StopEach(ctx, ids, f.reason, f.conn.Timeout) {
 			if next.Err != nil {
 				return nil, next.Err
 			}
@@ -211,24 +212,24 @@ func (f *stopFlags) finishStop(ctx context.Context, s *session, result client.St
 	return resp, result.Err
 }
 
-func printStopResult(a *app, job string, continuingRuns []string) {
-	a.printf("stop requested for %s\n", job)
+func printStopResult(a *clibase.App, job string, continuingRuns []string) {
+	a.Printf("stop requested for %s\n", job)
 	if len(continuingRuns) > 0 {
-		a.printf("these runs continue: %s\nto stop them, run: llmos stop --runs %s\n", strings.Join(continuingRuns, ", "), job)
+		a.Printf("these runs continue: %s\nto stop them, run: llmos stop --runs %s\n", strings.Join(continuingRuns, ", "), job)
 	}
 }
 
 // stopOrphanTasks stops the running tasks that are missing from a restored cluster's state.
-func stopOrphanTasks(ctx context.Context, a *app, s *session) error {
+func stopOrphanTasks(ctx context.Context, a *clibase.App, s *clibase.Session) error {
 	found, err := pb.NewRecoveryServiceClient(s).Resume(ctx, &pb.ResumeRequest{StopStrays: true})
 	if err != nil {
 		return err
 	}
 	for _, orphan := range found.Strays {
-		a.printf("stop requested for task %s on node %s\n", orphan.TaskId, orphan.Node)
+		a.Printf("stop requested for task %s on node %s\n", orphan.TaskId, orphan.Node)
 	}
 	if len(found.Strays) == 0 {
-		a.printf("no stray tasks found; stray tasks on nodes that reconnect later will be stopped\n")
+		a.Printf("no stray tasks found; stray tasks on nodes that reconnect later will be stopped\n")
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -31,10 +32,10 @@ func (s *storeFlags) addFlags(cmd *cobra.Command) {
 }
 
 // openStore opens the store at an s3:// URL or in a local directory.
-func openStore(a *app, location string) (*extstore.Store, error) {
+func openStore(a *clibase.App, location string) (*extstore.Store, error) {
 	if !strings.Contains(location, "://") {
 		var err error
-		if location, err = a.absPath(location); err != nil {
+		if location, err = a.AbsPath(location); err != nil {
 			return nil, err
 		}
 	}
@@ -42,45 +43,45 @@ func openStore(a *app, location string) (*extstore.Store, error) {
 }
 
 // pullFromStore downloads the newest version that matches q into dest.
-func pullFromStore(ctx context.Context, a *app, location string, q extstore.Query, flags *dataPullFlags, dest string) error {
+func pullFromStore(ctx context.Context, a *clibase.App, location string, q extstore.Query, flags *dataPullFlags, dest string) error {
 	store, err := openStore(a, location)
 	if err != nil {
 		return err
 	}
-	q.Queue = cmp.Or(q.Queue, defaultQueueName)
+	q.Queue = cmp.Or(q.Queue, clibase.DefaultQueueName)
 	found, err := store.Find(ctx, q, 1)
 	if err != nil {
 		return err
 	}
 	if q.Number == 0 && found[0].ArrayJobId != "" {
-		a.eprintf("warning: the download has only the output of job %s; if other indices of an array published %s, download each version with %s@VERSION\n",
-			sanitizeLine(found[0].ArrayJobId), q.Artifact, q.Artifact)
+		a.Eprintf("warning: the download has only the output of job %s; if other indices of an array published %s, download each version with %s@VERSION\n",
+			clibase.SanitizeLine(found[0].ArrayJobId), q.Artifact, q.Artifact)
 	}
 	return pullParts(ctx, a, found[0].Parts, flags, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc { return store.PartReader(found[0], p) })
 }
 
-func listStoredCheckpoints(ctx context.Context, a *app, s *storeFlags, f *outputFormat, job string) error {
+func listStoredCheckpoints(ctx context.Context, a *clibase.App, s *storeFlags, f *clibase.OutputFormat, job string) error {
 	store, err := openStore(a, s.location)
 	if err != nil {
 		return err
 	}
-	listing, err := store.List(ctx, extstore.Query{Queue: cmp.Or(s.queue, defaultQueueName), Job: job}, maxListedStoredVersions)
+	listing, err := store.List(ctx, extstore.Query{Queue: cmp.Or(s.queue, clibase.DefaultQueueName), Job: job}, maxListedStoredVersions)
 	if err != nil {
 		return err
 	}
 	for _, err := range listing.Unreadable {
-		a.eprintf("warning: skipped a checkpoint: %s\n", sanitizeLine(fault.From(err).Fault.Message))
+		a.Eprintf("warning: skipped a checkpoint: %s\n", clibase.SanitizeLine(fault.From(err).Fault.Message))
 	}
 	found := listing.Versions
-	return a.printResult(f, &pb.StoredVersions{Versions: found}, func() {
-		t := &table{header: []string{"STEP", "JOB", "SAVED", "SIZE", "RANKS"}, rightAligned: map[int]bool{0: true, 3: true, 4: true}}
+	return a.PrintResult(f, &pb.StoredVersions{Versions: found}, func() {
+		t := &clibase.Table{Header: []string{"STEP", "JOB", "SAVED", "SIZE", "RANKS"}, RightAligned: map[int]bool{0: true, 3: true, 4: true}}
 		for _, v := range found {
 			size := int64(0)
 			for _, p := range v.Parts {
 				size += p.SizeBytes
 			}
-			t.addRow(plainCell(fmt.Sprint(v.Number)), plainCell(sanitizeLine(v.JobId)), plainCell(formatDuration(a.sinceUnixMilli(v.TimeMs))+" ago"), plainCell(humanize.CompactBytes(size)), plainCell(fmt.Sprint(len(v.Parts))))
+			t.AddRow(clibase.PlainCell(fmt.Sprint(v.Number)), clibase.PlainCell(clibase.SanitizeLine(v.JobId)), clibase.PlainCell(clibase.FormatDuration(a.SinceUnixMilli(v.TimeMs))+" ago"), clibase.PlainCell(humanize.CompactBytes(size)), clibase.PlainCell(fmt.Sprint(len(v.Parts))))
 		}
-		a.printTable(t)
+		a.PrintTable(t)
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/transport"
 )
 
@@ -42,7 +43,7 @@ type stubCall struct {
 }
 
 // start serves s on loopback, and returns an app that has credentials for s in dir.
-func (s *stubServer) start(t *testing.T) (a *app, out, errOut *lockedBuffer, dir string) {
+func (s *stubServer) start(t *testing.T) (a *clibase.App, out, errOut *lockedBuffer, dir string) {
 	server := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.UnknownServiceHandler(s.handleRPC))...)
 	return serveOverTLS(t, server, "u-1", func(addr string) { s.addr = addr })
 }

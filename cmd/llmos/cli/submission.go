@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -21,22 +22,22 @@ import (
 )
 
 // validateRunArgs checks that args is either a list of job files or a command after "--".
-func validateRunArgs(a *app, cmd *cobra.Command, args []string) error {
+func validateRunArgs(a *clibase.App, cmd *cobra.Command, args []string) error {
 	dash := cmd.ArgsLenAtDash()
 	verb := cmd.CommandPath()
 	switch {
 	case len(args) == 0 && cmd.Flags().Changed("image"): // the image has a default command
 		return nil
 	case len(args) == 0:
-		return invalidInputf("%s requires a job file, or a command after --", verb).Hint("for example: %s train.yaml, or %s -- python train.py", verb, verb)
+		return clibase.InvalidInputf("%s requires a job file, or a command after --", verb).Hint("for example: %s train.yaml, or %s -- python train.py", verb, verb)
 	case dash == 0, dash < 0 && len(args) == 1:
 		return nil
 	case dash > 0:
-		return invalidInputf("%s takes a job file or a command after --, but not both", verb).Hint("to submit only the command, run: %s -- %s", verb, strings.Join(args[dash:], " "))
+		return clibase.InvalidInputf("%s takes a job file or a command after --, but not both", verb).Hint("to submit only the command, run: %s -- %s", verb, strings.Join(args[dash:], " "))
 	}
 	for _, name := range args {
 		if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
-			return invalidInputf("%s takes YAML job files, but %s does not end in .yaml or .yml", verb, name).
+			return clibase.InvalidInputf("%s takes YAML job files, but %s does not end in .yaml or .yml", verb, name).
 				Hint("to run a command, put the command after --, as in: %s -- %s", verb, strings.Join(args, " "))
 		}
 	}
@@ -53,7 +54,7 @@ type submission struct {
 
 // loadSubmission builds the jobs from job files or from the command after "--". It runs all
 // client-side validation before any job is submitted.
-func loadSubmission(a *app, cmd *cobra.Command, flags *specFlags, args []string) (*submission, error) {
+func loadSubmission(a *clibase.App, cmd *cobra.Command, flags *specFlags, args []string) (*submission, error) {
 	if err := flags.sweep.loadParameterFile(cmd.Context(), a, cmd.Flags()); err != nil {
 		return nil, err
 	}
@@ -66,7 +67,7 @@ func loadSubmission(a *app, cmd *cobra.Command, flags *specFlags, args []string)
 		return &submission{specs: []*pb.JobSpec{spec}, dependencies: [][]int{make([]int, len(spec.After))}}, nil
 	}
 	if len(args) > 1 && cmd.Flags().Changed("name") {
-		return nil, invalidInputf("--name works with only one job, but %d job files were specified", len(args)).Hint("set the name in each job file")
+		return nil, clibase.InvalidInputf("--name works with only one job, but %d job files were specified", len(args)).Hint("set the name in each job file")
 	}
 	var files []*jobspec.File
 	for _, name := range args {
@@ -79,7 +80,7 @@ func loadSubmission(a *app, cmd *cobra.Command, flags *specFlags, args []string)
 	sorted, needs, err := jobspec.SortByDependencies(files)
 	var setErr *jobspec.FileError
 	if errors.As(err, &setErr) {
-		return nil, &specErrors{file: setErr.File, errs: jobspec.ErrorList{setErr.Err}}
+		return nil, &clibase.SpecErrors{File: setErr.File, Errs: jobspec.ErrorList{setErr.Err}}
 	}
 	if err != nil {
 		return nil, err
@@ -93,19 +94,19 @@ func loadSubmission(a *app, cmd *cobra.Command, flags *specFlags, args []string)
 
 // loadJobFile reads one job file and applies the flags as overrides. The name "-" means standard
 // input.
-func loadJobFile(ctx context.Context, a *app, set changedFlags, flags *specFlags, name string) (*jobspec.File, error) {
-	from := inputFile{name: name, description: "job file", maxBytes: jobspec.MaxFileBytes, notFoundHint: relativePathHint}
+func loadJobFile(ctx context.Context, a *clibase.App, set changedFlags, flags *specFlags, name string) (*jobspec.File, error) {
+	from := clibase.InputFile{Name: name, Description: "job file", MaxBytes: jobspec.MaxFileBytes, NotFoundHint: clibase.RelativePathHint}
 	if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
-		from.notFoundHint = "to submit a command instead of a job file, run: llmos run -- " + name
+		from.NotFoundHint = "to submit a command instead of a job file, run: llmos run -- " + name
 	}
-	src, err := a.readInputFile(ctx, from)
+	src, err := a.ReadInputFile(ctx, from)
 	if err != nil {
 		return nil, err
 	}
 	if bytes.HasPrefix(src, []byte("#!")) && slurm.HasDirectives(string(src)) {
-		return nil, invalidInputf("%s is a Slurm script, not a job file", name).Hint("to submit the script, run: llmos sbatch %s", name)
+		return nil, clibase.InvalidInputf("%s is a Slurm script, not a job file", name).Hint("to submit the script, run: llmos sbatch %s", name)
 	}
-	path, err := a.resolveJobFilePath(name)
+	path, err := a.ResolveJobFilePath(name)
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +122,7 @@ func (s *submission) addErrorLocation(err error, i int) error {
 		return f
 	}
 	if s.files == nil {
-		return f.At(cmp.Or(flagForSpecField(field), field), 0)
+		return f.At(cmp.Or(clibase.FlagForSpecField(field), field), 0)
 	}
 	at := s.files[i].Name
 	if line := s.files[i].FieldLine(field); line > 0 {
@@ -131,10 +132,10 @@ func (s *submission) addErrorLocation(err error, i int) error {
 }
 
 // warnAboutSlurmScript warns if a command runs a local script that has #SBATCH lines.
-func warnAboutSlurmScript(a *app, command []string) {
+func warnAboutSlurmScript(a *clibase.App, command []string) {
 	const headerBytes = 16 << 10
 	for _, name := range command[:min(len(command), 2)] {
-		path, _ := a.absPath(name)
+		path, _ := a.AbsPath(name)
 		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
 			continue
 		}
@@ -144,7 +145,7 @@ func warnAboutSlurmScript(a *app, command []string) {
 		}
 		header, _ := io.ReadAll(io.LimitReader(f, headerBytes))
 		if f.Close(); slurm.HasDirectives(string(header)) {
-			a.eprintf("warning: llmos run ignores the #SBATCH lines in %s; to apply them, run: llmos sbatch %s\n", name, name)
+			a.Eprintf("warning: llmos run ignores the #SBATCH lines in %s; to apply them, run: llmos sbatch %s\n", name, name)
 		}
 	}
 }

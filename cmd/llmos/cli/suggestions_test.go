@@ -15,13 +15,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/slurm"
 )
 
 func TestSuggestedCommandsGetTheClusterFlags(t *testing.T) {
 	a, _, _ := newTestApp()
-	a.buildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
-	a.clusterFlags = []clusterFlag{{name: "client-dir", value: "/ann's dir"}, {name: "context", value: "prod"}, {name: "server", value: "a:1,b:2"}}
+	a.BuildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
+	a.ClusterFlags = []clibase.ClusterFlag{{Name: "client-dir", Value: "/ann's dir"}, {Name: "context", Value: "prod"}, {Name: "server", Value: "a:1,b:2"}}
 	// <D>, <C> and <S> mark the positions of the three flags.
 	flags := strings.NewReplacer("<D>", ` --client-dir '/ann'\''s dir'`, "<C>", " --context prod", "<S>", " --server a:1,b:2")
 	for _, text := range []string{
@@ -44,7 +45,7 @@ func TestSuggestedCommandsGetTheClusterFlags(t *testing.T) {
 		"@llmos checkpoint step=1",
 	} {
 		message := regexp.MustCompile(`<[DCS]>`).ReplaceAllString(text, "")
-		if got, want := a.addClusterFlags(message), flags.Replace(text); got != want {
+		if got, want := a.AddClusterFlags(message), flags.Replace(text); got != want {
 			t.Errorf("addClusterFlags(%q) = %q, want %q", message, got, want)
 		}
 	}
@@ -73,11 +74,11 @@ func inspectSources(t *testing.T, dir string, visit func(at token.Position, n as
 }
 
 // TestEverySuggestionInTheSourcesIsRecognized fails for a message that suggests a command in a form
-// that addClusterFlags does not change, such as in quotes or with a misspelled name.
+// that AddClusterFlags does not change, such as in quotes or with a misspelled name.
 func TestEverySuggestionInTheSourcesIsRecognized(t *testing.T) {
 	a, _, _ := newTestApp()
-	a.buildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
-	a.clusterFlags = []clusterFlag{{name: "context", value: "prod"}}
+	a.BuildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
+	a.ClusterFlags = []clibase.ClusterFlag{{Name: "context", Value: "prod"}}
 	suggestion := regexp.MustCompile(`(?:\b(run|with|use|see|example|as in)(:?) ["'` + "`" + `]?|\n  )llmos( [a-z].*)`)
 	checked := 0
 	for _, dir := range []string{"agent", "cmd/llmos", "fsm", "proto", "server", "transport"} {
@@ -92,7 +93,7 @@ func TestEverySuggestionInTheSourcesIsRecognized(t *testing.T) {
 			}
 			text, _ := strconv.Unquote(literal.Value)
 			for _, m := range suggestion.FindAllStringSubmatch(text, -1) {
-				cmd, length := a.findMentionedCommand(m[3])
+				cmd, length := a.FindMentionedCommand(m[3])
 				if cmd == nil && m[2] == ":" && slurm.CommandNamed(strings.Fields(m[3])[0]) == 0 { // Slurm's commands have no cluster flags
 					t.Errorf("%s: %q suggests an unknown command", at, m[0])
 				}
@@ -100,7 +101,7 @@ func TestEverySuggestionInTheSourcesIsRecognized(t *testing.T) {
 					continue
 				}
 				checked++
-				if got := a.addClusterFlags(text); !strings.Contains(got, "llmos"+m[3][:length]+" --context prod") {
+				if got := a.AddClusterFlags(text); !strings.Contains(got, "llmos"+m[3][:length]+" --context prod") {
 					t.Errorf("%s: addClusterFlags() = %q, want --context after llmos%s", at, got, m[3][:length])
 				}
 			}
@@ -148,7 +149,7 @@ func TestMessagesDoNotBypassTheClusterFlags(t *testing.T) {
 	}
 }
 
-// isAppStream reports whether n is a.out or a.errOut, or the same stream of a cmdutil.Process.
+// isAppStream reports whether n is a.out or a.ErrOut, or the same stream of a cmdutil.Process.
 func isAppStream(n ast.Node) bool {
 	field, is := n.(*ast.SelectorExpr)
 	if is && (field.Sel.Name == "Out" || field.Sel.Name == "ErrOut") {

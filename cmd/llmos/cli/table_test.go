@@ -6,6 +6,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -80,7 +81,7 @@ func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
 	checkGolden(t, "nodes.golden", out.String())
 	out.Reset()
 	showStatus(a, exampleClusterStatus())
-	a.printf("\n")
+	a.Printf("\n")
 	showStatus(a, &pb.ClusterStatus{ClusterId: "c-1", ClockAheadMs: -86_400_000, InvariantFault: "I2: device d of node n is held twice"})
 	checkGolden(t, "status.golden", out.String())
 	out.Reset()
@@ -89,7 +90,7 @@ func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
 		WouldStart: []string{"with 1 GPU", "in queue language"}, Position: 3, ExpectedStartMs: fixedNow.Add(72 * time.Minute).UnixMilli(),
 		Events: []*pb.Event{{TimeMs: fixedNow.UnixMilli(), Kind: "job.submitted", Message: "submitted by u-1"}, {TimeMs: fixedNow.UnixMilli() + 1000, Kind: "job.waits"}}}
 	showExplanation(a, isPending, false)
-	a.printf("\n")
+	a.Printf("\n")
 	showExplanation(a, isPending, true)
 	checkGolden(t, "why.golden", out.String())
 }
@@ -110,9 +111,9 @@ func TestDeviceTablesShowDevicesAndErrors(t *testing.T) {
 		{DeviceId: "GPU-2", Percent: -1, MemoryUsedBytes: -1, Celsius: -1, Milliwatt: -1, EccCorrected: -1, EccUncorrected: -1}}}
 	nodes.Nodes[0].Allocations = []*pb.Allocation{{TaskId: "train-1.e1.r0", Devices: []*pb.DeviceGrant{{DeviceId: "GPU-1"}}}, {TaskId: "small-1.e1.r0", Devices: []*pb.DeviceGrant{{DeviceId: "GPU-1"}, {DeviceId: "GPU-2"}}}}
 	showDevices(a, nodes)
-	a.printf("\n")
+	a.Printf("\n")
 	showNodes(a, nodes, false)
-	a.printf("\n")
+	a.Printf("\n")
 	showXIDActions(a, &pb.XIDActions{Unknown: "drain device", Xids: []*pb.XIDAction{{Code: 31, Action: "ignore", Meaning: "a page fault"}, {Code: 79, Action: "needs reset", Meaning: "fallen off", Changed: true}}}, true)
 	checkGolden(t, "devices.golden", out.String())
 	out.Reset()
@@ -125,16 +126,16 @@ func TestDeviceTablesShowDevicesAndErrors(t *testing.T) {
 // TestTablesFitTerminalAndRespectNoColor checks that no table line is wider than the terminal, and
 // that tables use color unless NO_COLOR is set.
 func TestTablesFitTerminalAndRespectNoColor(t *testing.T) {
-	for _, width := range []int{minTerminalWidth, 60, maxOutputWidth, 200} {
+	for _, width := range []int{clibase.MinTerminalWidth, 60, clibase.MaxOutputWidth, 200} {
 		a, out, _ := newTestApp()
 		jobs := exampleJobs()
 		jobs.Jobs[0].Job.Id = "a-sweep-over-learning-rates-and-batch-sizes-of-the-large-model-17"
-		a.outTTY, a.terminalWidth = true, func() int { return width }
+		a.OutTTY, a.TerminalWidth = true, func() int { return width }
 		showJobs(a, jobs, nil, true, false)
-		if !strings.Contains(out.String(), "\x1b["+colorGreen+"mrunning\x1b[0m") {
+		if !strings.Contains(out.String(), "\x1b["+clibase.ColorGreen+"mrunning\x1b[0m") {
 			t.Errorf("showJobs() printed %q on a terminal, want \"running\" in green", out)
 		}
-		a.lookupEnv = func(name string) (string, bool) { return "1", name == "NO_COLOR" }
+		a.LookupEnv = func(name string) (string, bool) { return "1", name == "NO_COLOR" }
 		out.Reset()
 		showJobs(a, jobs, nil, true, false)
 		if shown := out.String(); !strings.Contains(shown, "a-sweep") || !strings.Contains(shown, "del-17 ") || strings.Contains(shown, "…del-17") != (width < 200) {
@@ -163,7 +164,7 @@ func TestEmptyListsSuggestNextCommand(t *testing.T) {
 }
 
 func TestSanitizeLineRemovesControlCharacters(t *testing.T) {
-	if got := sanitizeLine("a\x1b[31mb\nc\td\x07"); got != "a[31mb c d" {
+	if got := clibase.SanitizeLine("a\x1b[31mb\nc\td\x07"); got != "a[31mb c d" {
 		t.Errorf("sanitizeLine() = %q, want \"a[31mb c d\"", got)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -102,13 +103,13 @@ func submitViaTaskSocket(ctx context.Context, socket string, o taskSubmitRequest
 }
 
 func newTaskSocketClient(socket string) *http.Client {
-	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return dialTaskSocket(ctx, socket) }
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return clibase.DialTaskSocket(ctx, socket) }
 	return &http.Client{Transport: &http.Transport{DialContext: dial}}
 }
 
 // workdirDescriber returns the value of submit.Cluster.DescribeWorkdir, which is nil outside a task.
-func workdirDescriber(a *app, timeout time.Duration) func(context.Context) (*pb.TaskWorkdir, error) {
-	socket, isSet := a.lookupEnv("LLMOS_API")
+func workdirDescriber(a *clibase.App, timeout time.Duration) func(context.Context) (*pb.TaskWorkdir, error) {
+	socket, isSet := a.LookupEnv("LLMOS_API")
 	if !isSet || socket == "" {
 		return nil
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pkg/sftp"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/taskattach"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -27,8 +28,8 @@ const (
 
 // eventMirror keeps local copies of the event files of jobs.
 type eventMirror struct {
-	a       *app
-	s       *session
+	a       *clibase.App
+	s       *clibase.Session
 	timeout time.Duration
 	rank    int32
 	dir     string // temporary
@@ -53,7 +54,7 @@ func (m *eventMirror) logDir() string { return filepath.Join(m.dir, "events") }
 // resolveJobs pins the IDs of the jobs, because a newer job can take a name.
 func (m *eventMirror) resolveJobs(ctx context.Context, jobs []string) error {
 	for _, name := range jobs {
-		id, err := resolveJobID(ctx, m.s, &connectionFlags{timeout: m.timeout}, name)
+		id, err := clibase.ResolveJobID(ctx, m.s, &clibase.ConnectionFlags{Timeout: m.timeout}, name)
 		if err != nil {
 			return err
 		}
@@ -72,7 +73,7 @@ func (m *eventMirror) refresh(ctx context.Context) (isFinal bool, err error) {
 		return false, err
 	}
 	if len(list.Runs) > maxMirroredRuns {
-		return false, invalidInputf("the jobs have %d runs; the limit is %d", len(list.Runs), maxMirroredRuns).Hint("name only some runs; to find the best runs, use: llmos runs JOB")
+		return false, clibase.InvalidInputf("the jobs have %d runs; the limit is %d", len(list.Runs), maxMirroredRuns).Hint("name only some runs; to find the best runs, use: llmos runs JOB")
 	}
 	isFinal = true
 	copiedDirs := map[string]bool{}
@@ -90,7 +91,7 @@ func (m *eventMirror) refresh(ctx context.Context) (isFinal bool, err error) {
 		}
 		if err != nil && err.Error() != r.warning {
 			r.warning = err.Error()
-			m.a.eprintf("warning: cannot copy the event files of %s: %v\n", run.JobId, err)
+			m.a.Eprintf("warning: cannot copy the event files of %s: %v\n", run.JobId, err)
 		}
 		isPermanent := err == nil || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_INVALID || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND
 		r.isFinal = client.Finished(run.State) && isPermanent
@@ -171,7 +172,7 @@ func (m *eventMirror) connect(ctx context.Context, id string, r *mirroredRun) (e
 	responses, responsesEnd := io.Pipe()
 	ctx, r.closeTask = context.WithCancel(ctx)
 	remote := *m.a
-	remote.in, remote.out, remote.errOut = requests, responsesEnd, io.Discard
+	remote.In, remote.Out, remote.ErrOut = requests, responsesEnd, io.Discard
 	go func() {
 		err := execInTask(ctx, &remote, m.s, &pb.ExecStart{JobId: id, Rank: m.rank, Command: taskattach.SFTPServerCommand()}, false)
 		requests.CloseWithError(err)
@@ -202,7 +203,7 @@ func (m *eventMirror) copyFromFinishedJob(ctx context.Context, id, dest string) 
 	download := filepath.Join(m.dir, flags.name)
 	defer os.RemoveAll(download)
 	quiet := *m.a
-	quiet.out = io.Discard // the temporary path is not a result
+	quiet.Out = io.Discard // the temporary path is not a result
 	if err := downloadArtifact(ctx, &quiet, m.s, m.timeout, &flags, files.Artifact, m.dir); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/display"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -35,21 +36,21 @@ llmos tests a node automatically after an unexplained task crash.`
 const nodeTestTimeout = 90 * time.Second
 
 // testCommand returns the `llmos test` command.
-func testCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "test NODE", Short: "Run hardware tests on a node", Args: requireArgCount(1, 1, "one node"), Long: nodeTestLong,
+func testCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "test NODE", Short: "Run hardware tests on a node", Args: clibase.RequireArgCount(1, 1, "one node"), Long: nodeTestLong,
 		Example: "  llmos test gpu-17\n  llmos test -o json gpu-17"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
-	c.setDefaultTimeout(cmd, nodeTestTimeout)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
+	c.SetDefaultTimeout(cmd, nodeTestTimeout)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			r, err := s.TestNode(ctx, &pb.TestNodeRequest{NodeId: args[0]})
 			if err != nil {
 				return err
 			}
-			if err := a.printResult(&output, r, func() { writeNodeTestResult(a.messageOut(), args[0], r) }); err != nil || r.Unfit == "" {
+			if err := a.PrintResult(&output, r, func() { writeNodeTestResult(a.MessageOut(), args[0], r) }); err != nil || r.Unfit == "" {
 				return err
 			}
 			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s is not accepting new tasks: %s", args[0], display.SanitizeLine(r.Unfit)).

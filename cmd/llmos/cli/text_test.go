@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -34,12 +35,12 @@ func (s *lockedBuffer) Write(b []byte) (int, error) {
 }
 
 // newTestApp returns an app that has no terminal and writes its output to buffers.
-func newTestApp() (a *app, out, errOut *lockedBuffer) {
+func newTestApp() (a *clibase.App, out, errOut *lockedBuffer) {
 	out, errOut = &lockedBuffer{}, &lockedBuffer{}
-	return &app{
-		in: strings.NewReader(""), out: out, errOut: errOut, terminalWidth: func() int { return defaultTerminalWidth },
-		lookupEnv: func(string) (string, bool) { return "", false }, getwd: func() (string, error) { return "/here", nil },
-		now: func() time.Time { return fixedNow }, location: time.UTC,
+	return &clibase.App{
+		In: strings.NewReader(""), Out: out, ErrOut: errOut, TerminalWidth: func() int { return clibase.DefaultTerminalWidth },
+		LookupEnv: func(string) (string, bool) { return "", false }, Getwd: func() (string, error) { return "/here", nil },
+		Now: func() time.Time { return fixedNow }, Location: time.UTC,
 	}, out, errOut
 }
 
@@ -65,7 +66,7 @@ func checkGolden(t *testing.T, name, got string) {
 func TestEveryErrorKindHasExitCode(t *testing.T) {
 	for number, name := range pb.ErrorKind_name {
 		kind := pb.ErrorKind(number)
-		code, known := exitCodeByKind[kind]
+		code, known := clibase.ExitCodeByKind[kind]
 		if !known {
 			t.Errorf("error kind %s has no entry in exitCodeByKind", name)
 		}
@@ -73,7 +74,7 @@ func TestEveryErrorKindHasExitCode(t *testing.T) {
 		if kind == pb.ErrorKind_ERROR_KIND_UNSPECIFIED {
 			continue
 		}
-		if got := a.reportError(context.Background(), fault.New(kind, "a sentence").Hint("a way out")); got != code || got == exitOK {
+		if got := a.ReportError(context.Background(), fault.New(kind, "a sentence").Hint("a way out")); got != code || got == clibase.ExitOK {
 			t.Errorf("reportError(%s) = %d, want the nonzero exit code %d", name, got, code)
 		}
 		if want := "llmos: a sentence\nhint: a way out\n"; errOut.String() != want {
@@ -81,22 +82,22 @@ func TestEveryErrorKindHasExitCode(t *testing.T) {
 		}
 	}
 	a, _, errOut := newTestApp()
-	if got := a.reportError(context.Background(), nil); got != exitOK {
+	if got := a.ReportError(context.Background(), nil); got != clibase.ExitOK {
 		t.Errorf("reportError(nil) = %d, want 0", got)
 	}
-	if got := a.reportError(context.Background(), exitStatus(42)); got != 42 || errOut.Len() > 0 {
+	if got := a.ReportError(context.Background(), clibase.ExitStatus(42)); got != 42 || errOut.Len() > 0 {
 		t.Errorf("reportError(exitStatus(42)) returned %d and printed %q, want 42 and no output", got, errOut)
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
 	cancel(signalError{Signal: os.Interrupt})
-	if got := a.reportError(ctx, context.Canceled); got != exitInterrupted || errOut.String() != "llmos: stopped by signal: interrupt\n" {
+	if got := a.ReportError(ctx, context.Canceled); got != clibase.ExitInterrupted || errOut.String() != "llmos: stopped by signal: interrupt\n" {
 		t.Errorf("reportError() after an interrupt returned %d and printed %q, want %d and \"stopped by signal\"",
-			got, errOut, exitInterrupted)
+			got, errOut, clibase.ExitInterrupted)
 	}
 	errOut.Reset()
-	if got := a.reportError(ctx, errors.New("the disk is full")); got != exitFailed || !strings.Contains(errOut.String(), "disk") {
+	if got := a.ReportError(ctx, errors.New("the disk is full")); got != clibase.ExitFailed || !strings.Contains(errOut.String(), "disk") {
 		t.Errorf("reportError() for a disk error during an interrupt returned %d and printed %q, want %d and that error",
-			got, errOut, exitFailed)
+			got, errOut, clibase.ExitFailed)
 	}
 }
 
@@ -128,7 +129,7 @@ func TestEveryCommandHasHelpExampleAndArgCheck(t *testing.T) {
 func TestDurationsAreFormattedCompactly(t *testing.T) {
 	for want, d := range map[string]time.Duration{"0s": -time.Second, "12s": 12 * time.Second, "3m": 3 * time.Minute, "3m5s": 185 * time.Second,
 		"45m": 45*time.Minute + 9*time.Second, "2h5m": 125 * time.Minute, "30h": 30 * time.Hour, "4d": 100 * time.Hour} {
-		if got := formatDuration(d); got != want {
+		if got := clibase.FormatDuration(d); got != want {
 			t.Errorf("formatDuration(%v) = %s, want %s", d, got, want)
 		}
 	}
@@ -136,7 +137,7 @@ func TestDurationsAreFormattedCompactly(t *testing.T) {
 
 func TestMetricValuesAreFormattedForDisplay(t *testing.T) {
 	for want, v := range map[string]float64{"1.831": 1.83112, "5400": 5400.4, "54.0k": 54000, "-2.50M": -2.5e6, "1e+09": 1e9, "0.0003": 0.0003, "0": 0, "-12.5": -12.5} {
-		if got := formatMetricValue(v); got != want {
+		if got := clibase.FormatMetricValue(v); got != want {
 			t.Errorf("formatMetricValue(%v) = %s, want %s", v, got, want)
 		}
 	}
@@ -155,19 +156,19 @@ func TestServerAddressListsAreMerged(t *testing.T) {
 func TestClientDirSourcesFollowPrecedenceOrder(t *testing.T) {
 	a, _, _ := newTestApp()
 	vars := map[string]string{}
-	a.lookupEnv = func(name string) (string, bool) { v, ok := vars[name]; return v, ok }
-	if _, err := credentials.ResolveClientDir(a.getenv, ""); err == nil {
+	a.LookupEnv = func(name string) (string, bool) { v, ok := vars[name]; return v, ok }
+	if _, err := credentials.ResolveClientDir(a.Getenv, ""); err == nil {
 		t.Error("ResolveClientDir() succeeded without HOME, want an error")
 	}
 	for _, step := range []struct{ name, value, want string }{
 		{"HOME", "/h", "/h/.config/llmos"}, {"XDG_CONFIG_HOME", "/x", "/x/llmos"}, {"LLMOS_CLIENT_DIR", "/l", "/l"},
 	} {
 		vars[step.name] = step.value
-		if got, err := credentials.ResolveClientDir(a.getenv, ""); err != nil || got != step.want {
+		if got, err := credentials.ResolveClientDir(a.Getenv, ""); err != nil || got != step.want {
 			t.Errorf("ResolveClientDir() with %s = %s, %v; want %s", step.name, got, err, step.want)
 		}
 	}
-	if got, _ := credentials.ResolveClientDir(a.getenv, "/flag"); got != "/flag" {
+	if got, _ := credentials.ResolveClientDir(a.Getenv, "/flag"); got != "/flag" {
 		t.Errorf("ResolveClientDir(/flag) = %s, want /flag", got)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -36,7 +37,7 @@ func (f *tokenFlags) parseTTL(limit time.Duration) (int64, error) {
 		ms, err = jobspec.ParseDuration(f.ttl) // also accepts days
 	}
 	if err != nil || ms <= 0 || ms > limit.Milliseconds() {
-		return 0, invalidInputf("invalid --ttl %s", f.ttl).Hint("use a duration greater than 0 and at most %gh", limit.Hours())
+		return 0, clibase.InvalidInputf("invalid --ttl %s", f.ttl).Hint("use a duration greater than 0 and at most %gh", limit.Hours())
 	}
 	return ms, nil
 }
@@ -57,21 +58,21 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 	case f.reusable:
 		return f.buildReusableRequest()
 	case f.ephemeral:
-		return nil, invalidInputf("--ephemeral cannot be used without --reusable").Hint("add --reusable")
+		return nil, clibase.InvalidInputf("--ephemeral cannot be used without --reusable").Hint("add --reusable")
 	case len(f.labels) > 0:
-		return nil, invalidInputf("--label cannot be used without --reusable").Hint("add --reusable, or pass --label to llmos agent")
+		return nil, clibase.InvalidInputf("--label cannot be used without --reusable").Hint("add --reusable, or pass --label to llmos agent")
 	}
 	if f.name == "" {
 		member, err := transport.ParseRole(f.role)
 		if err != nil {
-			return nil, invalidInputf("%w", err).At("--role", 0)
+			return nil, clibase.InvalidInputf("%w", err).At("--role", 0)
 		}
 		ms, err := f.parseTTL(limits.JoinTokenMS * time.Millisecond)
 		if err == nil && f.queue != "" && member != pb.MemberRole_MEMBER_ROLE_AGENT {
-			err = invalidInputf("a queue can be set only for an agent token, or for a token that names a user with --for").Hint("for example: llmos token create --for NAME --role member --queue %s", f.queue).At("--queue", 0)
+			err = clibase.InvalidInputf("a queue can be set only for an agent token, or for a token that names a user with --for").Hint("for example: llmos token create --for NAME --role member --queue %s", f.queue).At("--queue", 0)
 		}
 		if err == nil && f.expireLogin {
-			err = invalidInputf("--expire-login cannot be used without --for").Hint("add --for NAME")
+			err = clibase.InvalidInputf("--expire-login cannot be used without --for").Hint("add --for NAME")
 		}
 		return &pb.CreateJoinTokenRequest{Role: member, TtlMs: ms, NodeQueues: f.nodeQueues()}, err
 	}
@@ -79,14 +80,14 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 	var err error
 	if f.role == "" || f.role == "user" {
 		if f.queue != "" {
-			return nil, invalidInputf("--queue cannot be used without a role to grant in the queue").Hint("add --role viewer, --role member or --role operator")
+			return nil, clibase.InvalidInputf("--queue cannot be used without a role to grant in the queue").Hint("add --role viewer, --role member or --role operator")
 		}
 	} else {
 		if req.AccessRole, err = auth.ParseRole(f.role); err != nil {
-			return nil, errorAtField(err, "--role")
+			return nil, clibase.ErrorAtField(err, "--role")
 		}
 		if req.Queue = auth.DefaultQueueForRole(req.AccessRole, f.queue); req.Queue == "" {
-			return nil, invalidInputf("a queue is required to grant %s the %s role", f.name, f.role).Hint("add --queue QUEUE, or --queue / for all queues").At("--queue", 0)
+			return nil, clibase.InvalidInputf("a queue is required to grant %s the %s role", f.name, f.role).Hint("add --queue QUEUE, or --queue / for all queues").At("--queue", 0)
 		}
 	}
 	req.TtlMs, err = f.parseTTL(maxLongTokenTTL)
@@ -96,7 +97,7 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 // buildReusableRequest builds the request for a token that admits any number of agents.
 func (f *tokenFlags) buildReusableRequest() (*pb.CreateJoinTokenRequest, error) {
 	if f.role != "agent" || f.name != "" || f.expireLogin {
-		return nil, invalidInputf("--reusable is valid only for an agent token").Hint("use --role agent without --for and --expire-login")
+		return nil, clibase.InvalidInputf("--reusable is valid only for an agent token").Hint("use --role agent without --for and --expire-login")
 	}
 	labels, err := daemonconfig.ParseLabels(f.labels)
 	if err != nil {
@@ -107,14 +108,14 @@ func (f *tokenFlags) buildReusableRequest() (*pb.CreateJoinTokenRequest, error) 
 }
 
 // tokenCommand returns the `llmos token` command.
-func tokenCommand(a *app) *cobra.Command {
-	return newParentCommand("token", "Create, list and revoke tokens for servers, agents and users", tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a))
+func tokenCommand(a *clibase.App) *cobra.Command {
+	return clibase.NewParentCommand("token", "Create, list and revoke tokens for servers, agents and users", tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a))
 }
 
-func tokenCreateCommand(a *app) *cobra.Command {
+func tokenCreateCommand(a *clibase.App) *cobra.Command {
 	o := &tokenFlags{}
 	cmd := &cobra.Command{
-		Use: "create", Short: "Create a join token for a server, agent or user", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "create", Short: "Create a join token for a server, agent or user", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Create a join token. A join token lets one server, agent or user join the cluster once. The token
 also identifies the cluster's certificate authority (CA), so the new member can verify the cluster.
 The command prints the token to standard output and usage instructions to standard error.
@@ -139,10 +140,10 @@ administrator, the token grants at most the member role in the queues that you o
 To create an API key for the model gateway, see "llmos key create".`,
 		Example: "  llmos token create --role agent\n  llmos token create --role agent --reusable --ephemeral --label capacity=spot\n  llmos token create --role agent --reusable --queue vision\n  llmos token create --for bob --role member --queue vision\n  llmos token create --for ci --role member --queue vision --ttl 90d\n  TOKEN=$(llmos token create --role server --quiet)",
 	}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.Flags().StringVar(&o.role, "role", "agent", "create the token for this `ROLE`: server, agent or user; with --for, one of viewer, member, operator, admin or gateway")
 	cmd.Flags().StringVar(&o.name, "for", "", "create the token for the user or service account `NAME`")
 	cmd.Flags().StringArrayVar(&o.queues, "queue", nil, "for an agent token, limit the nodes to `QUEUE` and its child queues (repeatable); with --for, grant --role in that queue, where / means all queues")
@@ -163,7 +164,7 @@ To create an API key for the model gateway, see "llmos key create".`,
 		}
 		switch ttl, expires := cmd.Flags().Changed("ttl"), cmd.Flags().Changed("expires"); {
 		case ttl && expires:
-			return invalidInputf("--expires is an alias of --ttl").Hint("use only one of the two flags")
+			return clibase.InvalidInputf("--expires is an alias of --ttl").Hint("use only one of the two flags")
 		case o.reusable && !ttl && !expires:
 			o.ttl = "90d"
 		}
@@ -173,39 +174,41 @@ To create an API key for the model gateway, see "llmos key create".`,
 }
 
 // createToken creates a join token with the user's credentials and prints it.
-func createToken(a *app, cmd *cobra.Command, c *connectionFlags, output *outputFormat, o *tokenFlags) error {
+func createToken(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, output *clibase.OutputFormat, o *tokenFlags) error {
 	req, err := o.buildRequest()
 	if err != nil {
 		return err
 	}
-	return a.withSession(cmd, c, func(ctx context.Context, s *session) error { return requestToken(ctx, a, s.Client, req, output, o) })
+	return a.WithSession(cmd, c, func(ctx context.Context, s *clibase.Session) error {
+		return requestToken(ctx, a, s.Client, req, output, o)
+	})
 }
 
 // createTokenAsServer creates a join token with the certificate in a server's data directory, which has every permission.
 // A user who can read that directory regains access this way when no administrator is left.
-func createTokenAsServer(ctx context.Context, a *app, c *connectionFlags, output *outputFormat, o *tokenFlags, dataDir string) error {
+func createTokenAsServer(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, output *clibase.OutputFormat, o *tokenFlags, dataDir string) error {
 	creds, err := transport.LoadCredentials(filepath.Join(dataDir, "tls"))
 	if err != nil {
 		return fault.From(err).At("--as-server", 0).Hint("specify the data directory of a server on this host, and run the command as a user who can read that directory")
 	}
-	if len(c.servers) == 0 {
-		return invalidInputf("--as-server requires a server address").Hint("add the address that the server listens on, such as --server 10.0.0.1:7300").At("--server", 0)
+	if len(c.Servers) == 0 {
+		return clibase.InvalidInputf("--as-server requires a server address").Hint("add the address that the server listens on, such as --server 10.0.0.1:7300").At("--server", 0)
 	}
 	req, err := o.buildRequest()
 	if err != nil {
 		return err
 	}
-	cluster := client.New(c.servers, func(addr string) (*grpc.ClientConn, error) {
+	cluster := client.New(c.Servers, func(addr string) (*grpc.ClientConn, error) {
 		return transport.NewGRPCClient(addr, creds, pb.MemberRole_MEMBER_ROLE_SERVER)
 	})
 	defer cluster.Close()
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	return requestToken(ctx, a, cluster, req, output, o)
 }
 
 // requestToken sends the request for a join token and prints the response.
-func requestToken(ctx context.Context, a *app, cluster *client.Client, req *pb.CreateJoinTokenRequest, output *outputFormat, o *tokenFlags) error {
+func requestToken(ctx context.Context, a *clibase.App, cluster *client.Client, req *pb.CreateJoinTokenRequest, output *clibase.OutputFormat, o *tokenFlags) error {
 	resp, err := cluster.CreateJoinToken(ctx, req)
 	if err != nil {
 		return err
@@ -218,12 +221,12 @@ func requestToken(ctx context.Context, a *app, cluster *client.Client, req *pb.C
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot limit a token to queues, because the servers run an older release").
 			Hint("upgrade every server, then run: llmos upgrade finish")
 	}
-	a.printWarnings(resp.Warnings)
-	return a.printResult(output, resp, func() { showToken(a, resp, o, cluster.Servers()) })
+	a.PrintWarnings(resp.Warnings)
+	return a.PrintResult(output, resp, func() { showToken(a, resp, o, cluster.Servers()) })
 }
 
-func showToken(a *app, resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers []string) {
-	a.printf("%s\n", resp.Token)
+func showToken(a *clibase.App, resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers []string) {
+	a.Printf("%s\n", resp.Token)
 	if o.quiet {
 		return
 	}
@@ -231,9 +234,9 @@ func showToken(a *app, resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers 
 	if len(servers) > 0 {
 		server = servers[0]
 	}
-	until := a.formatDateTime(resp.ExpiresMs)
+	until := a.FormatDateTime(resp.ExpiresMs)
 	if o.name != "" {
-		a.eprintData("this token is valid for %s until %s; use it in one of these ways:\n  to log in:    llmos login TOKEN --server %s\n  in a script:  LLMOS_TOKEN=TOKEN LLMOS_SERVER=%s llmos ps\n", o.name, until, server, server)
+		a.EprintData("this token is valid for %s until %s; use it in one of these ways:\n  to log in:    llmos login TOKEN --server %s\n  in a script:  LLMOS_TOKEN=TOKEN LLMOS_SERVER=%s llmos ps\n", o.name, until, server, server)
 		return
 	}
 	use := map[string]string{
@@ -246,11 +249,11 @@ func showToken(a *app, resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers 
 		who = "any number of agents"
 	}
 	if len(resp.NodeQueues) > 0 {
-		a.eprintf("nodes that join with this token are limited to these queues and their child queues: %s\n", strings.Join(resp.NodeQueues, ", "))
+		a.Eprintf("nodes that join with this token are limited to these queues and their child queues: %s\n", strings.Join(resp.NodeQueues, ", "))
 	}
 	how := "save the token in a file on the new host and run"
 	if o.role == "user" {
 		how = "run"
 	}
-	a.eprintData("this token lets %s join the cluster until %s; to use the token, %s:\n  %s\n", who, until, how, use)
+	a.EprintData("this token lets %s join the cluster until %s; to use the token, %s:\n  %s\n", who, until, how, use)
 }

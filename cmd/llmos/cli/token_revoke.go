@@ -8,12 +8,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
 
-func tokenListCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls [USER]", Short: "List valid tokens and logins", Args: requireArgCount(0, 1, "at most one user name"),
+func tokenListCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls [USER]", Short: "List valid tokens and logins", Args: clibase.RequireArgCount(0, 1, "at most one user name"),
 		Long: `List the valid tokens and logins that you can revoke. The list never shows a token's secret.
 
 Every user sees their own tokens and logins, and the tokens that they created. An operator also sees
@@ -22,28 +23,28 @@ those of the members of the operator's queues. An administrator sees all tokens 
 The LIMIT column lists the queues to which a credential is limited. A user's credential has a limit
 if its creator was not an administrator. An agent token has a limit if it was created with --queue.`,
 		Example: "  llmos token ls\n  llmos token ls ci"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewAccessServiceClient(s).ListCredentials(ctx, &pb.ListCredentialsRequest{Person: strings.Join(args, "")})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { showCredentials(a, resp.Credentials, resp.Current) })
+			return a.PrintResult(&output, resp, func() { showCredentials(a, resp.Credentials, resp.Current) })
 		})
 	}
 	return cmd
 }
 
 // showCredentials prints a table of credentials, and marks the one with the ID current.
-func showCredentials(a *app, all []*pb.CredentialView, current string) {
-	t := &table{header: []string{"ID", "KIND", "FOR", "CREATED BY", "CREATED", "EXPIRES", "LIMIT"}}
+func showCredentials(a *clibase.App, all []*pb.CredentialView, current string) {
+	t := &clibase.Table{Header: []string{"ID", "KIND", "FOR", "CREATED BY", "CREATED", "EXPIRES", "LIMIT"}}
 	labeled := slices.ContainsFunc(all, func(k *pb.CredentialView) bool { return len(k.Reusable.GetLabels()) > 0 })
 	if labeled {
-		t.header = append(t.header, "LABELS")
+		t.Header = append(t.Header, "LABELS")
 	}
 	for _, k := range all {
 		kind, expires := credentialKind(k), "never"
@@ -51,16 +52,16 @@ func showCredentials(a *app, all []*pb.CredentialView, current string) {
 			kind += " (current)"
 		}
 		if k.ExpiresMs > 0 {
-			expires = a.formatDateTime(k.ExpiresMs)
+			expires = a.FormatDateTime(k.ExpiresMs)
 		}
-		row := []tableCell{plainCell(k.Id), plainCell(kind), plainCell(credentialHolder(k)), plainCell(cmp.Or(k.Creator, "-")), plainCell(formatDate(a, k.IssuedMs)),
-			plainCell(expires), plainCell(cmp.Or(strings.Join(slices.Concat(k.Limit.GetQueues(), k.NodeQueues), ","), "-"))}
+		row := []clibase.TableCell{clibase.PlainCell(k.Id), clibase.PlainCell(kind), clibase.PlainCell(credentialHolder(k)), clibase.PlainCell(cmp.Or(k.Creator, "-")), clibase.PlainCell(formatDate(a, k.IssuedMs)),
+			clibase.PlainCell(expires), clibase.PlainCell(cmp.Or(strings.Join(slices.Concat(k.Limit.GetQueues(), k.NodeQueues), ","), "-"))}
 		if labeled {
-			row = append(row, plainCell(formatLabels(k.Reusable.GetLabels())))
+			row = append(row, clibase.PlainCell(clibase.FormatLabels(k.Reusable.GetLabels())))
 		}
-		t.addRow(row...)
+		t.AddRow(row...)
 	}
-	a.printTable(t)
+	a.PrintTable(t)
 }
 
 func credentialKind(k *pb.CredentialView) string {
@@ -91,8 +92,8 @@ func describeCredential(k *pb.CredentialView) string {
 	return transport.RoleName(k.Role) + " " + credentialKind(k) + " " + k.Id
 }
 
-func tokenRevokeCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "revoke ID", Short: "Revoke one token or login", Args: requireArgCount(1, 1, "the ID of one token or login"),
+func tokenRevokeCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "revoke ID", Short: "Revoke one token or login", Args: clibase.RequireArgCount(1, 1, "the ID of one token or login"),
 		Long: `Revoke one token or login immediately. The user's other tokens and logins stay valid. To find the ID,
 run "llmos token ls". You can also pass the token itself instead of its ID.
 
@@ -101,24 +102,24 @@ Nodes that have joined with a revoked token stay in the cluster. To revoke a nod
 
 To revoke all access of a user, run "llmos user revoke".`,
 		Example: "  llmos token revoke u-1f0c9a7be2d4"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		if args[0] == "" { // an empty ID would revoke the caller's own login
-			return invalidInputf("the token ID is empty").Hint("to list the IDs, run: llmos token ls")
+			return clibase.InvalidInputf("the token ID is empty").Hint("to list the IDs, run: llmos token ls")
 		}
 		id := args[0]
 		if token, err := transport.ParseToken(id); err == nil {
 			id = token.ID
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewAccessServiceClient(s).RevokeCredential(ctx, &pb.RevokeCredentialRequest{Id: id})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.printf("Revoked %s.\n", describeCredential(resp.Credential)) })
+			return a.PrintResult(&output, resp, func() { a.Printf("Revoked %s.\n", describeCredential(resp.Credential)) })
 		})
 	}
 	return cmd

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 )
@@ -15,15 +16,15 @@ const defaultTopInterval = 2 * time.Second
 
 // topFlags holds the flags of `llmos top`.
 type topFlags struct {
-	conn     connectionFlags
+	conn     clibase.ConnectionFlags
 	once     bool
 	interval time.Duration
 }
 
-func topCommand(a *app) *cobra.Command {
+func topCommand(a *clibase.App) *cobra.Command {
 	o := &topFlags{}
 	cmd := &cobra.Command{
-		Use: "top", Short: "Show live resource usage of jobs and nodes", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "top", Short: "Show live resource usage of jobs and nodes", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Show a live dashboard of the CPU, memory and GPU usage of nodes and jobs. The dashboard also shows
 each job's progress and any stalled ranks.
 
@@ -36,37 +37,37 @@ Keys:
 With --once, or if the output is not a terminal, the command prints one snapshot and exits.`,
 		Example: "  llmos top\n  llmos top --once",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := a.openSession(cmd.Context(), &o.conn)
+			s, err := a.OpenSession(cmd.Context(), &o.conn)
 			if err != nil {
 				return err
 			}
-			defer s.close()
+			defer s.SaveAndClose()
 			return runTop(cmd.Context(), a, s, o)
 		},
 	}
-	o.conn.addFlags(cmd)
+	o.conn.AddFlags(cmd)
 	cmd.Flags().BoolVar(&o.once, "once", false, "print one snapshot and exit")
 	cmd.Flags().DurationVar(&o.interval, "every", defaultTopInterval, "refresh the display every `DURATION`")
 	return cmd
 }
 
-func runTop(ctx context.Context, a *app, s *session, o *topFlags) error {
+func runTop(ctx context.Context, a *clibase.App, s *clibase.Session, o *topFlags) error {
 	if o.interval < 100*time.Millisecond {
-		return invalidInputf("invalid --every %s: must be at least 100ms", o.interval).Hint("use a longer interval, or omit --every for the default of %s", defaultTopInterval)
+		return clibase.InvalidInputf("invalid --every %s: must be at least 100ms", o.interval).Hint("use a longer interval, or omit --every for the default of %s", defaultTopInterval)
 	}
-	fetchSnapshot := func() topSnapshot { return fetchTopSnapshot(ctx, s, o.conn.timeout) }
+	fetchSnapshot := func() topSnapshot { return fetchTopSnapshot(ctx, s, o.conn.Timeout) }
 	first := fetchSnapshot()
 	if first.err != nil {
-		return s.diagnoseError(first.err)
+		return s.DiagnoseError(first.err)
 	}
 	b := newTopDashboard(a)
 	b.applySnapshot(first)
-	if o.once || !a.outTTY {
+	if o.once || !a.OutTTY {
 		width := 0
-		if a.outTTY {
-			width = a.terminalWidth()
+		if a.OutTTY {
+			width = a.TerminalWidth()
 		}
-		a.printData("%s", b.render(width, 0))
+		a.PrintData("%s", b.render(width, 0))
 		return nil
 	}
 	return runInteractiveTop(ctx, a, b, fetchSnapshot, o.interval)
@@ -79,7 +80,7 @@ type topSnapshot struct {
 	err   error
 }
 
-func fetchTopSnapshot(ctx context.Context, s *session, timeout time.Duration) topSnapshot {
+func fetchTopSnapshot(ctx context.Context, s *clibase.Session, timeout time.Duration) topSnapshot {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{})
@@ -92,7 +93,7 @@ func fetchTopSnapshot(ctx context.Context, s *session, timeout time.Duration) to
 
 // fetchTopJobs returns all unfinished jobs. Pending reasons are expensive for the server, so only
 // the jobs of the first page have them.
-func fetchTopJobs(ctx context.Context, s *session) ([]*pb.JobView, error) {
+func fetchTopJobs(ctx context.Context, s *clibase.Session) ([]*pb.JobView, error) {
 	first, err := s.ListJobs(ctx, &pb.ListJobsRequest{})
 	if err != nil || !first.More {
 		return first.GetJobs(), err

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
@@ -39,7 +40,7 @@ func (i *ioRate) formatTotal() string {
 	if !i.reported {
 		return "-"
 	}
-	return formatByteRate(i.total())
+	return clibase.FormatByteRate(i.total())
 }
 
 func (i ioRate) total() int64 { return i.in + i.out }
@@ -48,7 +49,7 @@ func (i *ioRate) formatInOut() string {
 	if !i.reported {
 		return "-"
 	}
-	return formatByteRate(i.in) + "/" + formatByteRate(i.out)
+	return clibase.FormatByteRate(i.in) + "/" + clibase.FormatByteRate(i.out)
 }
 
 func (u *resourceUsage) addSample(s *pb.Sample) {
@@ -77,7 +78,7 @@ func (u *resourceUsage) formatGPUUtilization() string {
 // topDashboard is the display state of `llmos top`: the latest snapshot and the recent history. Its
 // methods do not print or make RPCs.
 type topDashboard struct {
-	a          *app
+	a          *clibase.App
 	snapshot   topSnapshot
 	replicas   map[string][]*pb.JobView // by service ID; replicas have no rows of their own
 	history    map[string][]float64     // utilization (0 to 1) by job ID, oldest first
@@ -87,7 +88,7 @@ type topDashboard struct {
 	refreshErr error                    // error of the last poll
 }
 
-func newTopDashboard(a *app) *topDashboard {
+func newTopDashboard(a *clibase.App) *topDashboard {
 	return &topDashboard{a: a, history: map[string][]float64{}}
 }
 
@@ -193,14 +194,14 @@ func (td *topDashboard) sortedJobs() []*pb.JobView {
 func (td *topDashboard) render(width, height int) string {
 	jobs := td.sortedJobs()
 	td.selected = min(td.selected, max(0, len(jobs)-1))
-	parts := []string{td.summaryLine(), td.nodeTable().render(width, td.a.stdoutColorizer())}
+	parts := []string{td.summaryLine(), td.nodeTable().Render(width, td.a.StdoutColorizer())}
 	if len(jobs) == 0 {
 		parts = append(parts, "no pending or running jobs\n")
 	} else {
-		parts = append(parts, td.a.renderTable(td.jobTable(jobs, height > 0), width))
+		parts = append(parts, td.a.RenderTable(td.jobTable(jobs, height > 0), width))
 	}
 	if td.showRanks && len(jobs) > 0 {
-		parts = append(parts, td.rankTable(jobs[td.selected]).render(width, td.a.stdoutColorizer()))
+		parts = append(parts, td.rankTable(jobs[td.selected]).Render(width, td.a.StdoutColorizer()))
 	}
 	lines := strings.Split(strings.TrimSuffix(strings.Join(parts, "\n"), "\n"), "\n")
 	if height == 0 {
@@ -208,10 +209,10 @@ func (td *topDashboard) render(width, height int) string {
 	}
 	foot := fmt.Sprintf("s: sort (by %s)  ↑↓: select  enter: show ranks  q: quit", topSortOrders[td.sortOrder].name)
 	if td.refreshErr != nil {
-		foot = td.a.stdoutColorizer().colorize(colorRed, "cannot reach the cluster: "+sanitizeLine(td.refreshErr.Error()))
+		foot = td.a.StdoutColorizer().Colorize(clibase.ColorRed, "cannot reach the cluster: "+clibase.SanitizeLine(td.refreshErr.Error()))
 	}
 	lines = lines[:min(len(lines), max(height-2, 1))]
-	return strings.Join(lines, "\n") + "\n\n" + td.a.stdoutColorizer().colorize(styleFaint, truncateText(foot, max(width, 8)))
+	return strings.Join(lines, "\n") + "\n\n" + td.a.StdoutColorizer().Colorize(clibase.StyleFaint, clibase.TruncateText(foot, max(width, 8)))
 }
 
 // summaryLine returns the header line with cluster-wide totals.
@@ -239,13 +240,13 @@ func (td *topDashboard) summaryLine() string {
 			running++
 		}
 	}
-	t := td.a.stdoutColorizer()
-	return fmt.Sprintf("%s  %d of %s ready, %s of %d GPUs allocated, jobs: %d running, %d pending\n", t.colorize(styleBold, td.a.now().In(td.a.location).Format("15:04:05")),
-		ready, humanize.Plural(len(td.snapshot.nodes), "node"), formatMilli(held), devices, running, pending)
+	t := td.a.StdoutColorizer()
+	return fmt.Sprintf("%s  %d of %s ready, %s of %d GPUs allocated, jobs: %d running, %d pending\n", t.Colorize(clibase.StyleBold, td.a.Now().In(td.a.Location).Format("15:04:05")),
+		ready, humanize.Plural(len(td.snapshot.nodes), "node"), clibase.FormatMilli(held), devices, running, pending)
 }
 
 // nodeTable returns a table of the busiest nodes and their resource usage.
-func (td *topDashboard) nodeTable() *table {
+func (td *topDashboard) nodeTable() *clibase.Table {
 	uses := map[string]*resourceUsage{}
 	for _, v := range td.snapshot.jobs {
 		for _, p := range v.Progress {
@@ -269,17 +270,17 @@ func (td *topDashboard) nodeTable() *table {
 	slices.SortStableFunc(nodes, func(x, y *pb.NodeView) int {
 		return cmp.Or(cmp.Compare(use(y).cpuMilli, use(x).cpuMilli), strings.Compare(x.GetNode().GetName(), y.GetNode().GetName()))
 	})
-	t := &table{header: []string{"NODE", "STATE", "CPU USED", "MEM USED", "GPU", "GPU MEM", "DISK/s", "NET/s", "GPUS HELD"}, optionalColumns: []int{6, 7, 5}}
+	t := &clibase.Table{Header: []string{"NODE", "STATE", "CPU USED", "MEM USED", "GPU", "GPU MEM", "DISK/s", "NET/s", "GPUS HELD"}, OptionalColumns: []int{6, 7, 5}}
 	for _, n := range nodes[:min(len(nodes), maxTopNodes)] {
 		node, u := n.GetNode(), use(n)
-		state := enumDisplayName(node.GetState().String(), "NODE_STATE_")
-		t.addRow(plainCell(cmp.Or(node.GetName(), node.GetId())), tableCell{state, stateColor(state)},
-			plainCell(renderGauge(u.cpuMilli, node.GetCpuMilli())+" "+formatCores(u.cpuMilli)+"/"+formatMilli(node.GetCpuMilli())),
-			plainCell(renderGauge(u.memory, node.GetMemoryBytes())+" "+humanize.CompactBytes(u.memory)+"/"+humanize.CompactBytes(node.GetMemoryBytes())),
-			plainCell(u.formatGPUUtilization()), plainCell(formatMeasuredSize(u.gpuMemory)), plainCell(u.disk.formatTotal()), plainCell(u.network.formatTotal()), plainCell(formatNodeGPUs(n)))
+		state := clibase.EnumDisplayName(node.GetState().String(), "NODE_STATE_")
+		t.AddRow(clibase.PlainCell(cmp.Or(node.GetName(), node.GetId())), clibase.TableCell{Text: state, Color: clibase.StateColor(state)},
+			clibase.PlainCell(clibase.RenderGauge(u.cpuMilli, node.GetCpuMilli())+" "+formatCores(u.cpuMilli)+"/"+clibase.FormatMilli(node.GetCpuMilli())),
+			clibase.PlainCell(clibase.RenderGauge(u.memory, node.GetMemoryBytes())+" "+humanize.CompactBytes(u.memory)+"/"+humanize.CompactBytes(node.GetMemoryBytes())),
+			clibase.PlainCell(u.formatGPUUtilization()), clibase.PlainCell(clibase.FormatMeasuredSize(u.gpuMemory)), clibase.PlainCell(u.disk.formatTotal()), clibase.PlainCell(u.network.formatTotal()), clibase.PlainCell(formatNodeGPUs(n)))
 	}
 	if more := len(nodes) - maxTopNodes; more > 0 {
-		t.addRow(append([]tableCell{plainCell("and " + humanize.Plural(more, "node"))}, make([]tableCell, len(t.header)-1)...)...)
+		t.AddRow(append([]clibase.TableCell{clibase.PlainCell("and " + humanize.Plural(more, "node"))}, make([]clibase.TableCell, len(t.Header)-1)...)...)
 	}
 	return t
 }

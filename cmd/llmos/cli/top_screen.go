@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/term"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/taskattach"
 )
 
@@ -31,18 +32,18 @@ const keyReadBufferSize = 64
 //
 // It uses no TUI library. The available libraries query the terminal's colors at program start,
 // which would affect every command and consume typed input.
-func runInteractiveTop(ctx context.Context, a *app, b *topDashboard, fetchSnapshot func() topSnapshot, every time.Duration) error {
-	in, isFile := a.in.(*os.File)
+func runInteractiveTop(ctx context.Context, a *clibase.App, b *topDashboard, fetchSnapshot func() topSnapshot, every time.Duration) error {
+	in, isFile := a.In.(*os.File)
 	if !isFile || !term.IsTerminal(int(in.Fd())) {
-		return invalidInputf("llmos top is interactive, but standard input is not a terminal").Hint("to print one snapshot, run: llmos top --once")
+		return clibase.InvalidInputf("llmos top is interactive, but standard input is not a terminal").Hint("to print one snapshot, run: llmos top --once")
 	}
 	before, err := term.MakeRaw(int(in.Fd()))
 	if err != nil {
-		return invalidInputf("cannot switch the terminal to raw mode: %w", err).Hint("to print one snapshot, run: llmos top --once")
+		return clibase.InvalidInputf("cannot switch the terminal to raw mode: %w", err).Hint("to print one snapshot, run: llmos top --once")
 	}
-	fmt.Fprint(a.unfilteredOut(), ansiEnterAltScreen)
+	fmt.Fprint(a.UnfilteredOut(), ansiEnterAltScreen)
 	defer func() {
-		fmt.Fprint(a.unfilteredOut(), ansiLeaveAltScreen)
+		fmt.Fprint(a.UnfilteredOut(), ansiLeaveAltScreen)
 		_ = term.Restore(int(in.Fd()), before)
 	}()
 	ctx, cancel := context.WithCancel(ctx)
@@ -73,14 +74,14 @@ func runInteractiveTop(ctx context.Context, a *app, b *topDashboard, fetchSnapsh
 	}
 }
 
-func drawTop(a *app, b *topDashboard, tty *os.File) {
+func drawTop(a *clibase.App, b *topDashboard, tty *os.File) {
 	width, height, err := taskattach.WindowSize(tty)
 	if err != nil {
-		width, height = defaultTerminalWidth, 24
+		width, height = clibase.DefaultTerminalWidth, 24
 	}
 	text := strings.ReplaceAll(b.render(width, height), "\n", ansiClearToLineEnd+"\r\n")
-	fmt.Fprint(a.unfilteredOut(), ansiCursorHome)
-	a.printData("%s%s%s", text, ansiClearToLineEnd, ansiClearToScreenEnd)
+	fmt.Fprint(a.UnfilteredOut(), ansiCursorHome)
+	a.PrintData("%s%s%s", text, ansiClearToLineEnd, ansiClearToScreenEnd)
 }
 
 // pollTopSnapshots sends a new snapshot at every interval until ctx is canceled.

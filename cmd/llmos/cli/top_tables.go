@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -22,9 +23,9 @@ func renderSparkline(values []float64) string {
 }
 
 // jobTable returns the table of jobs. If marked is true, the selected job has a marker.
-func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *table {
-	t := &table{header: []string{"JOB", "STATE", "TASKS", "CPU", "MEM", "GPU", "GPU MEM", "DISK/s", "NET/s", "BUSY", "PROGRESS", "WHY"},
-		optionalColumns: []int{9, 2, 6, 7, 8}}
+func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *clibase.Table {
+	t := &clibase.Table{Header: []string{"JOB", "STATE", "TASKS", "CPU", "MEM", "GPU", "GPU MEM", "DISK/s", "NET/s", "BUSY", "PROGRESS", "WHY"},
+		OptionalColumns: []int{9, 2, 6, 7, 8}}
 	for i, v := range jobs {
 		job, u := v.GetJob(), sumJobUsage(v)
 		state := jobStateName(job)
@@ -48,20 +49,20 @@ func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *table {
 			state, running, all = l.serviceStateName(s), s.ready, int(job.GetServing().GetReplicas())
 			progress, why = formatRequestRate(v.GetService()), l.formatServiceStatus(s)
 		}
-		cells := []tableCell{plainCell(id), {state, stateColor(state)}, plainCell(fmt.Sprintf("%d/%d", running, all))}
+		cells := []clibase.TableCell{clibase.PlainCell(id), {Text: state, Color: clibase.StateColor(state)}, clibase.PlainCell(fmt.Sprintf("%d/%d", running, all))}
 		if len(v.Progress) == 0 {
-			cells = append(cells, plainCell("-"), plainCell("-"), plainCell("-"), plainCell("-"), plainCell("-"), plainCell("-"))
+			cells = append(cells, clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"))
 		} else {
-			cells = append(cells, plainCell(formatCores(u.cpuMilli)), plainCell(formatMeasuredSize(u.memory)), plainCell(u.formatGPUUtilization()), plainCell(formatMeasuredSize(u.gpuMemory)),
-				plainCell(u.disk.formatTotal()), plainCell(u.network.formatTotal()))
+			cells = append(cells, clibase.PlainCell(formatCores(u.cpuMilli)), clibase.PlainCell(clibase.FormatMeasuredSize(u.memory)), clibase.PlainCell(u.formatGPUUtilization()), clibase.PlainCell(clibase.FormatMeasuredSize(u.gpuMemory)),
+				clibase.PlainCell(u.disk.formatTotal()), clibase.PlainCell(u.network.formatTotal()))
 		}
-		t.addRow(append(cells, plainCell(renderSparkline(td.history[job.GetId()])), plainCell(progress), plainCell(why))...)
+		t.AddRow(append(cells, clibase.PlainCell(renderSparkline(td.history[job.GetId()])), clibase.PlainCell(progress), clibase.PlainCell(why))...)
 	}
 	return t
 }
 
 // rankTable returns a table of one job's ranks.
-func (td *topDashboard) rankTable(v *pb.JobView) *table {
+func (td *topDashboard) rankTable(v *pb.JobView) *clibase.Table {
 	names := map[string]string{}
 	for _, n := range td.snapshot.nodes {
 		names[n.GetNode().GetId()] = n.GetNode().GetName()
@@ -78,13 +79,13 @@ func (td *topDashboard) rankTable(v *pb.JobView) *table {
 	if isService(v.GetJob()) {
 		what = "REPLICA OF "
 	}
-	t := &table{header: []string{what + v.GetJob().GetId(), "NODE", "STATE", "CPU", "MEM", "GPU", "GPU MEM", "DISK IN/OUT", "NET IN/OUT", "STEP", "SAID"},
-		optionalColumns: []int{6, 1}}
+	t := &clibase.Table{Header: []string{what + v.GetJob().GetId(), "NODE", "STATE", "CPU", "MEM", "GPU", "GPU MEM", "DISK IN/OUT", "NET IN/OUT", "STEP", "SAID"},
+		OptionalColumns: []int{6, 1}}
 	for _, task := range v.Tasks {
-		state := enumDisplayName(task.State.String(), "TASK_STATE_")
-		shown := tableCell{state, stateColor(state)}
+		state := clibase.EnumDisplayName(task.State.String(), "TASK_STATE_")
+		shown := clibase.TableCell{Text: state, Color: clibase.StateColor(state)}
 		if stalled[task.Rank] {
-			shown = tableCell{"stalled", colorRed}
+			shown = clibase.TableCell{Text: "stalled", Color: clibase.ColorRed}
 		}
 		p := reported[task.Rank]
 		u := resourceUsage{}
@@ -94,10 +95,10 @@ func (td *topDashboard) rankTable(v *pb.JobView) *table {
 			step = formatStep(p)
 		}
 		if p.GetTimeMs() > 0 {
-			reported = formatDuration(td.a.now().Sub(time.UnixMilli(p.TimeMs))) + " ago"
+			reported = clibase.FormatDuration(td.a.Now().Sub(time.UnixMilli(p.TimeMs))) + " ago"
 		}
-		t.addRow(plainCell(fmt.Sprint(task.Rank)), plainCell(cmp.Or(names[task.NodeId], task.NodeId)), shown, plainCell(formatCores(u.cpuMilli)),
-			plainCell(formatMeasuredSize(u.memory)), plainCell(u.formatGPUUtilization()), plainCell(formatMeasuredSize(u.gpuMemory)), plainCell(u.disk.formatInOut()), plainCell(u.network.formatInOut()), plainCell(step), plainCell(reported))
+		t.AddRow(clibase.PlainCell(fmt.Sprint(task.Rank)), clibase.PlainCell(cmp.Or(names[task.NodeId], task.NodeId)), shown, clibase.PlainCell(formatCores(u.cpuMilli)),
+			clibase.PlainCell(clibase.FormatMeasuredSize(u.memory)), clibase.PlainCell(u.formatGPUUtilization()), clibase.PlainCell(clibase.FormatMeasuredSize(u.gpuMemory)), clibase.PlainCell(u.disk.formatInOut()), clibase.PlainCell(u.network.formatInOut()), clibase.PlainCell(step), clibase.PlainCell(reported))
 	}
 	return t
 }

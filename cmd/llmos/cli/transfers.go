@@ -8,15 +8,16 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
 
-func transfersCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func transfersCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "transfers", Short: "List active data transfers between nodes", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "transfers", Short: "List active data transfers between nodes", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `List the checkpoints and artifacts that nodes are currently copying from each other. Each row shows
 a transfer's source and destination nodes, progress and speed.
 
@@ -27,30 +28,30 @@ If a task is waiting for a checkpoint or an artifact, that transfer takes priori
 transfers.`,
 		Example: "  llmos transfers",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				list, err := s.ListTransfers(ctx, &pb.ListTransfersRequest{})
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, list, func() { showTransfers(a, list) })
+				return a.PrintResult(&f, list, func() { showTransfers(a, list) })
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
-func showTransfers(a *app, list *pb.ListTransfersResponse) {
+func showTransfers(a *clibase.App, list *pb.ListTransfersResponse) {
 	if len(list.Transfers) == 0 {
-		a.eprintf("no active transfers between nodes\n")
+		a.Eprintf("no active transfers between nodes\n")
 		return
 	}
-	a.printTable(transferTable(list))
+	a.PrintTable(transferTable(list))
 }
 
-func transferTable(list *pb.ListTransfersResponse) *table {
-	t := &table{header: []string{"CONTENT", "TO", "FROM", "DONE", "SIZE", "RATE", "WIRE", "LEFT", "WHY"}, rightAligned: map[int]bool{4: true, 5: true, 6: true, 7: true}}
+func transferTable(list *pb.ListTransfersResponse) *clibase.Table {
+	t := &clibase.Table{Header: []string{"CONTENT", "TO", "FROM", "DONE", "SIZE", "RATE", "WIRE", "LEFT", "WHY"}, RightAligned: map[int]bool{4: true, 5: true, 6: true, 7: true}}
 	for _, v := range list.Transfers {
 		one := v.Transfer
 		what := one.Name
@@ -60,7 +61,7 @@ func transferTable(list *pb.ListTransfersResponse) *table {
 		done, size, wire, from := "-", "-", "-", strings.Join(v.SourceNames, ", ")
 		if one.SizeBytes > 0 {
 			size = humanize.CompactBytes(one.SizeBytes)
-			done = fmt.Sprintf("%s %d%%", renderGauge(one.DoneBytes, one.SizeBytes), 100*one.DoneBytes/one.SizeBytes)
+			done = fmt.Sprintf("%s %d%%", clibase.RenderGauge(one.DoneBytes, one.SizeBytes), 100*one.DoneBytes/one.SizeBytes)
 		}
 		if one.MovedBytes > 0 {
 			wire = fmt.Sprintf("%d%%", 100*one.WireBytes/one.MovedBytes)
@@ -72,8 +73,8 @@ func transferTable(list *pb.ListTransfersResponse) *table {
 		if one.Background {
 			why = strings.TrimSuffix("background transfer; "+why, "; ")
 		}
-		t.addRow(plainCell(what), plainCell(v.NodeName), plainCell(from), plainCell(done), plainCell(size),
-			plainCell(humanize.CompactBytes(one.Rate)+"/s"), plainCell(wire), plainCell(formatTransferETA(one)), plainCell(why))
+		t.AddRow(clibase.PlainCell(what), clibase.PlainCell(v.NodeName), clibase.PlainCell(from), clibase.PlainCell(done), clibase.PlainCell(size),
+			clibase.PlainCell(humanize.CompactBytes(one.Rate)+"/s"), clibase.PlainCell(wire), clibase.PlainCell(formatTransferETA(one)), clibase.PlainCell(why))
 	}
 	return t
 }
@@ -83,5 +84,5 @@ func formatTransferETA(t *pb.Transfer) string {
 	if t.Rate <= 0 || t.SizeBytes == 0 {
 		return "-"
 	}
-	return formatDuration(time.Duration(float64(t.SizeBytes-t.DoneBytes) / float64(t.Rate) * float64(time.Second)))
+	return clibase.FormatDuration(time.Duration(float64(t.SizeBytes-t.DoneBytes) / float64(t.Rate) * float64(time.Second)))
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -25,9 +26,9 @@ type updateFlags struct {
 }
 
 // updateCommand returns the `llmos update` command.
-func updateCommand(a *app) *cobra.Command {
+func updateCommand(a *clibase.App) *cobra.Command {
 	t := &updateFlags{}
-	cmd := &cobra.Command{Use: "update JOB...", Short: "Change the priority, queue or limits of submitted jobs", Args: requireArgCount(1, -1, "one or more jobs"),
+	cmd := &cobra.Command{Use: "update JOB...", Short: "Change the priority, queue or limits of submitted jobs", Args: clibase.RequireArgCount(1, -1, "one or more jobs"),
 		Long: `Change the scheduling settings of submitted jobs. The jobs keep their queue position and their
 progress. If any of the named jobs cannot be changed, no job changes.
 
@@ -38,10 +39,10 @@ array, the change applies to all unfinished jobs of the array. To update a servi
 You must be the job's owner or an operator of the job's queue.`,
 		Example: "  llmos update train --priority high\n  llmos update sweep eval --queue vision --time-limit 2h --dry-run\n" +
 			"  llmos update train --hold\n  llmos update train --release --first"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	f := cmd.Flags()
 	f.SortFlags = false
 	f.StringVar(&t.priority, "priority", "", "change the job's priority to `PRIORITY`: low, normal, high, urgent, or a number from 0 to 100")
@@ -55,21 +56,21 @@ You must be the job's owner or an operator of the job's queue.`,
 	f.BoolVar(&t.first, "first", false, "move the job ahead of your other pending jobs that have the same queue and priority")
 	f.BoolVar(&t.dryRun, "dry-run", false, "print the effects of the update without applying it")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		change, err := t.buildJobChange(cmd.Flags().Changed, a.location)
+		change, err := t.buildJobChange(cmd.Flags().Changed, a.Location)
 		if err != nil {
 			return err
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := s.UpdateJobs(ctx, &pb.UpdateJobsRequest{JobIds: args, Change: change, DryRun: t.dryRun})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() {
+			return a.PrintResult(&output, resp, func() {
 				for _, effect := range resp.Effects {
-					a.printf("%s\n", effect)
+					a.Printf("%s\n", effect)
 				}
 				if t.dryRun {
-					a.eprintf("dry run: no changes were applied\n")
+					a.Eprintf("dry run: no changes were applied\n")
 				}
 			})
 		})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -28,8 +29,8 @@ const upgradeHoldLong = `Prevent llmos from finalizing the upgrade automatically
 the previous binary until you run "llmos upgrade finish".`
 
 // upgradeCommand returns the `llmos upgrade` command and the subcommands finish and hold.
-func upgradeCommand(a *app) *cobra.Command {
-	cmd := newUpgradeSubcommand(a, "upgrade", "Show, finalize or hold a rolling upgrade", upgradeLong, "  llmos upgrade\n  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
+func upgradeCommand(a *clibase.App) *cobra.Command {
+	cmd := newUpgradeSubcommand(a, "upgrade", "Show, finalize or hold a rolling upgrade", upgradeLong, "  llmos upgrade\n  llmos upgrade finish", func(ctx context.Context, s *clibase.Session) (*pb.Upgrade, error) {
 		status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
 		if err == nil && status.Upgrade == nil {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the leader %s runs llmos %s, which does not support this command", status.LeaderId, status.Version).
@@ -38,12 +39,12 @@ func upgradeCommand(a *app) *cobra.Command {
 		return status.GetUpgrade(), err
 	})
 	finish := newUpgradeSubcommand(a, "finish", "Finalize the upgrade now and enable new features",
-		upgradeFinishLong, "  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
+		upgradeFinishLong, "  llmos upgrade finish", func(ctx context.Context, s *clibase.Session) (*pb.Upgrade, error) {
 			return s.FinishUpgrade(ctx, &pb.FinishUpgradeRequest{})
 		})
 	var release bool
 	hold := newUpgradeSubcommand(a, "hold", "Prevent the upgrade from being finalized automatically",
-		upgradeHoldLong, "  llmos upgrade hold\n  llmos upgrade hold --release", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
+		upgradeHoldLong, "  llmos upgrade hold\n  llmos upgrade hold --release", func(ctx context.Context, s *clibase.Session) (*pb.Upgrade, error) {
 			return s.HoldUpgrade(ctx, &pb.HoldUpgradeRequest{Release: release})
 		})
 	hold.Flags().BoolVar(&release, "release", false, "remove the hold, so that llmos finalizes the upgrade automatically")
@@ -51,23 +52,23 @@ func upgradeCommand(a *app) *cobra.Command {
 	return cmd
 }
 
-func newUpgradeSubcommand(a *app, use, short, long, example string, call func(context.Context, *session) (*pb.Upgrade, error)) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func newUpgradeSubcommand(a *clibase.App, use, short, long, example string, call func(context.Context, *clibase.Session) (*pb.Upgrade, error)) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: use, Short: short, Long: long, Example: example, Args: requireArgCount(0, 0, "no arguments"),
+		Use: use, Short: short, Long: long, Example: example, Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				u, err := call(ctx, s)
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, u, func() { a.printf("%s\n", formatUpgradeStatus(u)) })
+				return a.PrintResult(&f, u, func() { a.Printf("%s\n", formatUpgradeStatus(u)) })
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 

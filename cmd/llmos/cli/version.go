@@ -7,6 +7,8 @@ import (
 	"runtime/debug"
 
 	"github.com/spf13/cobra"
+
+	"llmos/cmd/llmos/cli/clibase"
 )
 
 // buildInfo describes the build of the running binary.
@@ -39,24 +41,24 @@ func readBuildInfo(version string) buildInfo {
 	return b
 }
 
-func versionCommand(a *app) *cobra.Command {
-	var f outputFormat
+func versionCommand(a *clibase.App) *cobra.Command {
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "version", Short: "Print the llmos version", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "version", Short: "Print the llmos version", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos version\n  llmos version -o json",
 		RunE: func(*cobra.Command, []string) error {
-			if f.json {
-				return json.NewEncoder(a.out).Encode(readBuildInfo(version))
+			if f.JSON {
+				return json.NewEncoder(a.Out).Encode(readBuildInfo(version))
 			}
 			printVersion(a)
 			return nil
 		},
 	}
-	f.addFlag(cmd)
+	f.AddFlag(cmd)
 	return cmd
 }
 
-func printVersion(a *app) {
+func printVersion(a *clibase.App) {
 	b := readBuildInfo(version)
-	a.printf("llmos %s (%s, %s)\n", b.Version, b.Go, b.Platform)
+	a.Printf("llmos %s (%s, %s)\n", b.Version, b.Go, b.Platform)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -22,9 +23,9 @@ import (
 const volumeExample = "  llmos volume create mlflow --size 20Gi\n" +
 	"  llmos run --volume mlflow -- sh -c 'date >> $LLMOS_VOLUME_MLFLOW/log'"
 
-func volumeCommand(a *app) *cobra.Command {
+func volumeCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs", Args: requireArgCount(0, 0, "a subcommand"),
+		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs", Args: clibase.RequireArgCount(0, 0, "a subcommand"),
 		Long: `Manage volumes. A volume is a directory that one task at a time can change. When the task ends, llmos
 stores the changes on two nodes, and the next task gets the files on any node.
 
@@ -39,34 +40,36 @@ To mount a volume, use "llmos run --volume" or the "volumes" field of a job file
 
 // volumeFlags holds the flags that all subcommands of `llmos volume` share.
 type volumeFlags struct {
-	conn   connectionFlags
-	output outputFormat
+	conn   clibase.ConnectionFlags
+	output clibase.OutputFormat
 	queue  string
 }
 
 func (f *volumeFlags) addFlags(cmd *cobra.Command, queueUsage string) {
-	f.conn.addFlags(cmd)
-	f.output.addFlag(cmd)
+	f.conn.AddFlags(cmd)
+	f.output.AddFlag(cmd)
 	cmd.Flags().StringVar(&f.queue, "queue", "", queueUsage)
 }
 
 const volumeQueueUsage = "look up the name in `QUEUE` and its parent queues (default: your default queue)"
 
 // selectedQueue returns the queue in which the user's jobs would run.
-func (f *volumeFlags) selectedQueue(s *session) string { return cmp.Or(f.queue, s.contextQueue()) }
+func (f *volumeFlags) selectedQueue(s *clibase.Session) string {
+	return cmp.Or(f.queue, s.ContextQueue())
+}
 
 func parseVolumeSize(text string) (int64, error) {
 	size, err := jobspec.ParseBytes(text)
 	if err == nil && size == 0 {
-		err = invalidInputf("the size limit of a volume cannot be 0").Hint("use a size such as 20Gi")
+		err = clibase.InvalidInputf("the size limit of a volume cannot be 0").Hint("use a size such as 20Gi")
 	}
 	return size, err
 }
 
-func volumeCreateCommand(a *app) *cobra.Command {
+func volumeCreateCommand(a *clibase.App) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
-		Use: "create NAME", Short: "Create an empty volume", Args: requireArgCount(1, 1, "one name"),
+		Use: "create NAME", Short: "Create an empty volume", Args: clibase.RequireArgCount(1, 1, "one name"),
 		Long: `Create an empty volume. All jobs in the volume's queue and its child queues can mount the volume. With
 --personal, only your own jobs can.`,
 		Example: volumeExample,
@@ -79,25 +82,25 @@ func volumeCreateCommand(a *app) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.withSession(cmd, &f.conn, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &f.conn, func(ctx context.Context, s *clibase.Session) error {
 			view, err := s.CreateVolume(ctx, &pb.CreateVolumeRequest{Name: args[0], Queue: f.selectedQueue(s), Personal: *personal,
 				LimitBytes: limit})
 			if err != nil {
 				return err
 			}
 			d := view.Volume.Definition
-			return a.printResult(&f.output, view, func() {
-				a.printf("created volume %s in queue %s, with a limit of %s\n", d.Name, d.Queue, humanize.LimitBytes(d.LimitBytes))
+			return a.PrintResult(&f.output, view, func() {
+				a.Printf("created volume %s in queue %s, with a limit of %s\n", d.Name, d.Queue, humanize.LimitBytes(d.LimitBytes))
 			})
 		})
 	}
 	return cmd
 }
 
-func volumeResizeCommand(a *app) *cobra.Command {
+func volumeResizeCommand(a *clibase.App) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
-		Use: "resize NAME SIZE", Short: "Change the size limit of a volume", Args: requireArgCount(2, 2, "a volume and a size"),
+		Use: "resize NAME SIZE", Short: "Change the size limit of a volume", Args: clibase.RequireArgCount(2, 2, "a volume and a size"),
 		Long:    "Change the size limit of a volume. A running task keeps the limit with which it started.",
 		Example: "  llmos volume resize mlflow 50Gi",
 	}
@@ -107,29 +110,29 @@ func volumeResizeCommand(a *app) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.withSession(cmd, &f.conn, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &f.conn, func(ctx context.Context, s *clibase.Session) error {
 			view, err := s.ResizeVolume(ctx, &pb.ResizeVolumeRequest{Name: args[0], Queue: f.selectedQueue(s), LimitBytes: limit})
 			if err != nil {
 				return err
 			}
 			switch view.Status {
 			case pb.VolumeStatus_VOLUME_STATUS_IN_USE:
-				a.eprintf("note: job %s keeps the old limit until it restarts\n", view.Volume.Writer.JobId)
+				a.Eprintf("note: job %s keeps the old limit until it restarts\n", view.Volume.Writer.JobId)
 			case pb.VolumeStatus_VOLUME_STATUS_FULL:
-				a.eprintf("warning: no job can start, because %s\n", sanitizeLine(view.Reason))
+				a.Eprintf("warning: no job can start, because %s\n", clibase.SanitizeLine(view.Reason))
 			}
-			return a.printResult(&f.output, view, func() {
-				a.printf("volume %s now has a limit of %s\n", view.Volume.Definition.Name, humanize.LimitBytes(limit))
+			return a.PrintResult(&f.output, view, func() {
+				a.Printf("volume %s now has a limit of %s\n", view.Volume.Definition.Name, humanize.LimitBytes(limit))
 			})
 		})
 	}
 	return cmd
 }
 
-func volumeRemoveCommand(a *app) *cobra.Command {
+func volumeRemoveCommand(a *clibase.App) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
-		Use: "rm NAME", Short: "Delete a volume and its files", Args: requireArgCount(1, 1, "one volume"),
+		Use: "rm NAME", Short: "Delete a volume and its files", Args: clibase.RequireArgCount(1, 1, "one volume"),
 		Long: `Delete a volume and all its files. You cannot delete a volume while an unfinished job refers to it. On a
 terminal, the command asks for confirmation.`,
 		Example: "  llmos volume rm mlflow",
@@ -139,43 +142,43 @@ terminal, the command asks for confirmation.`,
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if cmd.Flags().Changed("version") && *version == 0 {
-			return invalidInputf("invalid --version 0").Hint("to list the versions, run: llmos volume ls %s", args[0])
+			return clibase.InvalidInputf("invalid --version 0").Hint("to list the versions, run: llmos volume ls %s", args[0])
 		}
-		return withVolume(a, cmd, &f, args[0], func(s *session, view *pb.VolumeView, _ uint64) error {
+		return withVolume(a, cmd, &f, args[0], func(s *clibase.Session, view *pb.VolumeView, _ uint64) error {
 			d := view.Volume.Definition
 			what := "volume " + d.Name
 			if *version != 0 {
 				what = fmt.Sprintf("version %d of %s", *version, what)
 			}
 			cost := fmt.Sprintf("This deletes %s, which %s created", what, view.OwnerName)
-			if !*yes && canPrompt(a.in, a.errTTY) && !promptToContinue(a.in, a.messageErrOut(), cost) {
+			if !*yes && clibase.CanPrompt(a.In, a.ErrTTY) && !clibase.PromptToContinue(a.In, a.MessageErrOut(), cost) {
 				return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was not deleted", what)
 			}
-			ctx, cancel := context.WithTimeout(cmd.Context(), f.conn.timeout)
+			ctx, cancel := context.WithTimeout(cmd.Context(), f.conn.Timeout)
 			defer cancel()
 			resp, err := s.RemoveVolume(ctx, &pb.RemoveVolumeRequest{Name: d.Id, Version: *version})
 			if err != nil {
 				return err
 			}
-			return a.printResult(&f.output, resp, func() { a.printf("deleted %s\n", what) })
+			return a.PrintResult(&f.output, resp, func() { a.Printf("deleted %s\n", what) })
 		})
 	}
 	return cmd
 }
 
-// withVolume calls do with a volume and the index of the state that it is from. Unlike withSession, it sets
+// withVolume calls do with a volume and the index of the state that it is from. Unlike WithSession, it sets
 // no time limit for do.
-func withVolume(a *app, cmd *cobra.Command, f *volumeFlags, name string, do func(*session, *pb.VolumeView, uint64) error) error {
-	s, err := a.openSession(cmd.Context(), &f.conn)
+func withVolume(a *clibase.App, cmd *cobra.Command, f *volumeFlags, name string, do func(*clibase.Session, *pb.VolumeView, uint64) error) error {
+	s, err := a.OpenSession(cmd.Context(), &f.conn)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	view, index, err := getStoredVolume(cmd.Context(), a, s, f.conn.timeout, name, f.selectedQueue(s))
+	defer s.SaveAndClose()
+	view, index, err := getStoredVolume(cmd.Context(), a, s, f.conn.Timeout, name, f.selectedQueue(s))
 	if err == nil {
 		err = do(s, view, index)
 	}
-	return s.diagnoseError(err)
+	return s.DiagnoseError(err)
 }
 
 const (
@@ -187,7 +190,7 @@ const (
 
 // getStoredVolume returns a volume. If the volume's task is being stopped or has just ended, it waits for
 // the task's changes.
-func getStoredVolume(ctx context.Context, a *app, s *session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
+func getStoredVolume(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
 	start := time.Now()
 	delay := backoff.New(minVolumePollDelay, maxVolumePollDelay)
 	for isAnnounced := false; ; {
@@ -203,7 +206,7 @@ func getStoredVolume(ctx context.Context, a *app, s *session, timeout time.Durat
 		}
 		if !isAnnounced && time.Since(start) >= volumeNoticeDelay {
 			isAnnounced = true
-			a.eprintf("waiting: %s\n", sanitizeLine(reason))
+			a.Eprintf("waiting: %s\n", clibase.SanitizeLine(reason))
 		}
 		if err := ctxtime.Sleep(ctx, delay.Next()); err != nil {
 			return nil, 0, err
@@ -213,7 +216,7 @@ func getStoredVolume(ctx context.Context, a *app, s *session, timeout time.Durat
 
 // isJobEnding reports whether a job, or the service of which it is a replica, is stopping or has ended. It
 // reports false for a job that the user cannot view.
-func isJobEnding(ctx context.Context, s *session, timeout time.Duration, id string) bool {
+func isJobEnding(ctx context.Context, s *clibase.Session, timeout time.Duration, id string) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	isEnding := func(job *pb.Job) bool {
@@ -230,9 +233,9 @@ func isJobEnding(ctx context.Context, s *session, timeout time.Duration, id stri
 	return err == nil && parent.Job.Spec.GetKind() == pb.JobKind_JOB_KIND_SERVICE && isEnding(parent.Job)
 }
 
-func getVolume(ctx context.Context, s *session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
+func getVolume(ctx context.Context, s *clibase.Session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
 	if name == "" {
-		return nil, 0, invalidInputf("the name of the volume is empty").Hint("to list the volumes, run: llmos volume ls")
+		return nil, 0, clibase.InvalidInputf("the name of the volume is empty").Hint("to list the volumes, run: llmos volume ls")
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
@@ -19,10 +20,10 @@ import (
 
 const volumePageSize = 1000
 
-func volumeListCommand(a *app) *cobra.Command {
+func volumeListCommand(a *clibase.App) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
-		Use: "ls [NAME]", Short: "List volumes, or show the versions of one volume", Args: requireArgCount(0, 1, "at most one volume"),
+		Use: "ls [NAME]", Short: "List volumes, or show the versions of one volume", Args: clibase.RequireArgCount(0, 1, "at most one volume"),
 		Long: `List the volumes that you can see. With a name or an ID, show the volume's status and its stored versions.
 
 The used space is that of the last stored version, and does not include the changes of a running task.`,
@@ -30,27 +31,27 @@ The used space is that of the last stored version, and does not include the chan
 	}
 	f.addFlags(cmd, "list only the volumes of `QUEUE` and its child queues, or look up NAME in that queue")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return a.withSession(cmd, &f.conn, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &f.conn, func(ctx context.Context, s *clibase.Session) error {
 			if len(args) == 0 {
 				list, err := listAllVolumes(ctx, s, f.queue)
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f.output, list, func() { showVolumes(a, list.Volumes) })
+				return a.PrintResult(&f.output, list, func() { showVolumes(a, list.Volumes) })
 			}
-			view, index, err := getVolume(ctx, s, f.conn.timeout, args[0], f.selectedQueue(s))
+			view, index, err := getVolume(ctx, s, f.conn.Timeout, args[0], f.selectedQueue(s))
 			if err != nil {
 				return err
 			}
 			list := &pb.ListVolumesResponse{Volumes: []*pb.VolumeView{view}, Index: index}
-			return a.printResult(&f.output, list, func() { showVolume(a, view) })
+			return a.PrintResult(&f.output, list, func() { showVolume(a, view) })
 		})
 	}
 	return cmd
 }
 
 // listAllVolumes returns the volumes of a queue and its descendants, sorted by queue and name.
-func listAllVolumes(ctx context.Context, s *session, queue string) (*pb.ListVolumesResponse, error) {
+func listAllVolumes(ctx context.Context, s *clibase.Session, queue string) (*pb.ListVolumesResponse, error) {
 	all := &pb.ListVolumesResponse{}
 	for req := (&pb.ListVolumesRequest{Queue: queue, Limit: volumePageSize}); ; {
 		page, err := s.ListVolumes(ctx, req)
@@ -71,9 +72,9 @@ func listAllVolumes(ctx context.Context, s *session, queue string) (*pb.ListVolu
 	return all, nil
 }
 
-func showVolumes(a *app, all []*pb.VolumeView) {
+func showVolumes(a *clibase.App, all []*pb.VolumeView) {
 	if len(all) == 0 {
-		a.printf("no volumes; to create one, run: llmos volume create NAME\n")
+		a.Printf("no volumes; to create one, run: llmos volume create NAME\n")
 		return
 	}
 	var text strings.Builder
@@ -81,12 +82,12 @@ func showVolumes(a *app, all []*pb.VolumeView) {
 	_, _ = fmt.Fprintln(w, "NAME\tQUEUE\tOWNER\tACCESS\tUSED\tLIMIT\tSTORED\tSTATUS\tID")
 	for _, view := range all {
 		v, d := view.Volume, view.Volume.Definition
-		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.Name, sanitizeLine(d.Queue), sanitizeLine(view.OwnerName),
+		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.Name, clibase.SanitizeLine(d.Queue), clibase.SanitizeLine(view.OwnerName),
 			volumeAccess(d),
 			humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes), formatStoredTime(a, v.StoredMs), formatVolumeStatus(view), d.Id)
 	}
 	_ = w.Flush()
-	a.printData("%s", text.String())
+	a.PrintData("%s", text.String())
 }
 
 func volumeAccess(d *pb.VolumeDefinition) string {
@@ -98,22 +99,22 @@ func volumeAccess(d *pb.VolumeDefinition) string {
 
 func formatVolumeStatus(view *pb.VolumeView) string {
 	if view.Status == pb.VolumeStatus_VOLUME_STATUS_IN_USE {
-		return "in use by " + sanitizeLine(view.Volume.Writer.GetJobId())
+		return "in use by " + clibase.SanitizeLine(view.Volume.Writer.GetJobId())
 	}
 	return strings.ToLower(strings.TrimPrefix(view.Status.String(), "VOLUME_STATUS_"))
 }
 
-func formatStoredTime(a *app, ms int64) string {
+func formatStoredTime(a *clibase.App, ms int64) string {
 	if ms == 0 {
 		return "never"
 	}
-	return formatDuration(max(a.now().Sub(time.UnixMilli(ms)), 0)) + " ago"
+	return clibase.FormatDuration(max(a.Now().Sub(time.UnixMilli(ms)), 0)) + " ago"
 }
 
-func showVolume(a *app, view *pb.VolumeView) {
+func showVolume(a *clibase.App, view *pb.VolumeView) {
 	showVolumes(a, []*pb.VolumeView{view})
 	if view.Reason != "" {
-		a.printf("\n%s\n%s\n", sanitizeLine(view.Reason), sanitizeLine(view.Remedy))
+		a.Printf("\n%s\n%s\n", clibase.SanitizeLine(view.Reason), clibase.SanitizeLine(view.Remedy))
 	}
 	if len(view.Versions) == 0 {
 		return
@@ -133,5 +134,5 @@ func showVolume(a *app, view *pb.VolumeView) {
 			formatStoredTime(a, version.CreatedMs), role)
 	}
 	_ = w.Flush()
-	a.printData("%s", text.String())
+	a.PrintData("%s", text.String())
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -32,10 +33,10 @@ type pulledVolume struct {
 	Path    string `json:"path"`
 }
 
-func volumePullCommand(a *app) *cobra.Command {
+func volumePullCommand(a *clibase.App) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
-		Use: "pull NAME [DIR]", Short: "Download the files of a volume", Args: requireArgCount(1, 2, "a volume and an optional directory"),
+		Use: "pull NAME [DIR]", Short: "Download the files of a volume", Args: clibase.RequireArgCount(1, 2, "a volume and an optional directory"),
 		Long: `Download the files of a volume into the new directory DIR, which defaults to the volume's name. The
 directory appears only after the download is complete.
 
@@ -52,9 +53,9 @@ While a task uses the volume, only an earlier version is stored. Select that ver
 			}
 			args[1] = dir
 		}
-		return withVolume(a, cmd, &f, args[0], func(s *session, view *pb.VolumeView, index uint64) error {
+		return withVolume(a, cmd, &f, args[0], func(s *clibase.Session, view *pb.VolumeView, index uint64) error {
 			version, err := volumes.SelectVersion(view, *number)
-			if conflictAt(err, "version") != "" {
+			if clibase.ConflictAt(err, "version") != "" {
 				return fault.From(err).Hint("to download the last stored files, add: --version %d", view.Volume.Version).At("", 0)
 			} else if err != nil {
 				return err
@@ -63,16 +64,16 @@ While a task uses the volume, only an earlier version is stored. Select that ver
 			if len(args) == 2 {
 				result.Path = args[1]
 			}
-			if result.Path, err = a.absPath(result.Path); err != nil {
+			if result.Path, err = a.AbsPath(result.Path); err != nil {
 				return err
 			}
 			if err := downloadVolume(cmd.Context(), s, version, index, result.Path); err != nil {
 				return err
 			}
-			if f.output.json {
-				return a.printJSONValue(result)
+			if f.output.JSON {
+				return a.PrintJSONValue(result)
 			}
-			a.printData("%s\n", result.Path)
+			a.PrintData("%s\n", result.Path)
 			return nil
 		})
 	}
@@ -84,13 +85,13 @@ While a task uses the volume, only an earlier version is stored. Select that ver
 func parseNewDirectory(path string) (string, error) {
 	trimmed := strings.TrimRightFunc(path, func(r rune) bool { return r == '/' || r == filepath.Separator })
 	if _, name := filepath.Split(trimmed); name == "" || name == "." || name == ".." {
-		return "", invalidInputf("%s is not the name of a new directory", fault.Quoted(path)).Hint(newDirectoryHint)
+		return "", clibase.InvalidInputf("%s is not the name of a new directory", fault.Quoted(path)).Hint(newDirectoryHint)
 	}
 	return trimmed, nil
 }
 
 // downloadVolume writes the files of a version into the new directory dest. A nil version has no files.
-func downloadVolume(ctx context.Context, s *session, version *pb.ArtifactVersion, index uint64, dest string) error {
+func downloadVolume(ctx context.Context, s *clibase.Session, version *pb.ArtifactVersion, index uint64, dest string) error {
 	if _, err := os.Lstat(dest); !errors.Is(err, fs.ErrNotExist) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", dest).Hint(newDirectoryHint)
 	}
@@ -125,7 +126,7 @@ func extractToNewDir(ctx context.Context, source dirarchive.Source, dest string)
 	return os.Rename(staging, dest)
 }
 
-func openVolumeVersion(ctx context.Context, s *session, version *pb.ArtifactVersion, index uint64) (dirarchive.Source, error) {
+func openVolumeVersion(ctx context.Context, s *clibase.Session, version *pb.ArtifactVersion, index uint64) (dirarchive.Source, error) {
 	if version == nil {
 		return dirarchive.Source{}, nil
 	}

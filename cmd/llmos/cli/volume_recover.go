@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -21,7 +22,7 @@ type volumeRecoverFlags struct {
 	yes, all bool
 }
 
-func volumeRecoverCommand(a *app) *cobra.Command {
+func volumeRecoverCommand(a *clibase.App) *cobra.Command {
 	var f volumeRecoverFlags
 	cmd := &cobra.Command{
 		Use: "recover [NAME]", Short: "Continue with the last stored version of a volume",
@@ -34,12 +35,12 @@ have reconnected first, because they report the files that the backup lacks.`,
 		Example: "  llmos volume recover mlflow\n  llmos volume recover mlflow --version 7\n  llmos volume recover --all",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if f.all && f.version != 0 {
-				return invalidInputf("--version cannot be used with --all").Hint("name one volume instead of --all")
+				return clibase.InvalidInputf("--version cannot be used with --all").Hint("name one volume instead of --all")
 			}
 			if f.all {
-				return requireArgCount(0, 0, "no volume with --all")(cmd, args)
+				return clibase.RequireArgCount(0, 0, "no volume with --all")(cmd, args)
 			}
-			return requireArgCount(1, 1, "one volume, or --all")(cmd, args)
+			return clibase.RequireArgCount(1, 1, "one volume, or --all")(cmd, args)
 		},
 	}
 	f.addFlags(cmd, volumeQueueUsage)
@@ -48,30 +49,30 @@ have reconnected first, because they report the files that the backup lacks.`,
 		"after a restore, recover all volumes that you manage and whose newest known files are reachable")
 	cmd.Flags().BoolVarP(&f.yes, "yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.openSession(cmd.Context(), &f.conn)
+		s, err := a.OpenSession(cmd.Context(), &f.conn)
 		if err != nil {
 			return err
 		}
-		defer s.close()
+		defer s.SaveAndClose()
 		if f.all {
-			return s.diagnoseError(recoverRestoredVolumes(cmd.Context(), a, s, &f))
+			return s.DiagnoseError(recoverRestoredVolumes(cmd.Context(), a, s, &f))
 		}
-		return s.diagnoseError(recoverVolume(cmd.Context(), a, s, &f, args[0]))
+		return s.DiagnoseError(recoverVolume(cmd.Context(), a, s, &f, args[0]))
 	}
 	return cmd
 }
 
-func (f *volumeRecoverFlags) call(ctx context.Context, s *session, req *pb.RecoverVolumeRequest) (*pb.RecoverVolumeResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+func (f *volumeRecoverFlags) call(ctx context.Context, s *clibase.Session, req *pb.RecoverVolumeRequest) (*pb.RecoverVolumeResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
 	return s.RecoverVolume(ctx, req)
 }
 
-func (f *volumeRecoverFlags) apply(ctx context.Context, s *session, planned *pb.RecoverVolumeResponse) (*pb.RecoverVolumeResponse, error) {
+func (f *volumeRecoverFlags) apply(ctx context.Context, s *clibase.Session, planned *pb.RecoverVolumeResponse) (*pb.RecoverVolumeResponse, error) {
 	return f.call(ctx, s, &pb.RecoverVolumeRequest{Name: planned.Volume.Volume.Definition.Id, Confirm: planned.Plan})
 }
 
-func recoverVolume(ctx context.Context, a *app, s *session, f *volumeRecoverFlags, name string) error {
+func recoverVolume(ctx context.Context, a *clibase.App, s *clibase.Session, f *volumeRecoverFlags, name string) error {
 	planned, err := f.call(ctx, s, &pb.RecoverVolumeRequest{Name: name, Queue: f.selectedQueue(s), Version: f.version})
 	if err != nil {
 		return err
@@ -83,27 +84,27 @@ func recoverVolume(ctx context.Context, a *app, s *session, f *volumeRecoverFlag
 	if err != nil {
 		return err
 	}
-	return a.printResult(&f.output, resp, func() { a.printf("%s\n", describeRecovery(a, resp, "continues")) })
+	return a.PrintResult(&f.output, resp, func() { a.Printf("%s\n", describeRecovery(a, resp, "continues")) })
 }
 
-func confirmRecovery(a *app, f *volumeRecoverFlags, cost string) error {
+func confirmRecovery(a *clibase.App, f *volumeRecoverFlags, cost string) error {
 	switch {
 	case f.yes:
 		return nil
-	case !canPrompt(a.in, a.errTTY):
+	case !clibase.CanPrompt(a.In, a.ErrTTY):
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", cost).Hint("no changes were made; to accept that, add --yes")
-	case !promptToContinue(a.in, a.messageErrOut(), cost):
+	case !clibase.PromptToContinue(a.In, a.MessageErrOut(), cost):
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the recovery was cancelled")
 	}
 	return nil
 }
 
-func describeRecovery(a *app, r *pb.RecoverVolumeResponse, verb string) string {
+func describeRecovery(a *clibase.App, r *pb.RecoverVolumeResponse, verb string) string {
 	v, plan := r.Volume.Volume, r.Plan
 	text := fmt.Sprintf("volume %s %s with ", v.Definition.Name, verb)
 	switch {
 	case v.Writer != nil && !plan.DiscardsChanges:
-		return text + fmt.Sprintf("the files of job %s on node %s", sanitizeLine(v.Writer.JobId), sanitizeLine(r.Volume.NodeName))
+		return text + fmt.Sprintf("the files of job %s on node %s", clibase.SanitizeLine(v.Writer.JobId), clibase.SanitizeLine(r.Volume.NodeName))
 	case plan.Version == 0:
 		text += "an empty directory, because no stored version is available"
 	default:
@@ -117,8 +118,8 @@ func describeRecovery(a *app, r *pb.RecoverVolumeResponse, verb string) string {
 }
 
 // recoverRestoredVolumes confirms the volumes that lose nothing that the cluster knows of.
-func recoverRestoredVolumes(ctx context.Context, a *app, s *session, f *volumeRecoverFlags) error {
-	listCtx, cancel := context.WithTimeout(ctx, f.conn.timeout)
+func recoverRestoredVolumes(ctx context.Context, a *clibase.App, s *clibase.Session, f *volumeRecoverFlags) error {
+	listCtx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
 	list, err := listAllVolumes(listCtx, s, f.queue)
 	if err != nil {
@@ -137,11 +138,11 @@ func recoverRestoredVolumes(ctx context.Context, a *app, s *session, f *volumeRe
 		}
 		if err != nil {
 			skipped++
-			a.eprintf("skipping volume %s (%s): %s\n", d.Name, d.Id, sanitizeLine(fault.From(err).Fault.Message))
+			a.Eprintf("skipping volume %s (%s): %s\n", d.Name, d.Id, clibase.SanitizeLine(fault.From(err).Fault.Message))
 			continue
 		}
 		plans = append(plans, planned)
-		a.eprintf("%s\n", describeRecovery(a, planned, "will continue"))
+		a.Eprintf("%s\n", describeRecovery(a, planned, "will continue"))
 	}
 	if len(plans) > 0 {
 		if err := confirmRecovery(a, f, "nodes that have not reconnected can have newer files"); err != nil {
@@ -155,7 +156,7 @@ func recoverRestoredVolumes(ctx context.Context, a *app, s *session, f *volumeRe
 		}
 		recovered.Volumes = append(recovered.Volumes, planned.Volume)
 	}
-	err = a.printResult(&f.output, recovered, func() { a.printf("recovered %s\n", humanize.Plural(len(plans), "volume")) })
+	err = a.PrintResult(&f.output, recovered, func() { a.Printf("recovered %s\n", humanize.Plural(len(plans), "volume")) })
 	if err == nil && skipped > 0 {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "skipped %s", humanize.Plural(skipped, "volume")).
 			Hint("reconnect the nodes, or decide for each volume: llmos volume recover ID")

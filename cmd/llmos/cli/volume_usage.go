@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -20,7 +21,7 @@ type queueVolumeUsage struct {
 }
 
 // fetchVolumeUsage returns the usage of the volumes that the user can see, sorted by queue.
-func fetchVolumeUsage(ctx context.Context, s *session) ([]queueVolumeUsage, error) {
+func fetchVolumeUsage(ctx context.Context, s *clibase.Session) ([]queueVolumeUsage, error) {
 	usage := []queueVolumeUsage{}
 	list, err := listAllVolumes(ctx, s, "")
 	if kind := fault.Kind(err); kind == pb.ErrorKind_ERROR_KIND_CONFLICT || kind == pb.ErrorKind_ERROR_KIND_DENIED {
@@ -44,15 +45,15 @@ func fetchVolumeUsage(ctx context.Context, s *session) ([]queueVolumeUsage, erro
 	return usage, err
 }
 
-func showVolumeUsage(a *app, usage []queueVolumeUsage) {
+func showVolumeUsage(a *clibase.App, usage []queueVolumeUsage) {
 	if len(usage) == 0 {
 		return
 	}
-	t := &table{header: []string{"QUEUE", "VOLUMES", "USED", "ON DISKS"}, rightAligned: map[int]bool{1: true, 2: true, 3: true}}
+	t := &clibase.Table{Header: []string{"QUEUE", "VOLUMES", "USED", "ON DISKS"}, RightAligned: map[int]bool{1: true, 2: true, 3: true}}
 	for _, u := range usage {
-		t.addRow(plainCell(sanitizeLine(u.Queue)), plainCell(fmt.Sprint(u.Volumes)),
-			plainCell(humanize.CompactBytes(u.Used)), plainCell(humanize.CompactBytes(u.Disks)))
+		t.AddRow(clibase.PlainCell(clibase.SanitizeLine(u.Queue)), clibase.PlainCell(fmt.Sprint(u.Volumes)),
+			clibase.PlainCell(humanize.CompactBytes(u.Used)), clibase.PlainCell(humanize.CompactBytes(u.Disks)))
 	}
-	a.printf("\n")
-	a.printTable(t)
+	a.Printf("\n")
+	a.PrintTable(t)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -25,56 +26,56 @@ Use -o json to print the final state of each job.`
 
 // waitCommand returns the `llmos wait` command, which does for existing jobs what `run --wait` does
 // for new jobs.
-func waitCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func waitCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var first bool
 	cmd := &cobra.Command{
-		Use: "wait JOB...", Short: "Wait for jobs to finish", Args: requireArgCount(1, -1, "the IDs or names of one or more jobs"), Long: waitLong,
+		Use: "wait JOB...", Short: "Wait for jobs to finish", Args: clibase.RequireArgCount(1, -1, "the IDs or names of one or more jobs"), Long: waitLong,
 		Example: "  llmos wait train-1\n  llmos wait prepare train evaluate\n  llmos wait --any --timeout 1h train-1 train-2",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.openSession(cmd.Context(), &c)
+			s, err := a.OpenSession(cmd.Context(), &c)
 			if err != nil {
 				return err
 			}
-			defer s.close()
+			defer s.SaveAndClose()
 			var views []*pb.JobView
 			for _, job := range args {
-				callCtx, cancel := context.WithTimeout(cmd.Context(), defaultCallTimeout) // --timeout limits the wait, not this RPC
+				callCtx, cancel := context.WithTimeout(cmd.Context(), clibase.DefaultCallTimeout) // --timeout limits the wait, not this RPC
 				view, err := s.GetJob(callCtx, &pb.GetJobRequest{JobId: job})
 				cancel()
 				if err != nil {
-					return s.diagnoseError(err)
+					return s.DiagnoseError(err)
 				}
 				if id := view.GetJob().GetId(); view.GetJob().GetState() == pb.JobState_JOB_STATE_SCHEDULED {
-					return invalidInputf("cannot wait for %s: a cron job stays scheduled until it is stopped", id).Hint("to see the time of the next run, use: llmos ps")
+					return clibase.InvalidInputf("cannot wait for %s: a cron job stays scheduled until it is stopped", id).Hint("to see the time of the next run, use: llmos ps")
 				}
 				views = append(views, view)
 			}
 			ctx, cancel := context.WithCancel(cmd.Context())
 			if cmd.Flags().Changed("timeout") {
-				ctx, cancel = context.WithTimeout(cmd.Context(), c.timeout)
+				ctx, cancel = context.WithTimeout(cmd.Context(), c.Timeout)
 			}
 			defer cancel()
-			if f.json {
-				a.followOutput(ctx, false)
+			if f.JSON {
+				a.FollowOutput(ctx, false)
 			}
-			err = waitForJobs(ctx, a, s, views, first, f.json)
+			err = waitForJobs(ctx, a, s, views, first, f.JSON)
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) && cmd.Context().Err() == nil {
-				return exitStatus(exitWaitTimeout)
+				return clibase.ExitStatus(clibase.ExitWaitTimeout)
 			}
 			return err
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().BoolVar(&first, "any", false, "stop waiting as soon as any one of the jobs finishes")
 	cmd.Flags().Lookup("timeout").Usage = "stop waiting after `DURATION` and exit with code 124; by default, wait indefinitely"
 	cmd.Flags().Lookup("timeout").DefValue = "0s"
 	return cmd
 }
 
-func waitForJobs(ctx context.Context, a *app, s *session, views []*pb.JobView, first, asJSON bool) error {
+func waitForJobs(ctx context.Context, a *clibase.App, s *clibase.Session, views []*pb.JobView, first, asJSON bool) error {
 	if job := views[0].GetJob(); len(views) == 1 {
 		if !isService(job) || client.Finished(job.GetState()) {
 			_, tasks := countJobTasks(views[0])
@@ -95,18 +96,18 @@ func waitForJobs(ctx context.Context, a *app, s *session, views []*pb.JobView, f
 		e := <-ends
 		switch {
 		case ctx.Err() != nil:
-			a.eprintf("stopped waiting; unfinished jobs are not affected\n")
-			return exitStatus(exitInterrupted)
+			a.Eprintf("stopped waiting; unfinished jobs are not affected\n")
+			return clibase.ExitStatus(clibase.ExitInterrupted)
 		case e.err != nil:
-			return s.diagnoseError(e.err)
+			return s.DiagnoseError(e.err)
 		}
-		a.eprintf("%s\n", e.text)
+		a.Eprintf("%s\n", e.text)
 		if asJSON {
-			if err := a.printJSON(e.view); err != nil {
+			if err := a.PrintJSON(e.view); err != nil {
 				return err
 			}
 		}
-		if e.code != exitOK && (failed == nil || e.view.GetJob().GetFinishedMs() < failed.view.GetJob().GetFinishedMs()) {
+		if e.code != clibase.ExitOK && (failed == nil || e.view.GetJob().GetFinishedMs() < failed.view.GetJob().GetFinishedMs()) {
 			failed = &e
 		}
 		if first {
@@ -114,7 +115,7 @@ func waitForJobs(ctx context.Context, a *app, s *session, views []*pb.JobView, f
 		}
 	}
 	if failed != nil {
-		return exitStatus(failed.code)
+		return clibase.ExitStatus(failed.code)
 	}
 	return nil
 }
@@ -128,13 +129,13 @@ type waitResult struct {
 }
 
 // watchUntilDoneOrReady blocks until a job has finished or a service is ready.
-func watchUntilDoneOrReady(ctx context.Context, a *app, s *session, job *pb.Job) (e waitResult) {
-	n, u := &jobStatusFormatter{colors: a.stderrColorizer()}, &rolloutStatusFormatter{}
+func watchUntilDoneOrReady(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.Job) (e waitResult) {
+	n, u := &jobStatusFormatter{colors: a.StderrColorizer()}, &rolloutStatusFormatter{}
 	e.err = s.WatchJob(ctx, job.GetId(), func(v *pb.JobView) error {
 		e.view = v
-		n.observe(v, time.Time{})
+		n.Observe(v, time.Time{})
 		if isService(job) && !client.Finished(v.GetJob().GetState()) {
-			if u.observe(v, time.Time{}); u.done {
+			if u.Observe(v, time.Time{}); u.done {
 				return errServiceReady
 			}
 			return u.err()
@@ -158,47 +159,47 @@ const logDrainTimeout = 10 * time.Second // to read the remaining logs of a fini
 
 // jobWaiter prints the status of a job until the job finishes.
 type jobWaiter struct {
-	statusPrinter
+	clibase.StatusPrinter
 	status *jobStatusFormatter
 }
 
-// waitForJob waits for a job to finish and returns a nonzero exit code as an exitStatus. If ctx is
+// waitForJob waits for a job to finish and returns a nonzero exit code as an ExitStatus. If ctx is
 // canceled first, the job keeps running and waitForJob prints how to stop it. labels prefixes each
 // log line with the rank or array index.
-func waitForJob(ctx context.Context, a *app, s *session, job string, labels, follow, asJSON bool) error {
-	n := &jobStatusFormatter{tty: a.errTTY, colors: a.stderrColorizer()}
-	w := &jobWaiter{statusPrinter: statusPrinter{a: a, formatter: n, useStatusLine: a.errTTY && !follow}, status: n}
-	a.eprintf("%s\n", job)
+func waitForJob(ctx context.Context, a *clibase.App, s *clibase.Session, job string, labels, follow, asJSON bool) error {
+	n := &jobStatusFormatter{tty: a.ErrTTY, colors: a.StderrColorizer()}
+	w := &jobWaiter{StatusPrinter: clibase.StatusPrinter{A: a, Formatter: n, UseStatusLine: a.ErrTTY && !follow}, status: n}
+	a.Eprintf("%s\n", job)
 	logs := make(chan error, 1)
 	logCtx, stopLogs := context.WithCancel(ctx)
 	defer stopLogs()
 	if follow {
 		to := *a
 		if asJSON { // reserve standard output for the JSON
-			to.out, to.outTTY = a.errOut, a.errTTY
+			to.Out, to.OutTTY = a.ErrOut, a.ErrTTY
 		}
-		w.log = newLogView(&to, labels, true, false)
-		go func() { logs <- followJobLogs(logCtx, a, s, job, w.log) }()
+		w.Log = newLogView(&to, labels, true, false)
+		go func() { logs <- followJobLogs(logCtx, a, s, job, w.Log) }()
 	} else {
 		logs <- nil
 	}
-	stopDrawing := w.startRedrawLoop()
-	err := s.WatchJob(ctx, job, func(v *pb.JobView) error { w.update(v); return nil })
+	stopDrawing := w.StartRedrawLoop()
+	err := s.WatchJob(ctx, job, func(v *pb.JobView) error { w.Update(v); return nil })
 	stopDrawing()
 	if ctx.Err() != nil {
 		<-logs
 		return w.reportDetached(job)
 	}
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	select {
 	case err := <-logs:
 		if err != nil {
-			a.eprintf("llmos: cannot read some of the job's output: %v\n", err)
+			a.Eprintf("llmos: cannot read some of the job's output: %v\n", err)
 		}
 	case <-time.After(logDrainTimeout):
-		a.eprintf("llmos: timed out waiting for the rest of the output; to see the full output, run: llmos logs %s\n", job)
+		a.Eprintf("llmos: timed out waiting for the rest of the output; to see the full output, run: llmos logs %s\n", job)
 	case <-ctx.Done():
 		return w.reportDetached(job)
 	}
@@ -206,31 +207,31 @@ func waitForJob(ctx context.Context, a *app, s *session, job string, labels, fol
 }
 
 func (w *jobWaiter) reportDetached(job string) error {
-	if w.a.errTTY {
-		w.a.eprintf("\r\x1b[K")
+	if w.A.ErrTTY {
+		w.A.Eprintf("\r\x1b[K")
 	}
-	if w.a.stopsOnInterrupt {
-		return exitStatus(exitInterrupted)
+	if w.A.StopsOnInterrupt {
+		return clibase.ExitStatus(clibase.ExitInterrupted)
 	}
-	w.a.eprintf("detached; job %s was not stopped\n  llmos logs -f %s  # follow the output\n  llmos stop %s     # stop the job\n", job, job, job)
-	return exitStatus(exitInterrupted)
+	w.A.Eprintf("detached; job %s was not stopped\n  llmos logs -f %s  # follow the output\n  llmos stop %s     # stop the job\n", job, job, job)
+	return clibase.ExitStatus(clibase.ExitInterrupted)
 }
 
-// reportResult prints the job's summary and returns a nonzero exit code as an exitStatus.
+// reportResult prints the job's summary and returns a nonzero exit code as an ExitStatus.
 func (w *jobWaiter) reportResult(asJSON, follow bool) error {
 	job := w.status.last.GetJob()
-	w.a.eprintf("%s\n", w.status.summaryLine())
+	w.A.Eprintf("%s\n", w.status.summaryLine())
 	code := jobExitCode(job)
-	if code != exitOK && !follow && (job.GetEpoch() > 0 || len(jobspec.EnvironmentBuilds(job.GetSpec())) > 0) {
-		w.a.eprintf("%s to see the job's output, run: llmos logs %s\n", w.a.stderrColorizer().colorize(styleFaint, "hint:"), job.GetId())
+	if code != clibase.ExitOK && !follow && (job.GetEpoch() > 0 || len(jobspec.EnvironmentBuilds(job.GetSpec())) > 0) {
+		w.A.Eprintf("%s to see the job's output, run: llmos logs %s\n", w.A.StderrColorizer().Colorize(clibase.StyleFaint, "hint:"), job.GetId())
 	}
 	if asJSON {
-		if err := w.a.printJSON(w.status.last); err != nil {
+		if err := w.A.PrintJSON(w.status.last); err != nil {
 			return err
 		}
 	}
-	if code == exitOK {
+	if code == clibase.ExitOK {
 		return nil
 	}
-	return exitStatus(code)
+	return clibase.ExitStatus(code)
 }

@@ -7,18 +7,19 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 )
 
-func whoamiCommand(a *app) *cobra.Command {
-	cmd := &cobra.Command{Use: "whoami", Short: "Show your user name, roles and cluster", Args: requireArgCount(0, 0, "no arguments"),
+func whoamiCommand(a *clibase.App) *cobra.Command {
+	cmd := &cobra.Command{Use: "whoami", Short: "Show your user name, roles and cluster", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos whoami\n  llmos whoami -o json"}
-	var c connectionFlags
-	var output outputFormat
-	c.addFlags(cmd)
-	output.addFlag(cmd)
+	var c clibase.ConnectionFlags
+	var output clibase.OutputFormat
+	c.AddFlags(cmd)
+	output.AddFlag(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error {
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{})
 			if err != nil {
 				return err
@@ -28,15 +29,15 @@ func whoamiCommand(a *app) *cobra.Command {
 			if i := slices.IndexFunc(resp.People, func(v *pb.PersonView) bool { return v.GetPerson().GetId() == resp.Caller }); i >= 0 {
 				me = resp.People[i]
 			}
-			return a.printResult(&output, me, func() {
-				a.printf("user:     %s\n", me.Person.Name)
-				a.printf("id:       %s\n", me.Person.Id)
-				a.printf("roles:    %s\n", formatUserRoles(me))
+			return a.PrintResult(&output, me, func() {
+				a.Printf("user:     %s\n", me.Person.Name)
+				a.Printf("id:       %s\n", me.Person.Id)
+				a.Printf("roles:    %s\n", formatUserRoles(me))
 				if me.Person.Account != "" {
-					a.printf("account:  %s\n", me.Person.Account)
+					a.Printf("account:  %s\n", me.Person.Account)
 				}
-				a.printf("cluster:  %s\n", s.clientConfig.ClusterID)
-				a.printf("servers:  %s\n", strings.Join(s.Servers(), ", "))
+				a.Printf("cluster:  %s\n", s.ClientConfig.ClusterID)
+				a.Printf("servers:  %s\n", strings.Join(s.Servers(), ", "))
 			})
 		})
 	}

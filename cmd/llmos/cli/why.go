@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobreport"
@@ -21,12 +22,12 @@ const (
 	maxWhySites     = 8  // sites shown without -v
 )
 
-func whyCommand(a *app) *cobra.Command {
-	var c connectionFlags
-	var f outputFormat
+func whyCommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	var f clibase.OutputFormat
 	var verbose bool
 	cmd := &cobra.Command{
-		Use: "why JOB", Short: "Explain why a job is pending, running or finished", Args: requireArgCount(1, 1, "the ID or name of one job"),
+		Use: "why JOB", Short: "Explain why a job is pending, running or finished", Args: clibase.RequireArgCount(1, 1, "the ID or name of one job"),
 		Long: `Explain why a job is in its current state.
 
 For a pending job, the command shows the main reason, the expected start time, and the changes that
@@ -38,56 +39,56 @@ job that trains across sites, the command shows the last round and the status of
 Use -v to show all reasons and the job's recent events.`,
 		Example: "  llmos why train-1\n  llmos why -v train-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				answer, err := s.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: args[0], Logs: true})
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, answer, func() {
+				return a.PrintResult(&f, answer, func() {
 					showExplanation(a, answer, verbose)
 					showFailures(a, answer.Failures, verbose)
 				})
 			})
 		},
 	}
-	c.addFlags(cmd)
-	f.addFlag(cmd)
+	c.AddFlags(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "show all reasons and the job's recent events")
 	return cmd
 }
 
-func showExplanation(a *app, e *pb.Explanation, verbose bool) {
-	t := a.stdoutColorizer()
-	state := enumDisplayName(e.State.String(), "JOB_STATE_")
+func showExplanation(a *clibase.App, e *pb.Explanation, verbose bool) {
+	t := a.StdoutColorizer()
+	state := clibase.EnumDisplayName(e.State.String(), "JOB_STATE_")
 	verb := " is "
 	if e.State == pb.JobState_JOB_STATE_SUCCEEDED || e.State == pb.JobState_JOB_STATE_FAILED { // these states read as verbs: "train-1 failed"
 		verb = " "
 	}
-	a.printf("%s%s%s", t.colorize(styleBold, e.JobId), verb, t.colorize(stateColor(state), state))
+	a.Printf("%s%s%s", t.Colorize(clibase.StyleBold, e.JobId), verb, t.Colorize(clibase.StateColor(state), state))
 	if e.Reason != "" && e.State == pb.JobState_JOB_STATE_CANCELLED { // the user who stopped the job wrote the reason
-		a.printData(": %s", sanitizeLine(e.Reason))
+		a.PrintData(": %s", clibase.SanitizeLine(e.Reason))
 	} else if e.Reason != "" {
-		a.printf(": %s", sanitizeLine(e.Reason))
+		a.Printf(": %s", clibase.SanitizeLine(e.Reason))
 	}
-	a.printf("\n")
+	a.Printf("\n")
 	for _, service := range e.Services {
-		a.printf("service %s: %s\n", service.JobId, sanitizeLine(service.Reason))
+		a.Printf("service %s: %s\n", service.JobId, clibase.SanitizeLine(service.Reason))
 	}
 	showStartEstimate(a, e)
 	if refused := lastRejectedCheckpoint(e.Events); refused != nil && !verbose {
-		a.printf("%s\n", sanitizeLine(refused.Message))
+		a.Printf("%s\n", clibase.SanitizeLine(refused.Message))
 	}
 	showCheckpointProtection(a, e.CheckpointProtection)
 	showRounds(a, e, verbose)
 	for _, network := range e.Network {
-		a.printf("network %s\n", sanitizeLine(network))
+		a.Printf("network %s\n", clibase.SanitizeLine(network))
 	}
 	for _, warning := range slices.Concat(e.CheckpointWarnings, e.NetworkWarnings, e.Warnings) {
-		a.printf("warning: %s\n", sanitizeLine(warning))
+		a.Printf("warning: %s\n", clibase.SanitizeLine(warning))
 	}
 	if !verbose {
 		if len(e.Details)+len(e.Events) > 0 {
-			a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "for details, run: llmos why -v "+e.JobId))
+			a.Eprintf("%s\n", a.StderrColorizer().Colorize(clibase.StyleFaint, "for details, run: llmos why -v "+e.JobId))
 		}
 		return
 	}
@@ -95,18 +96,18 @@ func showExplanation(a *app, e *pb.Explanation, verbose bool) {
 	if len(e.Events) == 0 {
 		return
 	}
-	a.printf("\n")
+	a.Printf("\n")
 	for _, ev := range e.Events[max(len(e.Events)-maxWhyEvents, 0):] {
-		at := time.UnixMilli(ev.TimeMs).In(a.location).Format(time.TimeOnly)
-		a.printf("  %s  %s\n", t.colorize(styleFaint, at), sanitizeLine(cmp.Or(ev.Message, ev.Kind)))
+		at := time.UnixMilli(ev.TimeMs).In(a.Location).Format(time.TimeOnly)
+		a.Printf("  %s  %s\n", t.Colorize(clibase.StyleFaint, at), clibase.SanitizeLine(cmp.Or(ev.Message, ev.Kind)))
 	}
 }
 
 // showRounds prints the rounds of a job that trains across sites. The server lists the sites with a
 // problem first.
-func showRounds(a *app, e *pb.Explanation, verbose bool) {
+func showRounds(a *clibase.App, e *pb.Explanation, verbose bool) {
 	for _, line := range e.Rounds.GetSummary() {
-		a.printf("%s\n", sanitizeLine(line))
+		a.Printf("%s\n", clibase.SanitizeLine(line))
 	}
 	var sites []string
 	for _, site := range e.Rounds.GetSites() {
@@ -116,16 +117,16 @@ func showRounds(a *app, e *pb.Explanation, verbose bool) {
 		sites = append(sites[:maxWhySites], "and "+humanize.Plural(omitted, "more site"))
 	}
 	for _, site := range sites {
-		a.printf("%s\n", sanitizeLine(site))
+		a.Printf("%s\n", clibase.SanitizeLine(site))
 	}
 }
 
 // showFailures prints the end of a failed job's log. For an array, it prints one error line for each
 // cause, and the log of the most frequent cause. With verbose, it prints the log of every cause.
-func showFailures(a *app, groups []*pb.FailureGroup, verbose bool) {
-	faint := func(text string) string { return a.stdoutColorizer().colorize(styleFaint, text) }
+func showFailures(a *clibase.App, groups []*pb.FailureGroup, verbose bool) {
+	faint := func(text string) string { return a.StdoutColorizer().Colorize(clibase.StyleFaint, text) }
 	if len(groups) > 0 && groups[0].Indices != "" {
-		a.printf("\n%s\n", faint("failures by cause:"))
+		a.Printf("\n%s\n", faint("failures by cause:"))
 	}
 	for _, g := range groups {
 		if g.Indices == "" {
@@ -135,9 +136,9 @@ func showFailures(a *app, groups []*pb.FailureGroup, verbose bool) {
 		if len(indices) > maxWhyIndexText {
 			indices = indices[:strings.LastIndexByte(indices[:maxWhyIndexText], ',')+1] + "..."
 		}
-		a.printData("  %s (%s %s): %s\n", humanize.Plural(g.Count, "job"), humanize.PluralForm(int(g.Count), "index", "indices"), indices, sanitizeLine(g.Reason))
+		a.PrintData("  %s (%s %s): %s\n", humanize.Plural(g.Count, "job"), humanize.PluralForm(int(g.Count), "index", "indices"), indices, clibase.SanitizeLine(g.Reason))
 		if g.ErrorLine != "" {
-			a.printData("    %s\n", sanitizeLine(g.ErrorLine))
+			a.PrintData("    %s\n", clibase.SanitizeLine(g.ErrorLine))
 		}
 	}
 	for i, g := range groups {
@@ -148,9 +149,9 @@ func showFailures(a *app, groups []*pb.FailureGroup, verbose bool) {
 		if g.Indices != "" {
 			title = fmt.Sprintf("end of the log of %s:", g.JobId)
 		}
-		a.printf("\n%s\n", faint(title))
+		a.Printf("\n%s\n", faint(title))
 		for _, line := range g.Log {
-			a.printData("  %s\n", sanitizeLine(line))
+			a.PrintData("  %s\n", clibase.SanitizeLine(line))
 		}
 	}
 }
@@ -171,28 +172,28 @@ func lastRejectedCheckpoint(events []*pb.Event) (refused *pb.Event) {
 
 // showStartEstimate prints the changes that would let a job start now, the job's queue position and
 // expected start time, and the suggested remedy.
-func showStartEstimate(a *app, e *pb.Explanation) {
-	t := a.stdoutColorizer()
+func showStartEstimate(a *clibase.App, e *pb.Explanation) {
+	t := a.StdoutColorizer()
 	if len(e.GetWouldStart()) > 0 {
-		a.printf("%s %s\n", t.colorize(styleFaint, "could start now:"), sanitizeLine(strings.Join(e.WouldStart, "; or ")))
+		a.Printf("%s %s\n", t.Colorize(clibase.StyleFaint, "could start now:"), clibase.SanitizeLine(strings.Join(e.WouldStart, "; or ")))
 	}
 	if n := e.GetPosition(); n > 0 {
-		a.printf("%s %d\n", t.colorize(styleFaint, "position in the queue:"), n)
+		a.Printf("%s %d\n", t.Colorize(clibase.StyleFaint, "position in the queue:"), n)
 	}
 	if ms := e.GetExpectedStartMs(); ms > 0 {
 		label := "expected start:"
 		if e.GetState() == pb.JobState_JOB_STATE_SCHEDULED {
 			label = "next run:"
 		}
-		a.printf("%s %s\n", t.colorize(styleFaint, label), a.formatFutureTime(ms))
+		a.Printf("%s %s\n", t.Colorize(clibase.StyleFaint, label), a.FormatFutureTime(ms))
 	}
 	if e.GetRemedy() != "" {
-		a.printf("%s %s\n", t.colorize(styleFaint, "next step:"), sanitizeLine(e.Remedy))
+		a.Printf("%s %s\n", t.Colorize(clibase.StyleFaint, "next step:"), clibase.SanitizeLine(e.Remedy))
 	}
 }
 
-func showExplanationDetails(a *app, e *pb.Explanation) {
+func showExplanationDetails(a *clibase.App, e *pb.Explanation) {
 	for _, d := range e.GetDetails() {
-		a.printf("  - %s\n", sanitizeLine(d))
+		a.Printf("  - %s\n", clibase.SanitizeLine(d))
 	}
 }

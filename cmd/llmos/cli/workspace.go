@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
@@ -30,7 +31,7 @@ type workspaceFlags struct {
 // flagsWithoutUseInWorkspace lists the job flags that the workspace's name and volume replace.
 var flagsWithoutUseInWorkspace = []string{"name", "workdir", "code", "save", "tasks", "no-environment"}
 
-func workspaceCommand(a *app) *cobra.Command {
+func workspaceCommand(a *clibase.App) *cobra.Command {
 	f := &workspaceFlags{}
 	cmd := &cobra.Command{
 		Use: "workspace NAME [-- COMMAND [ARGUMENT...]]", Short: "Open a shell whose files and packages outlive the job",
@@ -46,7 +47,7 @@ delete workspaces, use "llmos volume".`,
 		Example: "  llmos workspace dev --gpus 1\n  llmos workspace dev --gpus 0 -- git status\n  llmos workspace dev --keep -- true",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if dash := cmd.ArgsLenAtDash(); dash != 1 && (dash >= 0 || len(args) != 1) {
-				return invalidInputf("%s requires one name, and -- before a command", cmd.CommandPath()).
+				return clibase.InvalidInputf("%s requires one name, and -- before a command", cmd.CommandPath()).
 					Hint("run: llmos workspace NAME -- COMMAND")
 			}
 			return nil
@@ -62,9 +63,9 @@ delete workspaces, use "llmos volume".`,
 	return cmd
 }
 
-func runWorkspace(a *app, cmd *cobra.Command, f *workspaceFlags, name string, command []string) error {
+func runWorkspace(a *clibase.App, cmd *cobra.Command, f *workspaceFlags, name string, command []string) error {
 	if !taskconventions.IsValidVolumeName(name) {
-		return invalidInputf("invalid workspace name %s", fault.Quoted(name)).Hint(taskconventions.VolumeNameHint)
+		return clibase.InvalidInputf("invalid workspace name %s", fault.Quoted(name)).Hint(taskconventions.VolumeNameHint)
 	}
 	rejected := slices.Concat(flagsWithoutUseInWorkspace, multiJobFlags)
 	if err := cmdutil.RejectFlags(cmd.Flags(), "with llmos workspace", "omit the flag, or use: llmos shell", rejected...); err != nil {
@@ -73,14 +74,14 @@ func runWorkspace(a *app, cmd *cobra.Command, f *workspaceFlags, name string, co
 	if err := f.checkIdleTimeout(); err != nil {
 		return err
 	}
-	s, err := a.openSession(cmd.Context(), &f.run.conn)
+	s, err := a.OpenSession(cmd.Context(), &f.run.conn)
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer s.SaveAndClose()
 	volume, job, err := findWorkspace(cmd.Context(), s, f, name)
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	if job != nil {
 		return joinWorkspace(a, cmd, s, job, command)
@@ -92,7 +93,7 @@ func runWorkspace(a *app, cmd *cobra.Command, f *workspaceFlags, name string, co
 		spec, err = specForExistingWorkspace(a, cmd, s, f, volume)
 	}
 	if err != nil {
-		return s.diagnoseError(err)
+		return s.DiagnoseError(err)
 	}
 	for {
 		err := startShell(cmd.Context(), a, s, &f.shellFlags, spec, command)
@@ -104,14 +105,14 @@ func runWorkspace(a *app, cmd *cobra.Command, f *workspaceFlags, name string, co
 
 // dropMissingSecret reports whether err rejects spec for a secret that no longer exists, and then removes
 // that secret from spec. No flag can remove a secret from the settings of a workspace.
-func dropMissingSecret(a *app, spec *pb.JobSpec, err error) bool {
+func dropMissingSecret(a *clibase.App, spec *pb.JobSpec, err error) bool {
 	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 		return false
 	}
 	role := spec.Roles[0]
 	for i, use := range role.Secrets {
 		if fault.From(err).Fault.Field == "roles[0].secrets."+use.Name {
-			a.eprintf("warning: the workspace opens without the secret %s, which no longer exists\n", use.Secret)
+			a.Eprintf("warning: the workspace opens without the secret %s, which no longer exists\n", use.Secret)
 			role.Secrets = slices.Delete(role.Secrets, i, i+1)
 			return true
 		}
@@ -120,8 +121,8 @@ func dropMissingSecret(a *app, spec *pb.JobSpec, err error) bool {
 }
 
 // findWorkspace returns the volume of a workspace, and the workspace's pending or running job. Both can be nil.
-func findWorkspace(ctx context.Context, s *session, f *workspaceFlags, name string) (*pb.Volume, *pb.Job, error) {
-	view, _, err := getVolume(ctx, s, f.run.conn.timeout, name, cmp.Or(f.run.spec.schedule.queue, s.contextQueue()))
+func findWorkspace(ctx context.Context, s *clibase.Session, f *workspaceFlags, name string) (*pb.Volume, *pb.Job, error) {
+	view, _, err := getVolume(ctx, s, f.run.conn.Timeout, name, cmp.Or(f.run.spec.schedule.queue, s.ContextQueue()))
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 		if f.run.spec.schedule.queue != "" {
 			return nil, nil, nil
@@ -136,7 +137,7 @@ func findWorkspace(ctx context.Context, s *session, f *workspaceFlags, name stri
 		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a shared volume of queue %s, not a workspace", name, d.Queue).
 			Hint("choose another name, or mount the volume with: llmos shell --volume %s", name)
 	}
-	ctx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
+	ctx, cancel := context.WithTimeout(ctx, f.run.conn.Timeout)
 	defer cancel()
 	for _, ref := range []string{view.Volume.Writer.GetJobId(), name} { // a pending job is not the writer yet
 		if ref == "" {
@@ -156,8 +157,8 @@ func findWorkspace(ctx context.Context, s *session, f *workspaceFlags, name stri
 }
 
 // findWorkspaceInAnyQueue returns the volume of the user's only workspace with the given name, or nil.
-func findWorkspaceInAnyQueue(ctx context.Context, s *session, f *workspaceFlags, name string) (found *pb.VolumeView, err error) {
-	listCtx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
+func findWorkspaceInAnyQueue(ctx context.Context, s *clibase.Session, f *workspaceFlags, name string) (found *pb.VolumeView, err error) {
+	listCtx, cancel := context.WithTimeout(ctx, f.run.conn.Timeout)
 	defer cancel()
 	list, err := listAllVolumes(listCtx, s, "")
 	if err != nil {
@@ -168,14 +169,14 @@ func findWorkspaceInAnyQueue(ctx context.Context, s *session, f *workspaceFlags,
 		if !d.Personal || d.Name != name {
 			continue
 		}
-		view, _, err := getVolume(ctx, s, f.run.conn.timeout, d.Id, "")
+		view, _, err := getVolume(ctx, s, f.run.conn.Timeout, d.Id, "")
 		switch {
 		case err != nil:
 			return nil, err
 		case view.Volume.Workspace == nil: // only the owner gets the settings
 			continue
 		case found != nil:
-			return nil, invalidInputf("queues %s and %s both have your workspace %s", found.Volume.Definition.Queue, d.Queue, name).
+			return nil, clibase.InvalidInputf("queues %s and %s both have your workspace %s", found.Volume.Definition.Queue, d.Queue, name).
 				Hint("select the queue with --queue")
 		}
 		found = view
@@ -184,7 +185,7 @@ func findWorkspaceInAnyQueue(ctx context.Context, s *session, f *workspaceFlags,
 }
 
 // joinWorkspace opens another shell in the job of a workspace. That shell's exit does not stop the job.
-func joinWorkspace(a *app, cmd *cobra.Command, s *session, job *pb.Job, command []string) error {
+func joinWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, job *pb.Job, command []string) error {
 	flags := slices.DeleteFunc(append(specFlagNames(), "idle", "size"), func(name string) bool { return name == "queue" })
 	err := cmdutil.RejectFlags(cmd.Flags(), "while the workspace is open in job "+job.Id, "stop the job first: llmos stop "+job.Id,
 		flags...)
@@ -194,12 +195,12 @@ func joinWorkspace(a *app, cmd *cobra.Command, s *session, job *pb.Job, command 
 	if err := waitForShellJobStart(cmd.Context(), a, s, job.Id); err != nil {
 		return err
 	}
-	a.eprintf("the workspace is already open; to stop it, run: llmos stop %s\n", job.Id)
+	a.Eprintf("the workspace is already open; to stop it, run: llmos stop %s\n", job.Id)
 	return execInTask(cmd.Context(), a, s, &pb.ExecStart{JobId: job.Id, Command: command}, true)
 }
 
 // specForExistingWorkspace returns the spec of the workspace's last job, modified by the flags.
-func specForExistingWorkspace(a *app, cmd *cobra.Command, s *session, f *workspaceFlags, v *pb.Volume) (*pb.JobSpec, error) {
+func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *workspaceFlags, v *pb.Volume) (*pb.JobSpec, error) {
 	name := v.Definition.Name
 	flags := cmd.Flags()
 	err := cmdutil.RejectFlags(flags, "with an existing workspace, which keeps its code and packages",
@@ -240,17 +241,17 @@ func specForExistingWorkspace(a *app, cmd *cobra.Command, s *session, f *workspa
 	if !flags.Changed("input") {
 		return spec, nil
 	}
-	return spec, newJobPreparer(a, s, &f.run.spec, f.run.conn.timeout).PrepareInputs(cmd.Context(), spec)
+	return spec, newJobPreparer(a, s, &f.run.spec, f.run.conn.Timeout).PrepareInputs(cmd.Context(), spec)
 }
 
 func errHomeVolumeFlag(name string) error {
-	return invalidInputf("--volume cannot change the home directory of workspace %s", name).Hint("use --volume only for other volumes")
+	return clibase.InvalidInputf("--volume cannot change the home directory of workspace %s", name).Hint("use --volume only for other volumes")
 }
 
 // dropMissingInputs removes the inputs and volumes that no longer exist, so that the workspace can always
 // open. It warns about each loss. The code and the environment are no loss if the workspace has its own copy.
-func dropMissingInputs(ctx context.Context, a *app, s *session, f *workspaceFlags, spec *pb.JobSpec) error {
-	ctx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
+func dropMissingInputs(ctx context.Context, a *clibase.App, s *clibase.Session, f *workspaceFlags, spec *pb.JobSpec) error {
+	ctx, cancel := context.WithTimeout(ctx, f.run.conn.Timeout)
 	defer cancel()
 	role := spec.Roles[0]
 	var inputs []*pb.InputSpec
@@ -265,7 +266,7 @@ func dropMissingInputs(ctx context.Context, a *app, s *session, f *workspaceFlag
 		case jobspec.IsProjectInput(in):
 			lacksProject = true
 		default:
-			a.eprintf("warning: the workspace opens without the input %s, which no longer exists\n", jobspec.FormatArtifact(in.Artifact))
+			a.Eprintf("warning: the workspace opens without the input %s, which no longer exists\n", jobspec.FormatArtifact(in.Artifact))
 		}
 	}
 	role.Inputs = inputs
@@ -276,11 +277,11 @@ func dropMissingInputs(ctx context.Context, a *app, s *session, f *workspaceFlag
 	}
 	mounts := role.Volumes[:1:1]
 	for _, m := range role.Volumes[1:] {
-		switch _, _, err := getVolume(ctx, s, f.run.conn.timeout, m.Name, spec.Queue); {
+		switch _, _, err := getVolume(ctx, s, f.run.conn.Timeout, m.Name, spec.Queue); {
 		case err == nil:
 			mounts = append(mounts, m)
 		case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND:
-			a.eprintf("warning: the workspace opens without the volume %s, which no longer exists\n", m.Name)
+			a.Eprintf("warning: the workspace opens without the volume %s, which no longer exists\n", m.Name)
 		default:
 			return err
 		}
@@ -291,23 +292,23 @@ func dropMissingInputs(ctx context.Context, a *app, s *session, f *workspaceFlag
 
 // warnIfProjectIsNotInstalled warns if the stored files of a workspace lack the copy of the project. That
 // happens if the workspace's first job has ended early.
-func warnIfProjectIsNotInstalled(ctx context.Context, a *app, s *session, f *workspaceFlags, home *pb.VolumeMount) error {
-	view, index, err := getVolume(ctx, s, f.run.conn.timeout, home.Id, "")
+func warnIfProjectIsNotInstalled(ctx context.Context, a *clibase.App, s *clibase.Session, f *workspaceFlags, home *pb.VolumeMount) error {
+	view, index, err := getVolume(ctx, s, f.run.conn.Timeout, home.Id, "")
 	if err != nil {
 		return err
 	}
 	isInstalled, err := hasInstalledProject(ctx, s, view, index)
 	switch {
 	case err != nil: // the only copies may be on nodes that are down; the job then waits for them
-		a.eprintf("warning: cannot check that workspace %s has a copy of its code and packages: %v\n", home.Name, err)
+		a.Eprintf("warning: cannot check that workspace %s has a copy of its code and packages: %v\n", home.Name, err)
 	case !isInstalled:
-		a.eprintf("warning: workspace %s has no complete copy of its code and packages, and their upload no longer exists\n", home.Name)
-		a.eprintf("to start over, run: llmos volume rm %s\n", home.Name)
+		a.Eprintf("warning: workspace %s has no complete copy of its code and packages, and their upload no longer exists\n", home.Name)
+		a.Eprintf("to start over, run: llmos volume rm %s\n", home.Name)
 	}
 	return nil
 }
 
-func hasInstalledProject(ctx context.Context, s *session, view *pb.VolumeView, index uint64) (bool, error) {
+func hasInstalledProject(ctx context.Context, s *clibase.Session, view *pb.VolumeView, index uint64) (bool, error) {
 	if view.Volume.Version == 0 {
 		return false, nil
 	}

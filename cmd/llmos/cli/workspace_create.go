@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/project"
 	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
@@ -27,7 +28,7 @@ const defaultProjectDir = "project"
 
 // createWorkspace uploads the current directory, and returns the spec of the workspace's first job. It
 // creates the workspace's volume, unless a task has already used existing, which may be nil.
-func createWorkspace(a *app, cmd *cobra.Command, s *session, f *workspaceFlags, name string, existing *pb.Volume) (*pb.JobSpec, error) {
+func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *workspaceFlags, name string, existing *pb.Volume) (*pb.JobSpec, error) {
 	limit, err := parseVolumeSize(f.size)
 	if err != nil {
 		return nil, err
@@ -51,7 +52,7 @@ func createWorkspace(a *app, cmd *cobra.Command, s *session, f *workspaceFlags, 
 	if slices.ContainsFunc(role.Volumes, func(m *pb.VolumeMount) bool { return m.Name == name || m.Project != "" }) {
 		return nil, errHomeVolumeFlag(name)
 	}
-	p := newJobPreparer(a, s, flags, f.run.conn.timeout)
+	p := newJobPreparer(a, s, flags, f.run.conn.Timeout)
 	p.WaitForBuilds = true
 	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 		return nil, err
@@ -73,7 +74,7 @@ func createWorkspace(a *app, cmd *cobra.Command, s *session, f *workspaceFlags, 
 			return nil, err
 		}
 		if !isRemoved {
-			a.eprintf("note: the workspace uses the existing volume %s, so it gets no git history and keeps the volume's size limit\n",
+			a.Eprintf("note: the workspace uses the existing volume %s, so it gets no git history and keeps the volume's size limit\n",
 				name)
 			return spec, nil
 		}
@@ -85,19 +86,19 @@ func createWorkspace(a *app, cmd *cobra.Command, s *session, f *workspaceFlags, 
 	if err := uploadGitHistory(cmd.Context(), a, s, dir, home.Project, req); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(cmd.Context(), f.run.conn.timeout)
+	ctx, cancel := context.WithTimeout(cmd.Context(), f.run.conn.Timeout)
 	defer cancel()
 	if _, err := s.CreateVolume(ctx, req); err != nil {
 		return nil, err
 	}
-	a.eprintf("created workspace %s, with a limit of %s\n", name, humanize.LimitBytes(req.LimitBytes))
+	a.Eprintf("created workspace %s, with a limit of %s\n", name, humanize.LimitBytes(req.LimitBytes))
 	return spec, nil
 }
 
 // removeVolumeIfUnused removes a volume that no task has ever had. Such a volume has at most the git history
 // of an interrupted creation, which may not match the code of this one.
-func removeVolumeIfUnused(ctx context.Context, s *session, f *workspaceFlags, id string) (isRemoved bool, err error) {
-	view, _, err := getVolume(ctx, s, f.run.conn.timeout, id, "") // a job may have run during the upload
+func removeVolumeIfUnused(ctx context.Context, s *clibase.Session, f *workspaceFlags, id string) (isRemoved bool, err error) {
+	view, _, err := getVolume(ctx, s, f.run.conn.Timeout, id, "") // a job may have run during the upload
 	if err != nil {
 		return false, err
 	}
@@ -106,32 +107,32 @@ func removeVolumeIfUnused(ctx context.Context, s *session, f *workspaceFlags, id
 	if !hasOnlyFirstContent || view.Status == pb.VolumeStatus_VOLUME_STATUS_UNCONFIRMED {
 		return false, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, f.run.conn.timeout)
+	ctx, cancel := context.WithTimeout(ctx, f.run.conn.Timeout)
 	defer cancel()
 	_, err = s.RemoveVolume(ctx, &pb.RemoveVolumeRequest{Name: id})
 	return err == nil, err
 }
 
 // workspaceSourceDir returns the directory that a new workspace copies. It returns "" in the user's home directory.
-func workspaceSourceDir(a *app) (string, error) {
-	dir, err := a.getwd()
+func workspaceSourceDir(a *clibase.App) (string, error) {
+	dir, err := a.Getwd()
 	if err != nil {
-		return "", invalidInputf("cannot determine the working directory: %w", err)
+		return "", clibase.InvalidInputf("cannot determine the working directory: %w", err)
 	}
-	if home, _ := os.UserHomeDir(); project.IsHomeOrAbove(dir, cmp.Or(a.getenv("HOME"), home)) {
+	if home, _ := os.UserHomeDir(); project.IsHomeOrAbove(dir, cmp.Or(a.Getenv("HOME"), home)) {
 		return "", nil
 	}
 	return dir, nil
 }
 
 // uploadGitHistory makes the repository of dir, if it has one, the first content of the volume that req creates.
-func uploadGitHistory(ctx context.Context, a *app, s *session, dir, projectDir string, req *pb.CreateVolumeRequest) error {
+func uploadGitHistory(ctx context.Context, a *clibase.App, s *clibase.Session, dir, projectDir string, req *pb.CreateVolumeRequest) error {
 	if dir == "" {
 		return nil
 	}
 	if has, top := project.HasGitHistory(dir); !has {
 		if top != "" {
-			a.eprintf("note: the workspace gets no git history; for that, create a workspace in %s\n", sanitizeLine(top))
+			a.Eprintf("note: the workspace gets no git history; for that, create a workspace in %s\n", clibase.SanitizeLine(top))
 		}
 		return nil
 	}
@@ -160,7 +161,7 @@ func uploadGitHistory(ctx context.Context, a *app, s *session, dir, projectDir s
 		return err
 	}
 	bar.clear()
-	a.eprintf("uploaded the git history (sent %s)\n", humanize.Bytes(sent))
+	a.Eprintf("uploaded the git history (sent %s)\n", humanize.Bytes(sent))
 	req.NodeId = upload.NodeId
 	req.ManifestSha256 = upload.ManifestSha256
 	return nil

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/agent/device/xid"
+	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
 	pb "llmos/proto/llmos/v1"
 )
@@ -31,11 +32,11 @@ To override the actions, start the agent with --xid-actions FILE. Each line of t
 action for one code, such as "79: needs reset". The line "unknown: ignore" sets the action for all
 unlisted codes.`
 
-func xidCommand(a *app) *cobra.Command {
+func xidCommand(a *clibase.App) *cobra.Command {
 	var actions string
-	var f outputFormat
+	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "xid [CODE]", Short: "Show how agents respond to NVIDIA Xid errors", Long: xidLong, Args: requireArgCount(0, 1, "at most one Xid code"),
+		Use: "xid [CODE]", Short: "Show how agents respond to NVIDIA Xid errors", Long: xidLong, Args: clibase.RequireArgCount(0, 1, "at most one Xid code"),
 		Example: "  llmos xid\n  llmos xid 79\n  llmos xid --xid-actions /etc/llmos/xid.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			t, err := xid.ParseOverrides(cmd.Context(), actions)
@@ -46,7 +47,7 @@ func xidCommand(a *app) *cobra.Command {
 			if len(args) > 0 {
 				code, err := strconv.ParseUint(args[0], 10, 32)
 				if err != nil {
-					return invalidInputf("invalid Xid code %q", args[0]).Hint("to list the codes, run: llmos xid")
+					return clibase.InvalidInputf("invalid Xid code %q", args[0]).Hint("to list the codes, run: llmos xid")
 				}
 				rows = []xid.Entry{t.Lookup(uint32(code))}
 			}
@@ -54,25 +55,25 @@ func xidCommand(a *app) *cobra.Command {
 			for _, x := range rows {
 				list.Xids = append(list.Xids, &pb.XIDAction{Code: x.Code, Meaning: x.Meaning, Action: x.Action.String(), Changed: x.Overridden})
 			}
-			return a.printResult(&f, list, func() { showXIDActions(a, list, len(args) == 0) })
+			return a.PrintResult(&f, list, func() { showXIDActions(a, list, len(args) == 0) })
 		},
 	}
-	f.addFlag(cmd)
+	f.AddFlag(cmd)
 	cmd.Flags().StringVar(&actions, "xid-actions", "", "show the actions after applying override `RULES`: a file, or a list such as '79=drain node,31=ignore'")
 	return cmd
 }
 
-func showXIDActions(a *app, list *pb.XIDActions, rest bool) {
-	t := &table{header: []string{"XID", "ACTION", "MEANING"}, rightAligned: map[int]bool{0: true}}
+func showXIDActions(a *clibase.App, list *pb.XIDActions, rest bool) {
+	t := &clibase.Table{Header: []string{"XID", "ACTION", "MEANING"}, RightAligned: map[int]bool{0: true}}
 	for _, x := range list.Xids {
-		action := plainCell(x.Action)
+		action := clibase.PlainCell(x.Action)
 		if x.Changed {
-			action = tableCell{x.Action + " *", colorYellow}
+			action = clibase.TableCell{Text: x.Action + " *", Color: clibase.ColorYellow}
 		}
-		t.addRow(plainCell(fmt.Sprint(x.Code)), action, plainCell(x.Meaning))
+		t.AddRow(clibase.PlainCell(fmt.Sprint(x.Code)), action, clibase.PlainCell(x.Meaning))
 	}
 	if rest {
-		t.addRow(plainCell("other"), plainCell(list.Unknown), plainCell("any code that is not listed"))
+		t.AddRow(clibase.PlainCell("other"), clibase.PlainCell(list.Unknown), clibase.PlainCell("any code that is not listed"))
 	}
-	a.printTable(t)
+	a.PrintTable(t)
 }

@@ -18,7 +18,7 @@ import (
 
 const (
 	exitCodesPage = "exit-codes.md"
-	cliErrorsFile = "cmd/llmos/cli/errors.go"
+	cliErrorsFile = "cmd/llmos/cli/clibase/errors.go"
 )
 
 // cliExitCodes describes the exit code constants of the CLI.

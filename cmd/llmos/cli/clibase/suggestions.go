@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import (
 	"io"
@@ -32,16 +32,16 @@ var (
 	suggestionEndPattern = lazyregexp.New(`\n|[;,] | -- | #|\bllmos `)
 )
 
-// clusterFlag is a flag that selects a cluster, with the value that the user gave.
-type clusterFlag struct {
-	name, value string
+// ClusterFlag is a flag that selects a cluster, with the value that the user gave.
+type ClusterFlag struct {
+	Name, Value string
 	onlyLogin   bool // only a suggested login needs the flag
 }
 
-// recordClusterFlags remembers the cluster flags on the command line of cmd. It must run before the
+// RecordClusterFlags remembers the cluster flags on the command line of cmd. It must run before the
 // environment fills in flags, because a suggested command inherits the environment.
-func (a *app) recordClusterFlags(cmd *cobra.Command) {
-	a.clusterFlags = nil
+func (a *App) RecordClusterFlags(cmd *cobra.Command) {
+	a.ClusterFlags = nil
 	for _, name := range clusterFlagNames {
 		f := cmd.Flags().Lookup(name)
 		if f == nil || !f.Changed {
@@ -52,18 +52,18 @@ func (a *app) recordClusterFlags(cmd *cobra.Command) {
 			value = strings.Join(list.GetSlice(), ",")
 		}
 		if name == "client-dir" && value != "" { // the user may paste the command in another directory
-			if dir, err := a.absPath(value); err == nil {
+			if dir, err := a.AbsPath(value); err == nil {
 				value = strings.TrimSuffix(dir, string(filepath.Separator)+".")
 			}
 		}
 		// A login saves the server's address.
-		a.clusterFlags = append(a.clusterFlags, clusterFlag{name: name, value: value, onlyLogin: name == "server" && cmd.Name() == "login"})
+		a.ClusterFlags = append(a.ClusterFlags, ClusterFlag{Name: name, Value: value, onlyLogin: name == "server" && cmd.Name() == "login"})
 	}
 }
 
-// addClusterFlags returns message with the user's cluster flags after the name of each suggested command.
-func (a *app) addClusterFlags(message string) string {
-	if len(a.clusterFlags) == 0 || !strings.Contains(message, "llmos ") {
+// AddClusterFlags returns message with the user's cluster flags after the name of each suggested command.
+func (a *App) AddClusterFlags(message string) string {
+	if len(a.ClusterFlags) == 0 || !strings.Contains(message, "llmos ") {
 		return message
 	}
 	var result strings.Builder
@@ -73,7 +73,7 @@ func (a *app) addClusterFlags(message string) string {
 		if start < skipUntil { // also true for a quoted string, which has no group
 			continue
 		}
-		cmd, length := a.findMentionedCommand(message[start:])
+		cmd, length := a.FindMentionedCommand(message[start:])
 		rest := message[start+length:]
 		if cmd == nil || articlePattern().MatchString(message[max(start-len(" another llmos"), 0):start]) || predicatePattern().MatchString(rest) {
 			continue
@@ -92,9 +92,9 @@ func (a *app) addClusterFlags(message string) string {
 	return result.String() + message[copied:]
 }
 
-// findMentionedCommand returns the command whose name follows the space at the start of text, or nil.
+// FindMentionedCommand returns the command whose name follows the space at the start of text, or nil.
 // length is the number of bytes up to the end of the name.
-func (a *app) findMentionedCommand(text string) (cmd *cobra.Command, length int) {
+func (a *App) FindMentionedCommand(text string) (cmd *cobra.Command, length int) {
 	for {
 		word := commandWordPattern().FindStringSubmatch(text[length:])
 		if word == nil {
@@ -110,7 +110,7 @@ func (a *app) findMentionedCommand(text string) (cmd *cobra.Command, length int)
 }
 
 // findSubcommand returns a subcommand of parent, or nil. A nil parent stands for the root command.
-func (a *app) findSubcommand(parent *cobra.Command, name string) *cobra.Command {
+func (a *App) findSubcommand(parent *cobra.Command, name string) *cobra.Command {
 	if parent != nil {
 		for _, cmd := range parent.Commands() {
 			if cmd.Name() == name || cmd.HasAlias(name) {
@@ -119,11 +119,11 @@ func (a *app) findSubcommand(parent *cobra.Command, name string) *cobra.Command 
 		}
 		return nil
 	}
-	return a.buildCommand(name)
+	return a.BuildCommand(name)
 }
 
 // missingClusterFlags returns the text to insert between the name of cmd and its suggested arguments.
-func (a *app) missingClusterFlags(cmd *cobra.Command, args []string) (text string) {
+func (a *App) missingClusterFlags(cmd *cobra.Command, args []string) (text string) {
 	has := func(name string) bool {
 		return slices.ContainsFunc(args, func(arg string) bool { return arg == "--"+name || strings.HasPrefix(arg, "--"+name+"=") })
 	}
@@ -132,24 +132,24 @@ func (a *app) missingClusterFlags(cmd *cobra.Command, args []string) (text strin
 	if !selectsCluster || has("help") || has("client-dir") {
 		return ""
 	}
-	for _, f := range a.clusterFlags {
-		isForOtherCluster := f.name == "server" && has("context")
-		if cmd.Flags().Lookup(f.name) != nil && !has(f.name) && !isForOtherCluster && (!f.onlyLogin || cmd.Name() == "login") {
-			text += " --" + f.name + " " + shellword.Quote(f.value)
+	for _, f := range a.ClusterFlags {
+		isForOtherCluster := f.Name == "server" && has("context")
+		if cmd.Flags().Lookup(f.Name) != nil && !has(f.Name) && !isForOtherCluster && (!f.onlyLogin || cmd.Name() == "login") {
+			text += " --" + f.Name + " " + shellword.Quote(f.Value)
 		}
 	}
 	return text
 }
 
-// messageWriter applies addClusterFlags to each write, which must consist of whole messages.
+// messageWriter applies AddClusterFlags to each write, which must consist of whole messages.
 type messageWriter struct {
-	a  *app
+	a  *App
 	to io.Writer
 }
 
 // Write implements io.Writer.
 func (w messageWriter) Write(p []byte) (int, error) {
-	if _, err := io.WriteString(w.to, w.a.addClusterFlags(string(p))); err != nil {
+	if _, err := io.WriteString(w.to, w.a.AddClusterFlags(string(p))); err != nil {
 		return 0, err
 	}
 	return len(p), nil

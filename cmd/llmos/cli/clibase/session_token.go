@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import (
 	"context"
@@ -11,19 +11,19 @@ import (
 	"llmos/transport"
 )
 
-// tokenEnvVar names the environment variable with the token that scripts use instead of a client
+// TokenEnvVar names the environment variable with the token that scripts use instead of a client
 // directory.
-const tokenEnvVar = "LLMOS_TOKEN"
+const TokenEnvVar = "LLMOS_TOKEN"
 
 // loginWithEnvToken exchanges a token for a certificate. The certificate stays in memory and is
 // renewed until ctx is canceled.
 func loginWithEnvToken(ctx context.Context, text string, servers []string) (*credentials.ClientConfig, *transport.Credentials, error) {
 	token, err := transport.ParseToken(text)
 	if err != nil {
-		return nil, nil, fault.From(err).At(tokenEnvVar, 0)
+		return nil, nil, fault.From(err).At(TokenEnvVar, 0)
 	}
 	if len(servers) == 0 {
-		return nil, nil, invalidInputf("%s is set, but no server address was specified", tokenEnvVar).Hint("set --server or LLMOS_SERVER to an address such as 10.0.0.1:7300")
+		return nil, nil, InvalidInputf("%s is set, but no server address was specified", TokenEnvVar).Hint("set --server or LLMOS_SERVER to an address such as 10.0.0.1:7300")
 	}
 	// Using the token's ID as the member ID tells the server to keep the token valid for further
 	// logins.

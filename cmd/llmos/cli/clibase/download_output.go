@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import "github.com/spf13/cobra"
 
@@ -7,25 +7,25 @@ type downloadResult struct {
 	Paths []string `json:"paths"`
 }
 
-// reportDownloadsAs makes a successful command print one downloadResult if the user selects JSON.
-func (a *app) reportDownloadsAs(cmd *cobra.Command, format *outputFormat) {
+// ReportDownloadsAs makes a successful command print one downloadResult if the user selects JSON.
+func (a *App) ReportDownloadsAs(cmd *cobra.Command, format *OutputFormat) {
 	download := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if !format.json || len(args) == 0 { // without arguments, `checkpoints pull` downloads nothing
+		if !format.JSON || len(args) == 0 { // without arguments, `checkpoints pull` downloads nothing
 			return download(cmd, args)
 		}
 		a.downloads = &downloadResult{Paths: []string{}}
 		if err := download(cmd, args); err != nil {
 			return err
 		}
-		return a.printJSONValue(a.downloads)
+		return a.PrintJSONValue(a.downloads)
 	}
 }
 
-// reportDownload reports a file or a directory that is complete.
-func (a *app) reportDownload(path string) {
+// ReportDownload reports a file or a directory that is complete.
+func (a *App) ReportDownload(path string) {
 	if a.downloads == nil {
-		a.printData("%s\n", path)
+		a.PrintData("%s\n", path)
 		return
 	}
 	a.downloads.Paths = append(a.downloads.Paths, path)

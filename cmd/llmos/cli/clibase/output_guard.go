@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import (
 	"context"
@@ -65,53 +65,53 @@ func (g *outputGuard) update(change func(*outputGuard)) {
 	}
 }
 
-// runGuarded calls run with a copy of a that has guarded output. It reports the errors of the
+// RunGuarded calls run with a copy of a that has guarded output. It reports the errors of the
 // command and of the output, and returns the exit code.
-func (a *app) runGuarded(ctx context.Context, run func(context.Context, *app) error) int {
+func (a *App) RunGuarded(ctx context.Context, run func(context.Context, *App) error) int {
 	commandCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	g := &outputGuard{stdout: a.out, cancel: cancel}
+	g := &outputGuard{stdout: a.Out, cancel: cancel}
 	guarded := *a
-	guarded.guard, guarded.out, guarded.errOut = g, guardedWriter{to: a.out, guard: g}, guardedWriter{to: a.errOut, guard: g, isStderr: true}
+	guarded.guard, guarded.Out, guarded.ErrOut = g, guardedWriter{to: a.Out, guard: g}, guardedWriter{to: a.ErrOut, guard: g, isStderr: true}
 	err := run(commandCtx, &guarded)
 	unguarded := *a
-	unguarded.clusterFlags = guarded.clusterFlags // for the hint of err
+	unguarded.ClusterFlags = guarded.ClusterFlags // for the hint of err
 	a = &unguarded
 	g.mu.Lock()
 	writeErr := g.err
 	g.mu.Unlock()
 	if writeErr == nil {
-		return a.reportError(ctx, err)
+		return a.ReportError(ctx, err)
 	}
-	code := exitFailed
+	code := ExitFailed
 	if err != nil && !errors.Is(err, writeErr) && !errors.Is(context.Cause(commandCtx), errOutputFailed) {
-		code = max(a.reportError(ctx, err), exitFailed)
+		code = max(a.ReportError(ctx, err), ExitFailed)
 	}
 	if pathErr := (*fs.PathError)(nil); errors.As(writeErr, &pathErr) {
 		writeErr = pathErr.Err
 	}
-	t := a.stderrColorizer()
-	a.eprintf("%s cannot write the output: %v\n", t.colorize(colorRed, "llmos:"), writeErr)
-	a.eprintf("%s redirect the output to a writable file; any change that the command made is still in effect\n", t.colorize(styleFaint, "hint:"))
+	t := a.StderrColorizer()
+	a.Eprintf("%s cannot write the output: %v\n", t.Colorize(ColorRed, "llmos:"), writeErr)
+	a.Eprintf("%s redirect the output to a writable file; any change that the command made is still in effect\n", t.Colorize(StyleFaint, "hint:"))
 	return code
 }
 
-// stopIfOutputFails cancels the command's context after a failed write. A command that runs until
+// StopIfOutputFails cancels the command's context after a failed write. A command that runs until
 // it is interrupted calls this method.
-func (a *app) stopIfOutputFails() {
+func (a *App) StopIfOutputFails() {
 	a.guard.update(func(g *outputGuard) { g.stopOnFailure = true })
 }
 
-// followOutput prepares a command that only waits for something to print. The command ends after a
+// FollowOutput prepares a command that only waits for something to print. The command ends after a
 // failed write, and also when the reader closes the pipe while the command is idle. streamsLogs
 // means that standard error carries task output.
-func (a *app) followOutput(ctx context.Context, streamsLogs bool) {
+func (a *App) FollowOutput(ctx context.Context, streamsLogs bool) {
 	a.guard.update(func(g *outputGuard) { g.stopOnFailure, g.following = true, streamsLogs })
 	f, isFile := a.guard.stdout.(*os.File)
 	if !isFile {
 		return
 	}
-	out := a.out
+	out := a.Out
 	go func() {
 		for ctxtime.Sleep(ctx, pipeCheckInterval) == nil {
 			if isReaderGone(f) {

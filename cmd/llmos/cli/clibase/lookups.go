@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import (
 	"context"
@@ -11,26 +11,26 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// resolveJobID resolves a job name to an ID, so that later calls refer to the same job even if a
+// ResolveJobID resolves a job name to an ID, so that later calls refer to the same job even if a
 // newer job takes the name.
-func resolveJobID(ctx context.Context, s *session, c *connectionFlags, job string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+func ResolveJobID(ctx context.Context, s *Session, c *ConnectionFlags, job string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: job})
 	if err != nil {
-		return "", s.diagnoseError(err)
+		return "", s.DiagnoseError(err)
 	}
 	return view.GetJob().GetId(), nil
 }
 
-// isLoopbackURL reports whether the host of a URL is localhost or a loopback address.
-func isLoopbackURL(text string) bool {
+// IsLoopbackURL reports whether the host of a URL is localhost or a loopback address.
+func IsLoopbackURL(text string) bool {
 	u, err := url.Parse(text)
 	return err == nil && (strings.EqualFold(u.Hostname(), "localhost") || net.ParseIP(u.Hostname()).IsLoopback())
 }
 
-// fetchNodeNames returns node names by ID. The map is empty if the request fails.
-func fetchNodeNames(ctx context.Context, s *session) map[string]string {
+// FetchNodeNames returns node names by ID. The map is empty if the request fails.
+func FetchNodeNames(ctx context.Context, s *Session) map[string]string {
 	names := map[string]string{}
 	nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{Stale: true})
 	if err != nil {
@@ -42,18 +42,18 @@ func fetchNodeNames(ctx context.Context, s *session) map[string]string {
 	return names
 }
 
-const requestIDBytes = 16 // random bytes, encoded as hex
+const RequestIDBytes = 16 // random bytes, encoded as hex
 
-func newRequestID() string {
-	b := make([]byte, requestIDBytes)
+func NewRequestID() string {
+	b := make([]byte, RequestIDBytes)
 	_, _ = rand.Read(b) // crypto/rand.Read never returns an error
 	return hex.EncodeToString(b)
 }
 
-// callerID returns the ID of the user as whom the session acts. A task acts as its job's owner.
-func (a *app) callerID(ctx context.Context, s *session) (string, error) {
-	if s.taskSocket != "" {
-		view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: a.getenv("LLMOS_JOB_ID")})
+// CallerID returns the ID of the user as whom the session acts. A task acts as its job's owner.
+func (a *App) CallerID(ctx context.Context, s *Session) (string, error) {
+	if s.TaskSocket != "" {
+		view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: a.Getenv("LLMOS_JOB_ID")})
 		return view.GetJob().GetUser(), err
 	}
 	// A name lookup also returns the caller, and is cheaper than the list of all users.

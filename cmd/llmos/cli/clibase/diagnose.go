@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import (
 	"context"
@@ -23,10 +23,10 @@ const (
 	maxDiagnosedServers = 16              // limits the number of status requests
 )
 
-// explainClusterUnavailable replaces an availability error with a diagnosis and a remedy. It
+// ExplainClusterUnavailable replaces an availability error with a diagnosis and a remedy. It
 // returns err unchanged if err has another cause or the cluster has a leader. dev is true for a
 // cluster created by `llmos dev`.
-func explainClusterUnavailable(ctx context.Context, err error, servers []string, dial func(addr string) (*grpc.ClientConn, error), dev bool) error {
+func ExplainClusterUnavailable(ctx context.Context, err error, servers []string, dial func(addr string) (*grpc.ClientConn, error), dev bool) error {
 	f := fault.From(err)
 	if errors.Is(err, context.Canceled) { // the user interrupted the command; do not delay the exit
 		return err
@@ -37,7 +37,7 @@ func explainClusterUnavailable(ctx context.Context, err error, servers []string,
 		return err
 	}
 	servers = servers[:min(len(servers), maxDiagnosedServers)]
-	missing, remedy := diagnoseQuorum(servers, fetchLocalStatuses(ctx, servers, dial), dev)
+	missing, remedy := DiagnoseQuorum(servers, fetchLocalStatuses(ctx, servers, dial), dev)
 	if missing == "" {
 		return err
 	}
@@ -69,9 +69,9 @@ func fetchLocalStatuses(ctx context.Context, servers []string, dial func(addr st
 	return answers
 }
 
-// diagnoseQuorum describes why the cluster is unavailable and how to fix the problem. Both results
+// DiagnoseQuorum describes why the cluster is unavailable and how to fix the problem. Both results
 // are empty if the cluster has a leader.
-func diagnoseQuorum(servers []string, answers []*pb.ClusterStatus, dev bool) (missing, remedy string) {
+func DiagnoseQuorum(servers []string, answers []*pb.ClusterStatus, dev bool) (missing, remedy string) {
 	var voters []*pb.ServerStatus
 	here := map[string]bool{} // IDs of the servers that responded
 	for _, a := range answers {

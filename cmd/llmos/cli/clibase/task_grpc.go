@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import (
 	"bufio"
@@ -33,7 +33,7 @@ func taskSocketDialer(socket string) func(addr string) (*grpc.ClientConn, error)
 
 // dialTaskSocketForGRPC connects to the task socket and upgrades the connection to gRPC.
 func dialTaskSocketForGRPC(ctx context.Context, socket string) (net.Conn, error) {
-	c, err := dialTaskSocket(ctx, socket)
+	c, err := DialTaskSocket(ctx, socket)
 	if err != nil {
 		return nil, err
 	}
@@ -65,16 +65,16 @@ const taskSocketRetryDelay = 100 * time.Millisecond
 // fallbackTaskSocket returns the path of the task socket if err means that no credentials were
 // found. It returns "" for other errors and outside a task.
 func fallbackTaskSocket(getenv func(name string) (value string, set bool), err error) string {
-	if token, _ := getenv(tokenEnvVar); token != "" || fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
+	if token, _ := getenv(TokenEnvVar); token != "" || fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
 		return ""
 	}
 	socket, _ := getenv("LLMOS_API")
 	return socket
 }
 
-// dialTaskSocket connects to the task socket. It retries refused connections, which occur while the
+// DialTaskSocket connects to the task socket. It retries refused connections, which occur while the
 // agent restarts.
-func dialTaskSocket(ctx context.Context, socket string) (net.Conn, error) {
+func DialTaskSocket(ctx context.Context, socket string) (net.Conn, error) {
 	for {
 		c, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
 		if !errors.Is(err, syscall.ECONNREFUSED) {

@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import (
 	"slices"
@@ -27,9 +27,9 @@ var flagBySpecField = map[string]string{
 	"roles[0].resources.gpu_memory": "--gpu-memory", "roles[0].resources.gpu_model": "--gpu-model",
 }
 
-// flagForSpecField returns the flag for a field or for the field's nearest parent. It returns "" if
+// FlagForSpecField returns the flag for a field or for the field's nearest parent. It returns "" if
 // there is no such flag.
-func flagForSpecField(field string) string {
+func FlagForSpecField(field string) string {
 	for field != "" {
 		if flag, known := flagBySpecField[field]; known {
 			return flag
@@ -42,14 +42,14 @@ func flagForSpecField(field string) string {
 // specFieldToFlagReplacer rewrites job file syntax in a hint as flag syntax.
 var specFieldToFlagReplacer = strings.NewReplacer("time_limit", "--time-limit", "may: [submit]", "--may submit", "count: 2..8", "--tasks 2..8", "replicas: ", "--replicas ", "gpu_share", "--gpu-share", "set gpus", "set --gpus", "set workdir", "set --workdir", "set name", "set --name")
 
-var errorAtField = cmdutil.ErrorAtField
+var ErrorAtField = cmdutil.ErrorAtField
 
-// mergeSpecErrors appends the errors in more to errs, skipping flags that already have an error in
+// MergeSpecErrors appends the errors in more to errs, skipping flags that already have an error in
 // errs.
-func mergeSpecErrors(errs, more jobspec.ErrorList) jobspec.ErrorList {
+func MergeSpecErrors(errs, more jobspec.ErrorList) jobspec.ErrorList {
 	known := slices.Clone(errs)
 	for _, e := range more {
-		if !slices.ContainsFunc(known, func(k *fault.Error) bool { return flagForSpecField(k.Fault.Field) == flagForSpecField(e.Fault.Field) }) {
+		if !slices.ContainsFunc(known, func(k *fault.Error) bool { return FlagForSpecField(k.Fault.Field) == FlagForSpecField(e.Fault.Field) }) {
 			errs = append(errs, e)
 		}
 	}

@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import (
 	"cmp"
@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// replaceUserIDs replaces the user ID in a field of each item with the user's name, for output that
+// ReplaceUserIDs replaces the user ID in a field of each item with the user's name, for output that
 // people read. field returns nil for an item without a user. An ID stays if its name is unavailable.
-func replaceUserIDs[T any](ctx context.Context, s *session, items []T, field func(T) *string) {
+func ReplaceUserIDs[T any](ctx context.Context, s *Session, items []T, field func(T) *string) {
 	var fields []*string
 	var ids []string
 	for _, item := range items {

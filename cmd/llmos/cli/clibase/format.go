@@ -1,4 +1,4 @@
-package cli
+package clibase
 
 import (
 	"cmp"
@@ -14,8 +14,8 @@ import (
 	"llmos/server/jobspec"
 )
 
-// formatDuration formats d with one or two units, such as 12s, 3m, 2h5m or 4d.
-func formatDuration(d time.Duration) string {
+// FormatDuration formats d with one or two units, such as 12s, 3m, 2h5m or 4d.
+func FormatDuration(d time.Duration) string {
 	d = max(d, 0)
 	switch {
 	case d < time.Minute:
@@ -33,21 +33,21 @@ func formatDuration(d time.Duration) string {
 	}
 }
 
-// sinceUnixMilli returns the time elapsed since the Unix timestamp ms, or 0 if ms is 0.
-func (a *app) sinceUnixMilli(ms int64) time.Duration {
+// SinceUnixMilli returns the time elapsed since the Unix timestamp ms, or 0 if ms is 0.
+func (a *App) SinceUnixMilli(ms int64) time.Duration {
 	if ms == 0 {
 		return 0
 	}
-	return a.now().Sub(time.UnixMilli(ms))
+	return a.Now().Sub(time.UnixMilli(ms))
 }
 
-// formatLocalTime formats a Unix millisecond timestamp in the local time zone. The date is omitted
+// FormatLocalTime formats a Unix millisecond timestamp in the local time zone. The date is omitted
 // for today.
-func (a *app) formatLocalTime(ms int64) string {
+func (a *App) FormatLocalTime(ms int64) string {
 	if ms == 0 {
 		return "-"
 	}
-	t, now := time.UnixMilli(ms).In(a.location), a.now().In(a.location)
+	t, now := time.UnixMilli(ms).In(a.Location), a.Now().In(a.Location)
 	switch {
 	case t.Year() == now.Year() && t.YearDay() == now.YearDay():
 		return t.Format("15:04")
@@ -57,40 +57,40 @@ func (a *app) formatLocalTime(ms int64) string {
 	return t.Format("2006-01-02 15:04")
 }
 
-// formatFutureTime formats a future time and the time remaining, such as "14:20 (in 12m)".
-func (a *app) formatFutureTime(ms int64) string {
-	d := time.UnixMilli(ms).Sub(a.now())
+// FormatFutureTime formats a future time and the time remaining, such as "14:20 (in 12m)".
+func (a *App) FormatFutureTime(ms int64) string {
+	d := time.UnixMilli(ms).Sub(a.Now())
 	if d < time.Minute {
 		return "within a minute"
 	}
-	return fmt.Sprintf("%s (in %s)", a.formatLocalTime(ms), formatDuration(d))
+	return fmt.Sprintf("%s (in %s)", a.FormatLocalTime(ms), FormatDuration(d))
 }
 
-// enumDisplayName converts an enum name for display. For example, JOB_STATE_RUNNING becomes
+// EnumDisplayName converts an enum name for display. For example, JOB_STATE_RUNNING becomes
 // "running".
-func enumDisplayName(name, prefix string) string {
+func EnumDisplayName(name, prefix string) string {
 	return strings.ToLower(strings.TrimPrefix(name, prefix))
 }
 
-// joinWithAnd joins words in the form "a, b and c".
-func joinWithAnd(words []string) string {
+// JoinWithAnd joins words in the form "a, b and c".
+func JoinWithAnd(words []string) string {
 	if len(words) < 2 {
 		return strings.Join(words, "")
 	}
 	return strings.Join(words[:len(words)-1], ", ") + " and " + words[len(words)-1]
 }
 
-func isOrAre(n int) string {
+func IsOrAre(n int) string {
 	if n == 1 {
 		return "is"
 	}
 	return "are"
 }
 
-func formatCount(n int64) string { return jobspec.FormatCount(n) }
+func FormatCount(n int64) string { return jobspec.FormatCount(n) }
 
-// formatByteRate formats bytes per second compactly, such as 0, 310, 1.5Ki or 42Mi.
-func formatByteRate(n int64) string {
+// FormatByteRate formats bytes per second compactly, such as 0, 310, 1.5Ki or 42Mi.
+func FormatByteRate(n int64) string {
 	value, unit := float64(n), 0
 	for value >= 1000 && unit < len(rateUnits)-1 {
 		value, unit = value/1024, unit+1
@@ -103,9 +103,9 @@ func formatByteRate(n int64) string {
 
 var rateUnits = []string{"", "Ki", "Mi", "Gi", "Ti"}
 
-// formatMeasuredSize formats a measured byte count in Mi or Gi. It returns "-" if there is no
+// FormatMeasuredSize formats a measured byte count in Mi or Gi. It returns "-" if there is no
 // measurement.
-func formatMeasuredSize(n int64) string {
+func FormatMeasuredSize(n int64) string {
 	switch {
 	case n <= 0:
 		return "-"
@@ -117,13 +117,13 @@ func formatMeasuredSize(n int64) string {
 	return fmt.Sprintf("%.0fMi", float64(n)/(1<<20))
 }
 
-// formatMilli formats thousandths without trailing zeros. For example, 1500 becomes "1.5".
-func formatMilli(milli int64) string {
+// FormatMilli formats thousandths without trailing zeros. For example, 1500 becomes "1.5".
+func FormatMilli(milli int64) string {
 	return strconv.FormatFloat(float64(milli)/1000, 'f', -1, 64)
 }
 
-// formatMetricValue formats v with about four significant digits.
-func formatMetricValue(v float64) string {
+// FormatMetricValue formats v with about four significant digits.
+func FormatMetricValue(v float64) string {
 	switch {
 	case v >= 1e9 || v <= -1e9:
 		return strconv.FormatFloat(v, 'g', 4, 64)
@@ -137,8 +137,8 @@ func formatMetricValue(v float64) string {
 	return strconv.FormatFloat(v, 'g', 4, 64)
 }
 
-// renderGauge draws part/total as a bar of gaugeWidth columns.
-func renderGauge(part, total int64) string {
+// RenderGauge draws part/total as a bar of gaugeWidth columns.
+func RenderGauge(part, total int64) string {
 	done := 0
 	if total > 0 {
 		done = int(gaugeWidth * min(max(part, 0), total) / total)
@@ -149,18 +149,18 @@ func renderGauge(part, total int64) string {
 // gaugeWidth is the width in columns of a progress bar in a table.
 const gaugeWidth = 8
 
-// maskDigits replaces numbers with "#", so that reasons that differ only in a counter compare
+// MaskDigits replaces numbers with "#", so that reasons that differ only in a counter compare
 // equal.
-func maskDigits(s string) string { return strings.Join(strings.FieldsFunc(s, unicode.IsDigit), "#") }
+func MaskDigits(s string) string { return strings.Join(strings.FieldsFunc(s, unicode.IsDigit), "#") }
 
-// formatRateLimit formats a rate limit, such as "60 requests, 100k tokens a minute".
-func formatRateLimit(l *pb.RateLimit) string {
+// FormatRateLimit formats a rate limit, such as "60 requests, 100k tokens a minute".
+func FormatRateLimit(l *pb.RateLimit) string {
 	var parts []string
 	if l.GetRequestsPerMin() > 0 {
-		parts = append(parts, formatCount(l.RequestsPerMin)+" requests")
+		parts = append(parts, FormatCount(l.RequestsPerMin)+" requests")
 	}
 	if l.GetTokensPerMin() > 0 {
-		parts = append(parts, formatCount(l.TokensPerMin)+" tokens")
+		parts = append(parts, FormatCount(l.TokensPerMin)+" tokens")
 	}
 	if len(parts) == 0 {
 		return "-"
@@ -168,8 +168,8 @@ func formatRateLimit(l *pb.RateLimit) string {
 	return strings.Join(parts, ", ") + " per minute"
 }
 
-// formatLabels formats labels sorted by name, such as "rack=r7, zone=a".
-func formatLabels(labels map[string]string) string {
+// FormatLabels formats labels sorted by name, such as "rack=r7, zone=a".
+func FormatLabels(labels map[string]string) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
 		parts = append(parts, name+"="+labels[name])
@@ -177,8 +177,8 @@ func formatLabels(labels map[string]string) string {
 	return cmp.Or(strings.Join(parts, ", "), "-")
 }
 
-func sortedKeys(m map[string]int) []string { return slices.Sorted(maps.Keys(m)) }
+func SortedKeys(m map[string]int) []string { return slices.Sorted(maps.Keys(m)) }
 
-func (a *app) formatDateTime(ms int64) string {
-	return time.UnixMilli(ms).In(a.location).Format(time.DateTime)
+func (a *App) FormatDateTime(ms int64) string {
+	return time.UnixMilli(ms).In(a.Location).Format(time.DateTime)
 }
