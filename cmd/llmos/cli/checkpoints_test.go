@@ -5,13 +5,14 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/clitest"
 )
 
 // TestCheckpointsCommandPrintsTable checks the output of llmos checkpoints when it is not a
 // terminal.
 func TestCheckpointsCommandPrintsTable(t *testing.T) {
-	a, out, _ := newTestApp()
-	at := func(seconds int64) int64 { return fixedNow.UnixMilli() - 1000*seconds }
+	a, out, _ := clitest.NewTestApp()
+	at := func(seconds int64) int64 { return clitest.FixedNow.UnixMilli() - 1000*seconds }
 	showCheckpoints(a, nil, &pb.ListCheckpointsResponse{JobId: "train-1", Checkpoints: []*pb.CheckpointView{
 		{Epoch: 2, Step: 1300, SavedMs: at(5), SizeBytes: 3 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_PARTIAL, RanksNeeded: 4, RanksSaved: 3,
 			NodeNames: []string{"gpu-1"}, Reason: "only 3 of the 4 required ranks have saved this checkpoint"},
@@ -21,15 +22,15 @@ func TestCheckpointsCommandPrintsTable(t *testing.T) {
 		{Step: 900, SavedMs: at(90_000), SizeBytes: 4 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_UNREACHABLE, RanksNeeded: 4, RanksSaved: 4,
 			NodeNames: []string{"gpu-4"}, Origin: "base-7@900", Reason: "for at least one rank, no node that stores this checkpoint is reachable"},
 	}})
-	checkGolden(t, "checkpoints.golden", out.String())
+	clitest.CheckGolden(t, "checkpoints.golden", out.String())
 }
 
 // TestRejectedCheckpointIsReported checks that llmos checkpoints and llmos why report a rejected
 // checkpoint. llmos why stops reporting it once a newer checkpoint is accepted.
 func TestRejectedCheckpointIsReported(t *testing.T) {
-	a, out, note := newTestApp()
+	a, out, note := clitest.NewTestApp()
 	const why = "checkpoint checkpoint-30 of rank 0 was rejected: it is not whole: the file trainer_state.json, which Trainer writes last, is missing"
-	refused := &pb.Event{TimeMs: fixedNow.UnixMilli() - 5000, Kind: "checkpoint.refused", Message: why}
+	refused := &pb.Event{TimeMs: clitest.FixedNow.UnixMilli() - 5000, Kind: "checkpoint.refused", Message: why}
 	showCheckpoints(a, nil, &pb.ListCheckpointsResponse{JobId: "train-1", Refused: []*pb.Event{refused}})
 	if want := "5s ago: " + why + "\n"; !strings.HasSuffix(note.String(), want) {
 		t.Errorf("llmos checkpoints printed %q, want the suffix %q", note, want)
@@ -51,9 +52,9 @@ func TestStoreStatusDistinguishesSavesOfOneStep(t *testing.T) {
 		current = "store /store has step 7 of job train-1, saved 5s ago\n"
 		earlier = "store /store has only an earlier save of step 7; the later changes are not uploaded yet\n"
 	)
-	stored := &pb.StoredVersion{Location: "/store", JobId: "train-1", Epoch: 2, Number: 7, TimeMs: fixedNow.UnixMilli() - 5000}
+	stored := &pb.StoredVersion{Location: "/store", JobId: "train-1", Epoch: 2, Number: 7, TimeMs: clitest.FixedNow.UnixMilli() - 5000}
 	for isOutdated, want := range map[bool]string{false: current, true: earlier} {
-		a, out, _ := newTestApp()
+		a, out, _ := clitest.NewTestApp()
 		showStoreStatus(a, &pb.ListCheckpointsResponse{Store: "/store", StoreStatus: &pb.JobStoreStatus{Newest: stored}, StoredStepOutdated: isOutdated})
 		if out.String() != want {
 			t.Errorf("llmos checkpoints printed %q, want %q", out, want)

@@ -3,8 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"log/slog"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
@@ -17,7 +15,7 @@ import (
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/keyring"
+	"llmos/test/harness/clitest"
 	"llmos/transport"
 )
 
@@ -62,7 +60,7 @@ func (s *fakeServer) GetJob(_ context.Context, r *pb.GetJobRequest) (*pb.JobView
 	if s.job != nil {
 		return s.job, nil
 	}
-	return jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0), nil
+	return clitest.JobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0), nil
 }
 
 func (s *fakeServer) WatchJob(_ *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error {
@@ -100,11 +98,11 @@ func (s *fakeServer) ExplainJob(context.Context, *pb.ExplainJobRequest) (*pb.Exp
 }
 
 func (s *fakeServer) ListJobs(context.Context, *pb.ListJobsRequest) (*pb.ListJobsResponse, error) {
-	return &pb.ListJobsResponse{Jobs: []*pb.JobView{jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)}}, nil
+	return &pb.ListJobsResponse{Jobs: []*pb.JobView{clitest.JobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)}}, nil
 }
 
 func (s *fakeServer) ListNodes(context.Context, *pb.ListNodesRequest) (*pb.ListNodesResponse, error) {
-	return exampleNodes(), nil
+	return clitest.ExampleNodes(), nil
 }
 
 func (s *fakeServer) RemoveNode(_ context.Context, r *pb.RemoveNodeRequest) (*pb.RemoveNodeResponse, error) {
@@ -122,67 +120,20 @@ func (s *fakeServer) CreateJoinToken(_ context.Context, r *pb.CreateJoinTokenReq
 	if r.Role == pb.MemberRole_MEMBER_ROLE_SERVER {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "you may not admit servers")
 	}
-	return &pb.CreateJoinTokenResponse{Token: "llmos1.c-1.pin.t-1.secret", ExpiresMs: fixedNow.UnixMilli() + r.TtlMs}, nil
+	return &pb.CreateJoinTokenResponse{Token: "llmos1.c-1.pin.t-1.secret", ExpiresMs: clitest.FixedNow.UnixMilli() + r.TtlMs}, nil
 }
 
 // startFakeServer serves s over mutual TLS on loopback. It returns an app whose client directory
 // has the address of s and credentials for it.
-func startFakeServer(t *testing.T, s *fakeServer) (a *clibase.App, out, errOut *lockedBuffer, dir string) {
+func startFakeServer(t *testing.T, s *fakeServer) (a *clibase.App, out, errOut *clitest.LockedBuffer, dir string) {
 	t.Helper()
 	server := grpc.NewServer(transport.GRPCServerOptions()...)
 	pb.RegisterClusterServiceServer(server, s)
-	return serveOverTLS(t, server, cmp.Or(s.member, "u-1"), func(addr string) {
+	return clitest.ServeOverTLS(t, server, cmp.Or(s.member, "u-1"), func(addr string) {
 		if s.addr = addr; s.status == nil {
 			s.status = &pb.ClusterStatus{ClusterId: "c-1", Servers: []*pb.ServerStatus{{Id: "s-1", Addr: s.addr, Leader: true}, {Id: "s-2", Addr: "127.0.0.1:9"}}}
 		}
 	})
-}
-
-// serveOverTLS starts server on loopback, and returns an app that has the credentials of member in
-// dir. It passes the server's address to setAddr.
-func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func(string)) (a *clibase.App, out, errOut *lockedBuffer, dir string) {
-	t.Helper()
-	now := time.Now()
-	authority, err := keyring.NewCA("c-1", now)
-	if err != nil {
-		t.Fatal(err)
-	}
-	issue := func(role pb.MemberRole, id string) *transport.Credentials {
-		key, err := transport.GenerateKey()
-		if err != nil {
-			t.Fatal(err)
-		}
-		csr, err := transport.NewCSR(key)
-		if err != nil {
-			t.Fatal(err)
-		}
-		der, err := authority.IssueCertificate(csr, transport.Identity{ClusterID: "c-1", Role: role, MemberID: id}, []string{"127.0.0.1"}, time.Hour, now)
-		if err != nil {
-			t.Fatal(err)
-		}
-		creds, err := transport.NewCredentials(der, key, authority.CertificateDER())
-		if err != nil {
-			t.Fatal(err)
-		}
-		return creds
-	}
-	port, err := transport.Listen("127.0.0.1:0", issue(pb.MemberRole_MEMBER_ROLE_SERVER, "s-1"), slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
-	listener := port.Listener(transport.ProtoGRPC)
-	go func() { _ = server.Serve(listener) }()
-	go func() { _ = port.Serve() }()
-	t.Cleanup(func() { server.Stop(); port.Close() })
-	setAddr(port.Addr().String())
-	dir = filepath.Join(t.TempDir(), "client")
-	if err := credentials.Save(dir, &credentials.ClientConfig{ClusterID: "c-1", Servers: []string{port.Addr().String()}}, issue(pb.MemberRole_MEMBER_ROLE_USER, member)); err != nil {
-		t.Fatal(err)
-	}
-	a, out, errOut = newTestApp()
-	a.Now = time.Now
-	a.LookupEnv = func(name string) (string, bool) { return dir, name == "LLMOS_CLIENT_DIR" }
-	return a, out, errOut, dir
 }
 
 // TestCommandsGiveExpectedOutputAndExitCode runs the commands that send a request and print the response

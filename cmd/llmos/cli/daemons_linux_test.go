@@ -1,11 +1,15 @@
 package cli
 
-import "testing"
+import (
+	"testing"
+
+	"llmos/test/harness/clitest"
+)
 
 // TestFlagsOverrideEnvironmentVariables checks the order of precedence: flags, then environment
 // variables, then defaults.
 func TestFlagsOverrideEnvironmentVariables(t *testing.T) {
-	a, _, _ := newTestApp()
+	a, _, _ := clitest.NewTestApp()
 	a.LookupEnv = func(name string) (string, bool) { return "10.0.0.1:7300,10.0.0.2:7300", name == "LLMOS_JOIN" }
 	for _, args := range [][]string{nil, {"--join", "h:1"}} {
 		cmd := agentCommand(a)

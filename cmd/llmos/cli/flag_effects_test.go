@@ -16,10 +16,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/test/harness/clitest"
 )
 
 // This file checks that every flag of a command that changes something has an effect or is rejected
-// by name. TestEveryFlagHasEffectOrIsRejected runs each command line with and without each flag against a stubServer.
+// by name. TestEveryFlagHasEffectOrIsRejected runs each command line with and without each flag against a StubServer.
 // testdata/flag_effects.golden records the differences. After you add a flag, add a value to
 // flagValues, run the test with -rewrite, and check that the recorded effect is the intended one.
 
@@ -74,7 +75,7 @@ var flagPrerequisites = map[string]string{
 	"requirements": "--code=upload", "extras": "--code=upload --requirements=uv.lock", "dependency-groups": "--code=upload --requirements=uv.lock",
 }
 
-// unobservedFlags lists the flags whose effect a stubServer cannot show.
+// unobservedFlags lists the flags whose effect a StubServer cannot show.
 var unobservedFlags = map[string]string{
 	"notebook --port":        "needs a running Jupyter server",
 	"plan --files":           "needs a project with more than 40 files; test/e2e/laptop covers it",
@@ -131,32 +132,32 @@ type commandResult struct {
 
 var randomTextPattern = regexp.MustCompile(`\b[0-9a-f]{32}\b|\b\d+-[0-9a-f]{8}\b`) // request IDs and snapshot names
 
-// commandRunner runs command lines against one stubServer.
+// commandRunner runs command lines against one StubServer.
 type commandRunner struct {
-	server      *stubServer
+	server      *clitest.StubServer
 	app         *clibase.App
-	out, errOut *lockedBuffer
+	out, errOut *clitest.LockedBuffer
 	clientDir   string
 }
 
-// newCommandRunner starts a stubServer with the responses that the named command needs.
+// newCommandRunner starts a StubServer with the responses that the named command needs.
 func newCommandRunner(t *testing.T, command string) *commandRunner {
-	s := &stubServer{responses: map[string]string{
+	s := &clitest.StubServer{Responses: map[string]string{
 		"ListJobs": `jobs {job {id: "study-1" spec {labels {key: "study" value: "lr"}}}}`,
-		"GetJob":   stubFinishedJob, "WatchJob": stubFinishedJob, "SubmitJob": `job_id: "new-1"`, "Resume": stubQuarantine,
+		"GetJob":   stubFinishedJob, "WatchJob": stubFinishedJob, "SubmitJob": `job_id: "new-1"`, "Resume": clitest.StubQuarantine,
 		"RevokeCredential": `credential {id: "t-1"}`, "FetchContent": `whole {}`, "SendContent": `whole {}`,
 		"InspectWorkdir": `sharing: DIRECTORY_SHARING_SHARED platform: "amd64"`, "CreateJoinToken": `reusable: true`,
 		"ListQueues": `queues {queue {name: "old"}}`, "RotateKey": `rotation {kind: KEY_KIND_GOSSIP}`,
 	}}
 	switch command {
 	case "rollback":
-		s.responses["GetJob"] = stubService
+		s.Responses["GetJob"] = clitest.StubService
 	case "shell":
-		s.responses["WatchJob"], s.responses["Exec"] = `job {state: JOB_STATE_RUNNING started_ms: 1}`, `end {}`
-		s.responses["ResolveInput"] = `artifact {version: 1}` // a build job would never finish
+		s.Responses["WatchJob"], s.Responses["Exec"] = `job {state: JOB_STATE_RUNNING started_ms: 1}`, `end {}`
+		s.Responses["ResolveInput"] = `artifact {version: 1}` // a build job would never finish
 	}
 	r := &commandRunner{server: s}
-	r.app, r.out, r.errOut, r.clientDir = s.start(t)
+	r.app, r.out, r.errOut, r.clientDir = s.Start(t)
 	return r
 }
 
@@ -175,7 +176,7 @@ func (r *commandRunner) runCommand(t *testing.T, args []string) (o commandResult
 	t.Setenv("HOME", dir)
 	env := map[string]string{"LLMOS_CLIENT_DIR": clientDir, "VIRTUAL_ENV": "/venv", "PATH": "/venv/bin"}
 	a.Getwd, a.LookupEnv = os.Getwd, func(name string) (string, bool) { return env[name], env[name] != "" }
-	_, port, _ := strings.Cut(s.addr, ":")
+	_, port, _ := strings.Cut(s.Addr, ":")
 	args = slices.Clone(args)
 	for i := range args {
 		args[i] = strings.ReplaceAll(args[i], "PORT", port)
@@ -188,18 +189,18 @@ func (r *commandRunner) runCommand(t *testing.T, args []string) (o commandResult
 		return randomTextPattern.ReplaceAllString(strings.NewReplacer(host+":"+dir, "DIR", clientDir, "CLIENT", dir, "DIR", ":"+port, ":PORT").Replace(text), "RANDOM")
 	}
 	o.output, o.errors = stable(out.String()), stable(errOut.String())
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, c := range s.calls {
-		if c.method == "GetStatus" { // a background call, which may not finish
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	for _, c := range s.Calls {
+		if c.Method == "GetStatus" { // a background call, which may not finish
 			continue
 		}
-		o.requests = append(o.requests, c.method, stable("server="+c.authority))
-		for _, field := range flattenMessage(c.method, c.request.ProtoReflect()) {
+		o.requests = append(o.requests, c.Method, stable("server="+c.Authority))
+		for _, field := range flattenMessage(c.Method, c.Request.ProtoReflect()) {
 			o.requests = append(o.requests, stable(field))
 		}
 	}
-	s.calls = nil
+	s.Calls = nil
 	slices.Sort(o.requests)
 	o.requests = slices.Compact(o.requests)
 	return o
@@ -322,7 +323,7 @@ func TestEveryFlagHasEffectOrIsRejected(t *testing.T) {
 			})
 		})
 	}
-	checkGolden(t, "flag_effects.golden", report.String())
+	clitest.CheckGolden(t, "flag_effects.golden", report.String())
 }
 
 func TestFlagEffectTestCoversEveryCommand(t *testing.T) {
@@ -342,7 +343,7 @@ func TestFlagEffectTestCoversEveryCommand(t *testing.T) {
 func TestDependentFlagsTakeEffectWhenCombined(t *testing.T) {
 	const checksum = "982d9e3eb996f559e633f4d194def3761d909f5a3b647d1a851fead67c32c9d1" // of run.log
 	rig := newCommandRunner(t, "")
-	rig.server.responses["ListArtifacts"] = `artifacts {artifact {name: "file" queue: "vision"}}`
+	rig.server.Responses["ListArtifacts"] = `artifacts {artifact {name: "file" queue: "vision"}}`
 	for line, want := range map[string]string{ // a request field, or the error message
 		"data push run.log file --sha256 " + checksum: "PublishArtifact",
 		"data push run.log file --queue vision":       "PublishArtifact",

@@ -12,6 +12,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/display"
 	"llmos/server/usageforecast"
+	"llmos/test/harness/clitest"
 )
 
 // exampleUsageSamples returns resource samples for one job with four demand patterns: flat,
@@ -31,14 +32,14 @@ func exampleUsageSamples(samples int) []usageSample {
 }
 
 func TestUsageForecastOutputMatchesGoldenFile(t *testing.T) {
-	a, out, _ := newTestApp()
+	a, out, _ := clitest.NewTestApp()
 	showForecast(a, "train-1", fitResourceForecasts(exampleUsageSamples(361), 0))
-	checkGolden(t, "forecast.golden", out.String())
+	clitest.CheckGolden(t, "forecast.golden", out.String())
 }
 
 func TestForecastChartFitsTerminalWidth(t *testing.T) {
 	for _, width := range []int{clibase.MinTerminalWidth, 60, 200} {
-		a, out, _ := newTestApp()
+		a, out, _ := clitest.NewTestApp()
 		a.OutTTY, a.TerminalWidth = true, func() int { return width }
 		a.LookupEnv = func(name string) (string, bool) { return "1", name == "NO_COLOR" }
 		for _, o := range fitResourceForecasts(exampleUsageSamples(200), 0) {
@@ -63,7 +64,7 @@ func TestForecastChartRendersArbitrarySamples(t *testing.T) {
 			at += rapid.Float64Range(1e-3, 1e6).Draw(t, "gap")
 			samples = append(samples, usageSample{usageforecast.Disk, at, rapid.OneOf(rapid.Just(0.0), rapid.Float64Range(0, 1e18)).Draw(t, "value")})
 		}
-		a, out, _ := newTestApp()
+		a, out, _ := clitest.NewTestApp()
 		showForecast(a, "any", fitResourceForecasts(samples, 0))
 		if strings.Contains(out.String(), "NaN") || strings.Count(out.String(), "\n") < display.ChartHeight+6 {
 			t.Fatalf("showForecast() printed\n%s\nwant a complete chart without NaN", out.String())
@@ -95,7 +96,7 @@ func TestUsageSamplesAreParsedFromCSV(t *testing.T) {
 }
 
 func TestForecastExampleUsesFittedValues(t *testing.T) {
-	a, out, _ := newTestApp()
+	a, out, _ := clitest.NewTestApp()
 	if err := runForecastExample(a, &forecastFlags{}); err != nil {
 		t.Fatal(err)
 	}

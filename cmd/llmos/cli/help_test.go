@@ -8,11 +8,12 @@ import (
 	"github.com/spf13/pflag"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/test/harness/clitest"
 )
 
 func helpText(t *testing.T, args ...string) string {
 	t.Helper()
-	a, out, errOut := newTestApp()
+	a, out, errOut := clitest.NewTestApp()
 	if code := run(t.Context(), a, append(args, "--help")); code != clibase.ExitOK {
 		t.Fatalf("llmos %v --help exited with code %d and printed %q, want code 0", args, code, errOut.String())
 	}

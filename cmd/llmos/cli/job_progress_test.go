@@ -9,13 +9,14 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/clitest"
 )
 
 // jobLifecycleViews returns the views that WatchJob sends for a job that is pending, runs, fails,
 // runs again and finishes.
 func jobLifecycleViews() []*pb.JobView {
 	step := func(epoch uint64, at int64) *pb.JobView {
-		v := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
+		v := clitest.JobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
 		v.Job.Epoch = epoch
 		v.Attempt = &pb.Attempt{Epoch: epoch, State: pb.AttemptState_ATTEMPT_STATE_LIVE}
 		if at > 0 {
@@ -23,11 +24,11 @@ func jobLifecycleViews() []*pb.JobView {
 		}
 		return v
 	}
-	pending := jobView("train-1", pb.JobState_JOB_STATE_PENDING, 2, 0)
+	pending := clitest.JobView("train-1", pb.JobState_JOB_STATE_PENDING, 2, 0)
 	pending.Job.Epoch, pending.Tasks, pending.WaitingReason = 0, nil, "needs 2 devices; 1 is free"
 	ending := step(1, 120)
 	ending.Attempt.State, ending.Attempt.Cause = pb.AttemptState_ATTEMPT_STATE_ENDING, "rank 1: exit 3"
-	again := jobView("train-1", pb.JobState_JOB_STATE_PENDING, 2, 0)
+	again := clitest.JobView("train-1", pb.JobState_JOB_STATE_PENDING, 2, 0)
 	again.Attempt, again.WaitingReason = ending.Attempt, "is being placed again"
 	done := step(2, 400)
 	done.Job.State, done.Job.StartedMs, done.Job.FinishedMs = pb.JobState_JOB_STATE_SUCCEEDED, 1000, 76_000
@@ -41,7 +42,7 @@ func TestJobStatusIsFormattedForPipeAndTerminal(t *testing.T) {
 	for _, tty := range []bool{false, true} {
 		n := &jobStatusFormatter{tty: tty}
 		fmt.Fprintf(&b, "--- terminal: %v\n", tty)
-		now := fixedNow
+		now := clitest.FixedNow
 		for _, v := range jobLifecycleViews() {
 			for _, line := range n.Observe(v, now) {
 				fmt.Fprintln(&b, line)
@@ -53,16 +54,16 @@ func TestJobStatusIsFormattedForPipeAndTerminal(t *testing.T) {
 		}
 		fmt.Fprintln(&b, n.summaryLine())
 	}
-	checkGolden(t, "narration.golden", b.String())
+	clitest.CheckGolden(t, "narration.golden", b.String())
 }
 
 // TestJobStatusIgnoresRanksWithoutProgress checks that a rank that reports resource usage but no
 // progress is not shown as being at step 0.
 func TestJobStatusIgnoresRanksWithoutProgress(t *testing.T) {
 	measured := &pb.Progress{Sample: &pb.Sample{CpuMilli: 900}}
-	transient := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
+	transient := clitest.JobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
 	transient.Progress = []*pb.Progress{measured}
-	one := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
+	one := clitest.JobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
 	one.Progress = []*pb.Progress{measured, {Rank: 1, Step: 7}}
 	for _, c := range []struct {
 		v           *pb.JobView
@@ -72,10 +73,10 @@ func TestJobStatusIgnoresRanksWithoutProgress(t *testing.T) {
 		{one, "train-1 is running: 2 tasks\ntrain-1 step 7", "⠋ train-1  step 7"},
 	} {
 		n := &jobStatusFormatter{}
-		if got := strings.Join(n.Observe(c.v, fixedNow), "\n"); got != c.plain {
+		if got := strings.Join(n.Observe(c.v, clitest.FixedNow), "\n"); got != c.plain {
 			t.Errorf("observe() returned the status messages %q, want %q", got, c.plain)
 		}
-		if got := n.StatusLine(fixedNow, 100); got != c.live {
+		if got := n.StatusLine(clitest.FixedNow, 100); got != c.live {
 			t.Errorf("statusLine() = %q, want %q", got, c.live)
 		}
 	}
@@ -86,9 +87,9 @@ func TestJobStatusIgnoresRanksWithoutProgress(t *testing.T) {
 func TestPendingReasonUpdatesAreRateLimited(t *testing.T) {
 	n, reported := &jobStatusFormatter{}, ""
 	for second := range 25 {
-		v := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 0, 1)
+		v := clitest.JobView("train-1", pb.JobState_JOB_STATE_RUNNING, 0, 1)
 		v.WaitingReason = fmt.Sprintf("fetches an image: %d of 20 MiB", second/3)
-		for _, line := range n.Observe(v, fixedNow.Add(time.Duration(second)*time.Second)) {
+		for _, line := range n.Observe(v, clitest.FixedNow.Add(time.Duration(second)*time.Second)) {
 			reported += fmt.Sprintf("%d %s\n", second, line)
 		}
 	}
@@ -102,8 +103,8 @@ func TestJobStatusLineFitsTerminalWidth(t *testing.T) {
 		for width := 20; width < 120; width++ {
 			n := &jobStatusFormatter{tty: true, colors: tinted}
 			for _, v := range jobLifecycleViews() {
-				n.Observe(v, fixedNow)
-				line := n.StatusLine(fixedNow, width)
+				n.Observe(v, clitest.FixedNow)
+				line := n.StatusLine(clitest.FixedNow, width)
 				for _, code := range []string{"\x1b[" + clibase.ColorGreen + "m", "\x1b[" + clibase.StyleFaint + "m", "\x1b[0m"} {
 					line = strings.ReplaceAll(line, code, "")
 				}
@@ -116,13 +117,13 @@ func TestJobStatusLineFitsTerminalWidth(t *testing.T) {
 }
 
 func TestFinishedJobGivesSummaryAndExitCode(t *testing.T) {
-	failed := jobView("a-1", pb.JobState_JOB_STATE_FAILED, 1, 0)
+	failed := clitest.JobView("a-1", pb.JobState_JOB_STATE_FAILED, 1, 0)
 	failed.Job.StartedMs, failed.Job.FinishedMs, failed.Job.ExitCode, failed.Job.Reason = 1000, 13_000, 3, "rank 0: exit 3"
-	stopped := jobView("a-1", pb.JobState_JOB_STATE_CANCELLED, 1, 0)
+	stopped := clitest.JobView("a-1", pb.JobState_JOB_STATE_CANCELLED, 1, 0)
 	stopped.Job.Reason = "stopped by u-1"
-	unstartable := jobView("a-1", pb.JobState_JOB_STATE_FAILED, 1, 0)
+	unstartable := clitest.JobView("a-1", pb.JobState_JOB_STATE_FAILED, 1, 0)
 	unstartable.Job.Reason = "rank 0: no such file"
-	ok := jobView("a-1", pb.JobState_JOB_STATE_SUCCEEDED, 1, 0)
+	ok := clitest.JobView("a-1", pb.JobState_JOB_STATE_SUCCEEDED, 1, 0)
 	for _, c := range []struct {
 		view *pb.JobView
 		want string
@@ -134,7 +135,7 @@ func TestFinishedJobGivesSummaryAndExitCode(t *testing.T) {
 		{ok, "a-1 succeeded in 0s", clibase.ExitOK},
 	} {
 		n := &jobStatusFormatter{}
-		n.Observe(c.view, fixedNow)
+		n.Observe(c.view, clitest.FixedNow)
 		if got := n.summaryLine(); got != c.want {
 			t.Errorf("summaryLine() = %q, want %q", got, c.want)
 		}

@@ -8,6 +8,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/clitest"
 )
 
 // TestLogsPrintsJSONLinesAndCursor checks that llmos logs -o json prints one object per log line,
@@ -58,7 +59,7 @@ func TestLogsPrintsJSONLinesAndCursor(t *testing.T) {
 // prints the server's notes about the log.
 func TestLogsFollowReturnsJobExitCode(t *testing.T) {
 	for state, want := range map[pb.JobState]int{pb.JobState_JOB_STATE_SUCCEEDED: 0, pb.JobState_JOB_STATE_FAILED: 42, pb.JobState_JOB_STATE_CANCELLED: clibase.ExitFailed} {
-		job := jobView("train-1", state, 2, 0)
+		job := clitest.JobView("train-1", state, 2, 0)
 		if job.Job.State = state; state == pb.JobState_JOB_STATE_FAILED {
 			job.Job.ExitCode, job.Job.Reason = 42, "rank 0: exit 42"
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/test/harness/clitest"
 	"llmos/test/harness/wait"
 )
 
@@ -261,11 +262,11 @@ func TestCLIHandlesFullDiskClosedPipeAndInterrupt(t *testing.T) {
 	}
 	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"data":[{"id":"m"}]}`) }))
 	defer gateway.Close()
-	_, _, _, stubDir := (&stubServer{responses: map[string]string{
-		"GetJob":           stubService,
-		"Resume":           stubQuarantine,
+	_, _, _, stubDir := (&clitest.StubServer{Responses: map[string]string{
+		"GetJob":           clitest.StubService,
+		"Resume":           clitest.StubQuarantine,
 		"RevokeCredential": `credential {id: "t-1"}`,
-	}}).start(t)
+	}}).Start(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	shell := func(line string) (*exec.Cmd, *bytes.Buffer) {

@@ -15,23 +15,24 @@ import (
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/clitest"
 	"llmos/transport"
 )
 
-// newStubPreparer returns a submit.Preparer that is connected to a stubServer. The methods in failures
+// newStubPreparer returns a submit.Preparer that is connected to a StubServer. The methods in failures
 // return their error instead of a response.
 func newStubPreparer(t *testing.T, responses map[string]string, failures map[string]error) *submit.Preparer {
 	t.Helper()
-	stub := &stubServer{responses: responses}
+	stub := &clitest.StubServer{Responses: responses}
 	server := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.UnknownServiceHandler(func(srv any, stream grpc.ServerStream) error {
 		name, _ := grpc.MethodFromServerStream(stream)
 		if err := failures[path.Base(name)]; err != nil {
 			return err
 		}
-		return stub.handleRPC(srv, stream)
+		return stub.HandleRPC(srv, stream)
 	}))...)
-	a, _, _, dir := serveOverTLS(t, server, "u-1", func(addr string) { stub.addr = addr })
-	s, err := a.OpenSession(t.Context(), &clibase.ConnectionFlags{ClientDir: dir, Servers: []string{stub.addr}})
+	a, _, _, dir := clitest.ServeOverTLS(t, server, "u-1", func(addr string) { stub.Addr = addr })
+	s, err := a.OpenSession(t.Context(), &clibase.ConnectionFlags{ClientDir: dir, Servers: []string{stub.Addr}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,14 +8,15 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/clitest"
 )
 
 // TestServiceRolloutPrintsProgress checks the progress messages for services that become ready and
 // for services that do not.
 func TestServiceRolloutPrintsProgress(t *testing.T) {
-	back := serviceView(1, replicaView(1, jobRunning, false, ""))
+	back := clitest.ServiceView(1, clitest.ReplicaView(1, clitest.JobRunning, false, ""))
 	back.Job.Serving.FailedRevision, back.Job.Serving.Revision, back.Job.Serving.Reason = 1, 2, "31 % of its requests failed"
-	canary := serviceView(2, replicaView(0, jobRunning, true, ""))
+	canary := clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, true, ""))
 	canary.Job.Serving.Rollout = pb.RolloutState_ROLLOUT_STATE_CANARY
 	var b strings.Builder
 	for _, story := range []struct {
@@ -23,25 +24,25 @@ func TestServiceRolloutPrintsProgress(t *testing.T) {
 		views []*pb.JobView
 	}{
 		{"two replicas, one of which waits", []*pb.JobView{
-			serviceView(2),
-			serviceView(2, replicaView(0, jobPending, false, ""), replicaView(1, jobPending, false, "no node has a free device")),
-			serviceView(2, replicaView(0, jobRunning, false, ""), replicaView(1, jobPending, false, "no node has a free device")),
-			serviceView(2, replicaView(0, jobRunning, true, ""), replicaView(1, jobRunning, false, "its probes fail")),
-			serviceView(2, replicaView(0, jobRunning, true, ""), replicaView(1, jobRunning, true, "")),
+			clitest.ServiceView(2),
+			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobPending, false, ""), clitest.ReplicaView(1, clitest.JobPending, false, "no node has a free device")),
+			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, false, ""), clitest.ReplicaView(1, clitest.JobPending, false, "no node has a free device")),
+			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, true, ""), clitest.ReplicaView(1, clitest.JobRunning, false, "its probes fail")),
+			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, true, ""), clitest.ReplicaView(1, clitest.JobRunning, true, "")),
 		}},
-		{"it sleeps", []*pb.JobView{serviceView(0)}},
+		{"it sleeps", []*pb.JobView{clitest.ServiceView(0)}},
 		{"a canary, then a revision that is taken back", []*pb.JobView{canary, back}},
 		{"it ends again and again", []*pb.JobView{
-			serviceView(1), crashedView(2), crashedView(3),
+			clitest.ServiceView(1), clitest.CrashedView(2), clitest.CrashedView(3),
 		}},
 		{"it recovers from an earlier crash loop", []*pb.JobView{
-			crashedView(3), serviceView(1, replicaView(3, jobRunning, true, "")),
+			clitest.CrashedView(3), clitest.ServiceView(1, clitest.ReplicaView(3, clitest.JobRunning, true, "")),
 		}},
 	} {
 		fmt.Fprintf(&b, "# %s\n", story.name)
 		plain, drawn := &rolloutStatusFormatter{}, &rolloutStatusFormatter{tty: true}
 		for i, v := range story.views {
-			now := fixedNow.Add(time.Duration(2*i) * time.Second)
+			now := clitest.FixedNow.Add(time.Duration(2*i) * time.Second)
 			for _, line := range plain.Observe(v, now) {
 				fmt.Fprintf(&b, "%s\n", line)
 			}
@@ -59,5 +60,5 @@ func TestServiceRolloutPrintsProgress(t *testing.T) {
 			fmt.Fprintf(&b, "done: %v\n", plain.done)
 		}
 	}
-	checkGolden(t, "unfolding.golden", b.String())
+	clitest.CheckGolden(t, "unfolding.golden", b.String())
 }

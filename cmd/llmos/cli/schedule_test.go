@@ -10,6 +10,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/usagereport"
+	"llmos/test/harness/clitest"
 )
 
 // The following methods implement the scheduling RPCs of fakeServer.
@@ -93,7 +94,7 @@ func exampleUsageDays() []*pb.UsageDay {
 }
 
 func exampleReservations() []*pb.Reservation {
-	at := func(d time.Duration) int64 { return fixedNow.Add(d).UnixMilli() }
+	at := func(d time.Duration) int64 { return clitest.FixedNow.Add(d).UnixMilli() }
 	return []*pb.Reservation{
 		{Name: "done", StartMs: at(-3 * time.Hour), EndMs: at(-time.Hour), Gpus: 1},
 		{Name: "demo", StartMs: at(-time.Hour), EndMs: at(time.Hour), Gpus: 32, Queue: "vision", Reason: "the board comes",
@@ -113,33 +114,33 @@ func examplePlan() *pb.PlanJobResponse {
 
 // exampleJobsOfAllKinds returns a job list that includes array jobs, cron jobs and elastic jobs.
 func exampleJobsOfAllKinds() *pb.ListJobsResponse {
-	array := jobView("sweep-1", pb.JobState_JOB_STATE_RUNNING, 0, 60)
+	array := clitest.JobView("sweep-1", pb.JobState_JOB_STATE_RUNNING, 0, 60)
 	array.Job.Spec = &pb.JobSpec{Queue: "a/b", Array: &pb.ArraySpec{Count: 100, Parallel: 2}, Roles: array.Job.Spec.Roles}
 	array.Job.Spec.Roles[0].Count = 1
 	array.Job.Copies, array.Job.CopiesUnfinished, array.Job.CopiesFailed = 100, 61, 2
 	jobs := []*pb.JobView{array}
 	for i, s := range []pb.JobState{pb.JobState_JOB_STATE_RUNNING, pb.JobState_JOB_STATE_RUNNING, pb.JobState_JOB_STATE_PENDING} {
-		c := jobView("sweep-1_"+string(rune('0'+i)), s, 1, 60)
+		c := clitest.JobView("sweep-1_"+string(rune('0'+i)), s, 1, 60)
 		c.Job.Parent = "sweep-1"
 		jobs = append(jobs, c)
 	}
-	cron := jobView("nightly-1", pb.JobState_JOB_STATE_SCHEDULED, 1, 90_000)
+	cron := clitest.JobView("nightly-1", pb.JobState_JOB_STATE_SCHEDULED, 1, 90_000)
 	cron.Job.Spec = &pb.JobSpec{Cron: &pb.CronSpec{Schedule: "0 3 * * *", TimeZone: "Europe/Berlin"}, Roles: cron.Job.Spec.Roles}
-	cron.Job.Copies, cron.Job.CopiesUnfinished, cron.ExpectedStartMs = 7, 1, fixedNow.Add(14*time.Hour).UnixMilli()
-	made := jobView("nightly-1_6", pb.JobState_JOB_STATE_RUNNING, 1, 30)
-	made.Job.Parent, made.ExpectedEndMs = "nightly-1", fixedNow.Add(40*time.Minute).UnixMilli()
-	small := jobView("elastic-1", pb.JobState_JOB_STATE_RUNNING, 4, 20)
+	cron.Job.Copies, cron.Job.CopiesUnfinished, cron.ExpectedStartMs = 7, 1, clitest.FixedNow.Add(14*time.Hour).UnixMilli()
+	made := clitest.JobView("nightly-1_6", pb.JobState_JOB_STATE_RUNNING, 1, 30)
+	made.Job.Parent, made.ExpectedEndMs = "nightly-1", clitest.FixedNow.Add(40*time.Minute).UnixMilli()
+	small := clitest.JobView("elastic-1", pb.JobState_JOB_STATE_RUNNING, 4, 20)
 	small.Job.Spec.Roles[0].Count, small.Job.Spec.Roles[0].CountMin, small.Attempt = 8, 2, &pb.Attempt{Counts: []int32{4}}
-	pending := jobView("elastic-2", pb.JobState_JOB_STATE_PENDING, 0, 10)
+	pending := clitest.JobView("elastic-2", pb.JobState_JOB_STATE_PENDING, 0, 10)
 	pending.Job.Spec.Roles[0].Count, pending.Job.Spec.Roles[0].CountMin = 8, 2
-	pending.WaitingReason, pending.ExpectedStartMs = "needs 2 GPUs; none is free", fixedNow.Add(90*time.Minute).UnixMilli()
+	pending.WaitingReason, pending.ExpectedStartMs = "needs 2 GPUs; none is free", clitest.FixedNow.Add(90*time.Minute).UnixMilli()
 	return &pb.ListJobsResponse{Jobs: append(jobs, cron, made, small, pending)}
 }
 
 // TestSchedulingTablesMatchGoldenFile checks the output for queues, usage, reservations, plans and
 // jobs.
 func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
-	a, out, _ := newTestApp()
+	a, out, _ := clitest.NewTestApp()
 	part := func(name string, show func()) {
 		a.Printf("--- %s\n", name)
 		show()
@@ -156,16 +157,16 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 	})
 	part("plan, waits", func() {
 		showPlan(a, &pb.JobSpec{GenerateName: "train", Array: &pb.ArraySpec{Count: 3}}, &pb.PlanJobResponse{Explanation: &pb.Explanation{Reason: "needs 8 GPUs at once; 6 are free",
-			Remedy: "it starts when first-1 ends", WouldStart: []string{"with 6 GPUs"}, ExpectedStartMs: fixedNow.Add(140 * time.Minute).UnixMilli(), Details: []string{"gpu-1: 6 of 8 free"}}}, "")
+			Remedy: "it starts when first-1 ends", WouldStart: []string{"with 6 GPUs"}, ExpectedStartMs: clitest.FixedNow.Add(140 * time.Minute).UnixMilli(), Details: []string{"gpu-1: 6 of 8 free"}}}, "")
 	})
 	part("ps", func() { showJobs(a, exampleJobsOfAllKinds(), nil, false, false) })
 	part("ps --copies", func() { showJobs(a, exampleJobsOfAllKinds(), nil, false, true) })
-	nodes := exampleNodes()
-	nodes.Nodes[0].Node.Drain = &pb.Drain{SinceMs: fixedNow.UnixMilli(), StopAtMs: fixedNow.Add(time.Hour).UnixMilli(), Reason: "new fan", User: "ann"}
-	nodes.Nodes[1].Node.Drain = &pb.Drain{SinceMs: fixedNow.Add(-48 * time.Hour).UnixMilli()}
+	nodes := clitest.ExampleNodes()
+	nodes.Nodes[0].Node.Drain = &pb.Drain{SinceMs: clitest.FixedNow.UnixMilli(), StopAtMs: clitest.FixedNow.Add(time.Hour).UnixMilli(), Reason: "new fan", User: "ann"}
+	nodes.Nodes[1].Node.Drain = &pb.Drain{SinceMs: clitest.FixedNow.Add(-48 * time.Hour).UnixMilli()}
 	nodes.Nodes[0].Node.Labels = map[string]string{"zone": "a", "rack": "r7"}
 	part("nodes", func() { showNodes(a, nodes, false) })
-	checkGolden(t, "schedule.golden", out.String())
+	clitest.CheckGolden(t, "schedule.golden", out.String())
 }
 
 // TestSchedulingCommandsSendExpectedRequests runs the scheduling commands against a fakeServer and
@@ -223,8 +224,8 @@ func TestSchedulingCommandsSendExpectedRequests(t *testing.T) {
 }
 
 func TestTimesAreFormattedInLocalZone(t *testing.T) {
-	a, _, _ := newTestApp()
-	for want, at := range map[string]time.Time{"13:30": fixedNow.Add(90 * time.Minute), "Mar 2 12:00": fixedNow.Add(24 * time.Hour), "2027-03-01 12:00": fixedNow.AddDate(1, 0, 0)} {
+	a, _, _ := clitest.NewTestApp()
+	for want, at := range map[string]time.Time{"13:30": clitest.FixedNow.Add(90 * time.Minute), "Mar 2 12:00": clitest.FixedNow.Add(24 * time.Hour), "2027-03-01 12:00": clitest.FixedNow.AddDate(1, 0, 0)} {
 		if got := a.FormatLocalTime(at.UnixMilli()); got != want {
 			t.Errorf("formatLocalTime(%v) = %s, want %s", at, got, want)
 		}

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,10 +10,9 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"llmos/test/harness/clitest"
 	"llmos/test/harness/wait"
 )
-
-var rewrite = flag.Bool("rewrite", false, "update the expected output in testdata")
 
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"llmos": func() { Main("") }, "jupyter-lab": fakeJupyterMain})
@@ -33,7 +31,7 @@ func TestCLIBehaviorMatchesTestScripts(t *testing.T) {
 			return os.MkdirAll(filepath.Join(env.WorkDir, "home"), 0o700)
 		},
 		Cmds:                map[string]func(ts *testscript.TestScript, neg bool, args []string){"eventually": retryScriptCommand},
-		UpdateScripts:       *rewrite,
+		UpdateScripts:       *clitest.Rewrite,
 		RequireExplicitExec: true,
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/clitest"
 )
 
 func (s *fakeServer) ScaleService(_ context.Context, r *pb.ScaleServiceRequest) (*pb.ScaleServiceResponse, error) {
@@ -39,32 +40,10 @@ func (s *fakeServer) RemoveAccessKey(_ context.Context, r *pb.RemoveAccessKeyReq
 	return &pb.RemoveAccessKeyResponse{}, nil
 }
 
-// serviceView returns a view of a service at revision 1 with the given desired replica count.
-func serviceView(wanted int32, replicas ...*pb.ReplicaView) *pb.JobView {
-	return &pb.JobView{Job: &pb.Job{Id: "chat-1", State: pb.JobState_JOB_STATE_RUNNING, Spec: &pb.JobSpec{Name: "chat", Kind: pb.JobKind_JOB_KIND_SERVICE},
-		Serving: &pb.ServiceStatus{Replicas: wanted, Revision: 1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE}}, Replicas: replicas}
-}
-
-// crashedView returns a view of a service that has no replica after some rounds of crashes.
-func crashedView(rounds int32) *pb.JobView {
-	v := serviceView(1)
-	v.Job.Serving.Crashes = &pb.CrashSeries{Revision: 1, Rounds: rounds, RoundMs: int64(rounds)}
-	return v
-}
-
-func replicaView(n int, state pb.JobState, ready bool, reason string) *pb.ReplicaView {
-	return &pb.ReplicaView{JobId: fmt.Sprintf("chat-1_%d", n), State: state, Reason: reason, Status: &pb.ReplicaStatus{Revision: 1, Ready: ready}}
-}
-
-const (
-	jobPending = pb.JobState_JOB_STATE_PENDING
-	jobRunning = pb.JobState_JOB_STATE_RUNNING
-)
-
 // TestServiceCommandsSendExpectedRequests runs llmos serve and the related commands against a
 // fakeServer.
 func TestServiceCommandsSendExpectedRequests(t *testing.T) {
-	s := &fakeServer{views: []*pb.JobView{serviceView(1), serviceView(1, replicaView(0, jobRunning, true, ""))},
+	s := &fakeServer{views: []*pb.JobView{clitest.ServiceView(1), clitest.ServiceView(1, clitest.ReplicaView(0, clitest.JobRunning, true, ""))},
 		status: &pb.ClusterStatus{Gateways: []string{"http://10.0.0.1:7380", "http://127.0.0.1:7380"}}}
 	a, out, errOut, _ := startFakeServer(t, s)
 	var b strings.Builder
@@ -96,7 +75,7 @@ func TestServiceCommandsSendExpectedRequests(t *testing.T) {
 			fmt.Fprintf(&b, "exit code %d\n", code)
 		}
 	}
-	checkGolden(t, "serve.golden", b.String())
+	clitest.CheckGolden(t, "serve.golden", b.String())
 	for _, r := range s.submitted {
 		if !r.Update || r.Spec.Kind != pb.JobKind_JOB_KIND_SERVICE || r.Spec.Service.GetPort() != "http" {
 			t.Errorf("the CLI submitted %v, want a service update with the port http", r)
@@ -106,15 +85,15 @@ func TestServiceCommandsSendExpectedRequests(t *testing.T) {
 
 func TestPSShowsServicesAndReplicas(t *testing.T) {
 	newServiceView := func(service string, replicas int32, status *pb.ServiceStatus) *pb.JobView {
-		v := jobView(service, jobRunning, 1, 7200)
+		v := clitest.JobView(service, clitest.JobRunning, 1, 7200)
 		v.Tasks, v.Job.Serving, v.Job.Spec.Kind = nil, status, pb.JobKind_JOB_KIND_SERVICE
 		v.Job.Serving.Replicas = replicas
 		return v
 	}
 	copyOf := func(service string, n int, state pb.JobState, status *pb.ReplicaStatus) *pb.JobView {
-		v := jobView(fmt.Sprintf("%s_%d", service, n), state, 1, 60)
+		v := clitest.JobView(fmt.Sprintf("%s_%d", service, n), state, 1, 60)
 		v.Job.Parent, v.Job.Replica = service, status
-		if state == jobRunning {
+		if state == clitest.JobRunning {
 			v.Allocations = []*pb.Allocation{{Devices: []*pb.DeviceGrant{{ShareMilli: 1000}}}}
 		} else {
 			v.Tasks, v.WaitingReason = nil, "no node has a free device"
@@ -124,12 +103,12 @@ func TestPSShowsServicesAndReplicas(t *testing.T) {
 	busy := newServiceView("chat-1", 3, &pb.ServiceStatus{Revision: 4, Rollout: pb.RolloutState_ROLLOUT_STATE_ROLLING})
 	busy.Service = &pb.ServiceView{RequestsPerS: 12.44}
 	jobs := &pb.ListJobsResponse{Jobs: []*pb.JobView{
-		busy, copyOf("chat-1", 4, jobRunning, &pb.ReplicaStatus{Ready: true}), copyOf("chat-1", 5, jobRunning, &pb.ReplicaStatus{Reason: "its probes fail"}),
-		copyOf("chat-1", 2, jobRunning, &pb.ReplicaStatus{Ready: true, RetireMs: 1}), copyOf("chat-1", 6, jobPending, &pb.ReplicaStatus{}),
+		busy, copyOf("chat-1", 4, clitest.JobRunning, &pb.ReplicaStatus{Ready: true}), copyOf("chat-1", 5, clitest.JobRunning, &pb.ReplicaStatus{Reason: "its probes fail"}),
+		copyOf("chat-1", 2, clitest.JobRunning, &pb.ReplicaStatus{Ready: true, RetireMs: 1}), copyOf("chat-1", 6, clitest.JobPending, &pb.ReplicaStatus{}),
 		newServiceView("idle-1", 0, &pb.ServiceStatus{Revision: 1}),
-		newServiceView("embed-2", 1, &pb.ServiceStatus{Revision: 1}), copyOf("embed-2", 0, jobRunning, &pb.ReplicaStatus{Ready: true}),
+		newServiceView("embed-2", 1, &pb.ServiceStatus{Revision: 1}), copyOf("embed-2", 0, clitest.JobRunning, &pb.ReplicaStatus{Ready: true}),
 	}}
-	a, out, _ := newTestApp()
+	a, out, _ := clitest.NewTestApp()
 	showJobs(a, jobs, map[string]string{"n-a": "gpu-1"}, false, false)
 	out.WriteString("\n")
 	showJobs(a, jobs, map[string]string{"n-a": "gpu-1"}, false, true)
@@ -140,8 +119,8 @@ func TestPSShowsServicesAndReplicas(t *testing.T) {
 		}
 	}
 	b := newTopDashboard(a)
-	b.applySnapshot(topSnapshot{nodes: exampleNodes().Nodes, jobs: jobs.Jobs})
+	b.applySnapshot(topSnapshot{nodes: clitest.ExampleNodes().Nodes, jobs: jobs.Jobs})
 	b.showRanks = true
 	out.WriteString(b.render(0, 0))
-	checkGolden(t, "services.golden", out.String())
+	clitest.CheckGolden(t, "services.golden", out.String())
 }

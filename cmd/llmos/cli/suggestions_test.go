@@ -17,10 +17,11 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/slurm"
+	"llmos/test/harness/clitest"
 )
 
 func TestSuggestedCommandsGetTheClusterFlags(t *testing.T) {
-	a, _, _ := newTestApp()
+	a, _, _ := clitest.NewTestApp()
 	a.BuildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
 	a.ClusterFlags = []clibase.ClusterFlag{{Name: "client-dir", Value: "/ann's dir"}, {Name: "context", Value: "prod"}, {Name: "server", Value: "a:1,b:2"}}
 	// <D>, <C> and <S> mark the positions of the three flags.
@@ -76,7 +77,7 @@ func inspectSources(t *testing.T, dir string, visit func(at token.Position, n as
 // TestEverySuggestionInTheSourcesIsRecognized fails for a message that suggests a command in a form
 // that AddClusterFlags does not change, such as in quotes or with a misspelled name.
 func TestEverySuggestionInTheSourcesIsRecognized(t *testing.T) {
-	a, _, _ := newTestApp()
+	a, _, _ := clitest.NewTestApp()
 	a.BuildCommand = func(name string) *cobra.Command { return buildNamedCommand(a, name) }
 	a.ClusterFlags = []clibase.ClusterFlag{{Name: "context", Value: "prod"}}
 	suggestion := regexp.MustCompile(`(?:\b(run|with|use|see|example|as in)(:?) ["'` + "`" + `]?|\n  )llmos( [a-z].*)`)
@@ -149,21 +150,12 @@ func TestMessagesDoNotBypassTheClusterFlags(t *testing.T) {
 	}
 }
 
-// isAppStream reports whether n is a.out or a.ErrOut, or the same stream of a cmdutil.Process.
+// isAppStream reports whether n is a.Out or a.ErrOut, or the same stream of a cmdutil.Process.
 func isAppStream(n ast.Node) bool {
 	field, is := n.(*ast.SelectorExpr)
-	if is && (field.Sel.Name == "Out" || field.Sel.Name == "ErrOut") {
-		owner := types.ExprString(field.X)
-		return owner == "c" || owner == "cmds" || strings.HasSuffix(owner, ".cli")
-	}
-	if !is || field.Sel.Name != "out" && field.Sel.Name != "errOut" {
+	if !is || field.Sel.Name != "Out" && field.Sel.Name != "ErrOut" {
 		return false
 	}
-	switch owner := field.X.(type) {
-	case *ast.Ident:
-		return owner.Name == "a"
-	case *ast.SelectorExpr:
-		return owner.Sel.Name == "a"
-	}
-	return false
+	owner := types.ExprString(field.X)
+	return slices.Contains([]string{"a", "c", "cmds"}, owner) || strings.HasSuffix(owner, ".cli") || strings.HasSuffix(owner, ".a")
 }

@@ -1,13 +1,10 @@
 package cli
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"os"
-	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -17,51 +14,8 @@ import (
 	"llmos/cmd/llmos/credentials"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/clitest"
 )
-
-// fixedNow is the fixed current time in these tests.
-var fixedNow = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
-
-// lockedBuffer is a buffer that is safe for concurrent writes, as a file is.
-type lockedBuffer struct {
-	mu sync.Mutex
-	bytes.Buffer
-}
-
-func (s *lockedBuffer) Write(b []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.Buffer.Write(b)
-}
-
-// newTestApp returns an app that has no terminal and writes its output to buffers.
-func newTestApp() (a *clibase.App, out, errOut *lockedBuffer) {
-	out, errOut = &lockedBuffer{}, &lockedBuffer{}
-	return &clibase.App{
-		In: strings.NewReader(""), Out: out, ErrOut: errOut, TerminalWidth: func() int { return clibase.DefaultTerminalWidth },
-		LookupEnv: func(string) (string, bool) { return "", false }, Getwd: func() (string, error) { return "/here", nil },
-		Now: func() time.Time { return fixedNow }, Location: time.UTC,
-	}, out, errOut
-}
-
-// checkGolden compares got with the named file in testdata. With -rewrite, it updates the file
-// instead.
-func checkGolden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *rewrite {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got != string(want) {
-		t.Errorf("the output differs from the golden file %s\ngot:\n%s\nwant:\n%s", path, got, want)
-	}
-}
 
 func TestEveryErrorKindHasExitCode(t *testing.T) {
 	for number, name := range pb.ErrorKind_name {
@@ -70,7 +24,7 @@ func TestEveryErrorKindHasExitCode(t *testing.T) {
 		if !known {
 			t.Errorf("error kind %s has no entry in exitCodeByKind", name)
 		}
-		a, _, errOut := newTestApp()
+		a, _, errOut := clitest.NewTestApp()
 		if kind == pb.ErrorKind_ERROR_KIND_UNSPECIFIED {
 			continue
 		}
@@ -81,7 +35,7 @@ func TestEveryErrorKindHasExitCode(t *testing.T) {
 			t.Errorf("reportError(%s) printed %q, want %q", name, errOut, want)
 		}
 	}
-	a, _, errOut := newTestApp()
+	a, _, errOut := clitest.NewTestApp()
 	if got := a.ReportError(context.Background(), nil); got != clibase.ExitOK {
 		t.Errorf("reportError(nil) = %d, want 0", got)
 	}
@@ -104,7 +58,7 @@ func TestEveryErrorKindHasExitCode(t *testing.T) {
 // TestEveryCommandHasHelpExampleAndArgCheck checks that every command has a summary, an example and
 // argument validation, and that no help line is too long.
 func TestEveryCommandHasHelpExampleAndArgCheck(t *testing.T) {
-	a, _, _ := newTestApp()
+	a, _, _ := clitest.NewTestApp()
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
 		if c.Short == "" || !strings.Contains(c.Example, "llmos "+strings.TrimPrefix(c.CommandPath(), "llmos ")) && c.Name() != "llmos" {
@@ -154,7 +108,7 @@ func TestServerAddressListsAreMerged(t *testing.T) {
 }
 
 func TestClientDirSourcesFollowPrecedenceOrder(t *testing.T) {
-	a, _, _ := newTestApp()
+	a, _, _ := clitest.NewTestApp()
 	vars := map[string]string{}
 	a.LookupEnv = func(name string) (string, bool) { v, ok := vars[name]; return v, ok }
 	if _, err := credentials.ResolveClientDir(a.Getenv, ""); err == nil {

@@ -7,40 +7,41 @@ import (
 	"unicode/utf8"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/clitest"
 )
 
-// exampleTopSnapshot returns a snapshot of exampleJobs and exampleNodes that includes the resource
+// exampleTopSnapshot returns a snapshot of ExampleJobs and ExampleNodes that includes the resource
 // usage of their tasks.
 func exampleTopSnapshot() topSnapshot {
-	jobs := exampleJobs().Jobs[:3]
+	jobs := clitest.ExampleJobs().Jobs[:3]
 	sample := func(cpu, mem, gpuMem int64, percent int32) *pb.Sample {
 		return &pb.Sample{CpuMilli: cpu, MemoryBytes: mem << 20, GpuMemoryBytes: gpuMem << 30, GpuPercent: percent}
 	}
 	train := jobs[0]
-	train.Progress[0].Sample, train.Progress[0].TimeMs = sample(3900, 9000, 61, 80), fixedNow.UnixMilli()-40_000
-	train.Progress[1].Sample, train.Progress[1].TimeMs = sample(4000, 9100, 62, 96), fixedNow.UnixMilli()-1000
-	train.Stalls = []*pb.Stall{{Rank: 1, Step: 1, FrontStep: 120, SinceMs: fixedNow.UnixMilli() - 95_000}}
+	train.Progress[0].Sample, train.Progress[0].TimeMs = sample(3900, 9000, 61, 80), clitest.FixedNow.UnixMilli()-40_000
+	train.Progress[1].Sample, train.Progress[1].TimeMs = sample(4000, 9100, 62, 96), clitest.FixedNow.UnixMilli()-1000
+	train.Stalls = []*pb.Stall{{Rank: 1, Step: 1, FrontStep: 120, SinceMs: clitest.FixedNow.UnixMilli() - 95_000}}
 	train.Progress[0].Sample.Disk, train.Progress[0].Sample.Network = &pb.Rate{InBytesPerS: 310 << 20, OutBytesPerS: 700}, &pb.Rate{InBytesPerS: 2 << 30, OutBytesPerS: 2 << 30}
 	train.Progress[1].Sample.Disk = &pb.Rate{}
 	jobs[1].Progress = []*pb.Progress{{Rank: 0, Sample: sample(200, 64, 0, -1)}}
-	return topSnapshot{nodes: exampleNodes().Nodes, jobs: jobs}
+	return topSnapshot{nodes: clitest.ExampleNodes().Nodes, jobs: jobs}
 }
 
 // TestTopCommandRendersJobsAndRanks checks the job list and the per-rank view of llmos top without a
 // terminal.
 func TestTopCommandRendersJobsAndRanks(t *testing.T) {
-	a, _, _ := newTestApp()
+	a, _, _ := clitest.NewTestApp()
 	b := newTopDashboard(a)
 	for range 3 {
 		b.applySnapshot(exampleTopSnapshot())
 	}
 	text := b.render(0, 0)
 	b.handleKey("enter")
-	checkGolden(t, "top.golden", text+"\nwith the ranks of the first job:\n"+b.render(0, 0))
+	clitest.CheckGolden(t, "top.golden", text+"\nwith the ranks of the first job:\n"+b.render(0, 0))
 }
 
 func TestTopCommandRespondsToNavigationKeys(t *testing.T) {
-	a, _, _ := newTestApp()
+	a, _, _ := clitest.NewTestApp()
 	b := newTopDashboard(a)
 	b.applySnapshot(exampleTopSnapshot())
 	chosen := func() string {
@@ -83,7 +84,7 @@ func TestTerminalInputIsDecodedIntoKeys(t *testing.T) {
 // TestTopCommandFitsTerminalSize checks that the dashboard fits the terminal's width and
 // height, and that a failed poll leaves the previous data on the screen.
 func TestTopCommandFitsTerminalSize(t *testing.T) {
-	a, _, _ := newTestApp()
+	a, _, _ := clitest.NewTestApp()
 	b := newTopDashboard(a)
 	b.applySnapshot(exampleTopSnapshot())
 	b.applySnapshot(topSnapshot{err: errors.New("nobody answers")})
