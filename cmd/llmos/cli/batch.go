@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -196,7 +197,7 @@ func (b *batchProgress) statusLine(p batch.Progress, now time.Time, width int) s
 	parts := []string{fmt.Sprintf("%d/%d", p.Finished(), p.Requests)}
 	if took := now.Sub(b.startTime); took > time.Second && p.Finished() > p.Resumed {
 		rate := float64(p.Finished()-p.Resumed) / took.Seconds()
-		parts = append(parts, clibase.FormatMetricValue(roundForDisplay(rate))+"/s")
+		parts = append(parts, clibase.FormatMetricValue(jobview.RoundForDisplay(rate))+"/s")
 		if left := p.Requests - p.Finished(); left > 0 {
 			parts = append(parts, "eta "+clibase.FormatDuration(time.Duration(float64(left)/rate*float64(time.Second))))
 		}

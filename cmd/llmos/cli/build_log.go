@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -90,7 +91,7 @@ func reportBuildProgress(ctx context.Context, a *clibase.App, s *clibase.Session
 // buildStatus describes a phase in which a build writes nothing to its log, or returns "".
 func buildStatus(v *pb.JobView) string {
 	if v.GetWaitingReason() != "" {
-		return v.Job.GetId() + " is " + jobStateName(v.Job) + ": " + clibase.SanitizeLine(v.WaitingReason)
+		return v.Job.GetId() + " is " + jobview.JobStateName(v.Job) + ": " + clibase.SanitizeLine(v.WaitingReason)
 	}
 	for _, p := range v.GetProgress() {
 		if !client.Finished(v.Job.GetState()) {

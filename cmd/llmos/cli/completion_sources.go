@@ -7,6 +7,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 )
@@ -20,7 +21,7 @@ func completeActiveJobs(ctx context.Context, c pb.ClusterServiceClient, prefix s
 	}
 	if resp.More && len(resp.Jobs) > 0 { // add the running jobs behind a backlog
 		req.After = resp.Jobs[len(resp.Jobs)-1].GetJob().GetId()
-		req.State = startedJobStates
+		req.State = jobview.StartedJobStates
 		started, _ := c.ListJobs(ctx, req) // the first page is still useful after an error
 		resp.Jobs = slices.Concat(resp.Jobs, started.GetJobs())
 	}
@@ -71,7 +72,7 @@ func formatJobCompletion(v *pb.JobView) (string, pb.JobState) {
 }
 
 func completeServices(ctx context.Context, c pb.ClusterServiceClient, prefix string) (all []string) {
-	req := &pb.ListJobsRequest{State: startedJobStates, Gathered: true, Brief: true, StoredOnly: true, Name: jobNameFromIDPrefix(prefix)}
+	req := &pb.ListJobsRequest{State: jobview.StartedJobStates, Gathered: true, Brief: true, StoredOnly: true, Name: jobNameFromIDPrefix(prefix)}
 	jobs, err := client.AllJobs(ctx, c.ListJobs, req)
 	if err != nil {
 		return nil

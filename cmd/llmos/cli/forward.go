@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/cmd/llmos/taskattach"
 	pb "llmos/proto/llmos/v1"
 )
@@ -86,8 +87,8 @@ func forwardPorts(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlag
 	if err != nil {
 		return s.DiagnoseError(err)
 	}
-	a.Eprintf("%s has finished: %s\n", id, formatJobOutcome(job)+formatFilesNotice(job))
-	return clibase.ExitStatus(jobExitCode(job))
+	a.Eprintf("%s has finished: %s\n", id, jobview.FormatJobOutcome(job)+jobview.FormatFilesNotice(job))
+	return clibase.ExitStatus(jobview.JobExitCode(job))
 }
 
 func parsePortMappings(args []string) ([]*portMapping, error) {

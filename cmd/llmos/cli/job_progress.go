@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/client"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -70,7 +71,7 @@ func (f *jobStatusFormatter) Observe(v *pb.JobView, now time.Time) []string {
 	messages = append(messages, f.DelayedMessages(now)...)
 	switch {
 	case job.GetState() == pb.JobState_JOB_STATE_RUNNING && job.Epoch > f.epoch:
-		if running, all := countJobTasks(v); running > 0 {
+		if running, all := jobview.CountJobTasks(v); running > 0 {
 			f.epoch, f.reportedReason = job.Epoch, ""
 			again := ""
 			if n := compat.AttemptCount(job); n > 1 {
@@ -89,7 +90,7 @@ func (f *jobStatusFormatter) Observe(v *pb.JobView, now time.Time) []string {
 			}
 		}
 	}
-	p := lowestRankProgress(v)
+	p := jobview.LowestRankProgress(v)
 	if p != nil {
 		f.lastProgress = p
 	}
@@ -115,7 +116,7 @@ func (f *jobStatusFormatter) DelayedMessages(now time.Time) []string {
 		return nil
 	}
 	f.reportedReason, f.reportedAt = f.pendingReason, now
-	return []string{f.last.GetJob().GetId() + " is " + jobStateName(f.last.GetJob()) + ": " + f.pendingReason}
+	return []string{f.last.GetJob().GetId() + " is " + jobview.JobStateName(f.last.GetJob()) + ": " + f.pendingReason}
 }
 
 // progressFields returns the fields of a progress line, such as "step 120/400", "eta 1m40s" and
@@ -188,12 +189,12 @@ func (f *jobStatusFormatter) StatusLine(now time.Time, width int) string {
 		return ""
 	}
 	spin := string(clibase.SpinnerFrames[int(now.Sub(f.startTime)/clibase.SpinnerInterval)%len(clibase.SpinnerFrames)])
-	running, all := countJobTasks(v)
+	running, all := jobview.CountJobTasks(v)
 	waited := clibase.FormatDuration(now.Sub(f.startTime))
-	p := lowestRankProgress(v)
+	p := jobview.LowestRankProgress(v)
 	switch {
 	case job.GetSpec().GetArray() != nil:
-		text := fmt.Sprintf("%s array jobs finished", formatArrayProgress(job))
+		text := fmt.Sprintf("%s array jobs finished", jobview.FormatArrayProgress(job))
 		if job.CopiesFailed > 0 {
 			text += fmt.Sprintf(", %d failed", job.CopiesFailed)
 		}
@@ -201,7 +202,7 @@ func (f *jobStatusFormatter) StatusLine(now time.Time, width int) string {
 	case job.State == pb.JobState_JOB_STATE_PENDING, v.WaitingReason != "":
 		text := "waiting to be scheduled"
 		if v.WaitingReason != "" {
-			text = jobStateName(job) + ": " + clibase.SanitizeLine(v.WaitingReason)
+			text = jobview.JobStateName(job) + ": " + clibase.SanitizeLine(v.WaitingReason)
 		}
 		return clibase.TruncateText(fmt.Sprintf("%s %s %s %s", spin, job.Id, waited, text), width)
 	case job.State == pb.JobState_JOB_STATE_STOPPING:
@@ -220,16 +221,16 @@ func (f *jobStatusFormatter) StatusLine(now time.Time, width int) string {
 // summaryLine returns the final line, which describes how the job ended.
 func (f *jobStatusFormatter) summaryLine() string {
 	job := f.last.GetJob()
-	state := jobStateName(job)
+	state := jobview.JobStateName(job)
 	text := fmt.Sprintf("%s %s", job.GetId(), f.colors.Colorize(clibase.StateColor(state), state))
-	took := clibase.FormatDuration(jobDuration(job))
+	took := clibase.FormatDuration(jobview.JobDuration(job))
 	switch job.GetState() {
 	case pb.JobState_JOB_STATE_SUCCEEDED:
 		text += " in " + took
 		if p := f.lastProgress; p != nil {
-			text += ", " + strings.Join(append([]string{formatStep(p)}, formatProgressMetrics(p)...), ", ")
+			text += ", " + strings.Join(append([]string{jobview.FormatStep(p)}, formatProgressMetrics(p)...), ", ")
 		}
-		text += formatUnsavedOutputs(job)
+		text += jobview.FormatUnsavedOutputs(job)
 	case pb.JobState_JOB_STATE_FAILED:
 		text += " after " + took + ": " + clibase.SanitizeLine(appendGangStoppedNote(cmp.Or(job.Reason, f.cause, "a task failed"), f.last))
 	default:
@@ -243,13 +244,13 @@ func (f *jobStatusFormatter) summaryLine() string {
 	if job.GetInputWarning() != "" {
 		text += "; warning: " + clibase.SanitizeLine(job.InputWarning)
 	}
-	return text + formatFilesNotice(job)
+	return text + jobview.FormatFilesNotice(job)
 }
 
 // appendGangStoppedNote adds a note to cause if one rank of a job with several tasks failed by
 // itself.
 func appendGangStoppedNote(cause string, v *pb.JobView) string {
-	_, tasks := countJobTasks(v)
+	_, tasks := jobview.CountJobTasks(v)
 	if tasks < 2 || v.GetJob().GetStopRequested() || !compat.IsTaskFailure(compat.AttemptEndKind(v.GetAttempt())) {
 		return cause
 	}

@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/clitest"
 )
@@ -139,7 +140,7 @@ func TestFinishedJobGivesSummaryAndExitCode(t *testing.T) {
 		if got := n.summaryLine(); got != c.want {
 			t.Errorf("summaryLine() = %q, want %q", got, c.want)
 		}
-		if got := jobExitCode(c.view.Job); got != c.code {
+		if got := jobview.JobExitCode(c.view.Job); got != c.code {
 			t.Errorf("jobExitCode() for %q = %d, want %d", c.want, got, c.code)
 		}
 	}

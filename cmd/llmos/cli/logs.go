@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/indices"
@@ -103,12 +104,12 @@ func runLogs(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, req
 	if view, err = resolveLatestCronRun(ctx, a, s, view, req.Follow); err != nil || view == nil {
 		return err
 	}
-	_, tasks := countJobTasks(view)
+	_, tasks := jobview.CountJobTasks(view)
 	array := view.GetJob().GetSpec().GetArray()
 	switch {
 	case failed && array == nil:
 		return clibase.InvalidInputf("--failed applies only to job arrays, and %s is not a job array", view.GetJob().GetId()).Hint("omit --failed")
-	case isService(view.GetJob()):
+	case jobview.IsService(view.GetJob()):
 		return printServiceLogs(ctx, a, s, view, req, asJSON)
 	case asJSON && array != nil:
 		id := view.GetJob().GetId()
@@ -144,7 +145,7 @@ func runLogs(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, req
 	if view, err = s.GetJob(callCtx, &pb.GetJobRequest{JobId: req.JobId}); err != nil {
 		return s.DiagnoseError(err)
 	}
-	if code := jobExitCode(view.GetJob()); code != clibase.ExitOK {
+	if code := jobview.JobExitCode(view.GetJob()); code != clibase.ExitOK {
 		a.Eprintf("llmos: %s %s: %s\n", req.JobId, clibase.EnumDisplayName(view.GetJob().GetState().String(), "JOB_STATE_"), view.GetJob().GetReason())
 		return clibase.ExitStatus(code)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"llmos/agent/health"
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
@@ -65,7 +66,7 @@ func showNodes(a *clibase.App, nodes *pb.ListNodesResponse, isNamed bool) {
 		return
 	}
 	a.PrintTable(nodeTable(nodes))
-	if summary := sandboxSummary(a, countSandboxProblems(nodes.Nodes), nodes.MultiUser); summary != "" {
+	if summary := jobview.SandboxSummary(a, jobview.CountSandboxProblems(nodes.Nodes), nodes.MultiUser); summary != "" {
 		a.Printf("%s\n", summary)
 	}
 	var groups map[string][]string
@@ -77,7 +78,7 @@ func showNodes(a *clibase.App, nodes *pb.ListNodesResponse, isNamed bool) {
 			a.Printf("%s\n", formatNodeDrain(a, n))
 		}
 		if f := n.GetNode().GetHookFailure(); f != nil && !n.Node.Drain.GetForHook() {
-			a.Printf("%s\n", formatHookFailure(n.Node.Name, n.Node.Drain != nil, f))
+			a.Printf("%s\n", jobview.FormatHookFailure(n.Node.Name, n.Node.Drain != nil, f))
 		}
 		if why := n.KeptReason; why != "" {
 			a.Printf("%s: this ephemeral node is kept because %s\n", n.Node.Name, clibase.SanitizeLine(why))
@@ -113,7 +114,7 @@ func showNodes(a *clibase.App, nodes *pb.ListNodesResponse, isNamed bool) {
 		} else if staying := formatStayingData(n.Node.GetName(), n.RemovalLoss); staying != "" {
 			a.Printf("%s\n", staying)
 		}
-		showEvents(a, n.Events)
+		jobview.ShowEvents(a, n.Events)
 	}
 }
 
@@ -123,7 +124,7 @@ func nodeTable(nodes *pb.ListNodesResponse) *clibase.Table {
 	if labelled {
 		t.Header = append(t.Header, "LABELS")
 	}
-	showSandbox := nodes.MultiUser && len(countSandboxProblems(nodes.Nodes)) > 0
+	showSandbox := nodes.MultiUser && len(jobview.CountSandboxProblems(nodes.Nodes)) > 0
 	if showSandbox {
 		t.Header = append(t.Header, "SANDBOX")
 	}
@@ -160,12 +161,12 @@ func nodeTable(nodes *pb.ListNodesResponse) *clibase.Table {
 		row := []clibase.TableCell{clibase.PlainCell(name), shown,
 			clibase.PlainCell(clibase.FormatMilli(acct.GetCpuAllocated()) + "/" + clibase.FormatMilli(node.GetCpuMilli())),
 			clibase.PlainCell(humanize.CompactBytes(acct.GetMemoryAllocated()) + "/" + humanize.CompactBytes(node.GetMemoryBytes())),
-			clibase.PlainCell(formatNodeDisk(acct)), clibase.PlainCell(formatNodeGPUs(n)), containerRuntimeCell(node.GetEngine()), clibase.PlainCell(fmt.Sprint(n.Tasks)), clibase.PlainCell(node.GetAddr())}
+			clibase.PlainCell(formatNodeDisk(acct)), clibase.PlainCell(jobview.FormatNodeGPUs(n)), containerRuntimeCell(node.GetEngine()), clibase.PlainCell(fmt.Sprint(n.Tasks)), clibase.PlainCell(node.GetAddr())}
 		if labelled {
 			row = append(row, clibase.PlainCell(clibase.FormatLabels(node.GetLabels())))
 		}
 		if showSandbox {
-			row = append(row, sandboxCell(n))
+			row = append(row, jobview.SandboxCell(n))
 		}
 		if len(versions) > 1 {
 			row = append(row, clibase.PlainCell(cmp.Or(node.GetVersion(), "-")))

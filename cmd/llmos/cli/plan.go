@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -71,7 +72,7 @@ func showPlan(a *clibase.App, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...
 	t := a.StdoutColorizer()
 	name := t.Colorize(clibase.StyleBold, cmp.Or(spec.GetName(), spec.GetGenerateName()))
 	if which := indices.Of(spec.GetArray()); spec.GetArray().GetIndices() != "" {
-		name = fmt.Sprintf("each of the %d array jobs (indices %s) of %s, considered alone,", which.Count(), which.Text(maxShownIndexRanges), name)
+		name = fmt.Sprintf("each of the %d array jobs (indices %s) of %s, considered alone,", which.Count(), which.Text(jobview.MaxShownIndexRanges), name)
 	} else if len(which) > 0 {
 		name = fmt.Sprintf("each of the %d array jobs of %s, considered alone,", which.Count(), name)
 	}

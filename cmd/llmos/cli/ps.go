@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/client"
 	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
@@ -140,7 +141,7 @@ func (f *psFlags) selectJobs(ctx context.Context, s *clibase.Session, names []st
 		add(view)
 		out.Index = view.Index
 		job := view.GetJob()
-		if job.GetCopies() == 0 || !f.copies && !isService(job) { // a service's row counts its replicas
+		if job.GetCopies() == 0 || !f.copies && !jobview.IsService(job) { // a service's row counts its replicas
 			continue
 		}
 		req := &pb.ListJobsRequest{Name: job.GetSpec().GetName(), Queue: job.GetSpec().GetQueue(), All: client.Finished(job.State)}
@@ -186,8 +187,8 @@ func showWideJobs(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]st
 	const afterQueue = 3
 	t := jobTable(a, jobs, nodes, copies)
 	t.Header, t.OptionalColumns = slices.Insert(t.Header, afterQueue, "USER", "PRIORITY"), nil
-	for i, row := range groupJobsIntoRows(jobs.Jobs, copies) {
-		job := row.view.GetJob()
+	for i, row := range jobview.GroupJobsIntoRows(jobs.Jobs, copies) {
+		job := row.View.GetJob()
 		t.Rows[i] = slices.Insert(t.Rows[i], afterQueue, clibase.PlainCell(cmp.Or(job.GetUser(), "-")), clibase.PlainCell(fmt.Sprint(job.GetSpec().GetPriority())))
 	}
 	a.PrintData("%s", a.RenderTable(t, 0))
@@ -203,35 +204,35 @@ func warnOfMoreJobs(a *clibase.App, jobs *pb.ListJobsResponse) {
 func jobTable(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) *clibase.Table {
 	t := &clibase.Table{Header: []string{"ID", "STATE", "QUEUE", "TASKS", "GPUS", "PROGRESS", "AGE", "WHY/NODE"}, OptionalColumns: []int{2, 6, 3, 4, 5}, TruncateNames: true}
 	run := "" // ID of the last job that is not a part of another
-	for _, l := range groupJobsIntoRows(jobs.Jobs, copies) {
-		v := l.view
+	for _, l := range jobview.GroupJobsIntoRows(jobs.Jobs, copies) {
+		v := l.View
 		job := v.GetJob()
 		id := job.GetId()
 		if owner := job.GetServing().GetOwner().GetJobId(); owner != "" && owner == run {
 			id = "  " + id
-		} else if !isReplica(job) {
+		} else if !jobview.IsReplica(job) {
 			run = id
 		}
-		state := jobStateName(job)
-		tasks, gpus, progress, where := "-", formatJobGPUs(v), formatJobProgress(v), formatLocationOrReason(v, nodes)
+		state := jobview.JobStateName(job)
+		tasks, gpus, progress, where := "-", jobview.FormatJobGPUs(v), jobview.FormatJobProgress(v), jobview.FormatLocationOrReason(v, nodes)
 		switch {
-		case isService(job):
-			s := countReplicaStates(l.children)
-			state, tasks, gpus = l.serviceStateName(s), fmt.Sprintf("%d/%d", s.ready, job.GetServing().GetReplicas()), l.formatServiceGPUs()
-			progress, where = formatRequestRate(v.GetService()), l.formatServiceStatus(s)
-		case isReplica(job):
-			running, all := countJobTasks(v)
-			tasks, progress = fmt.Sprintf("%d/%d", running, all), formatReplicaStatus(job)
+		case jobview.IsService(job):
+			s := jobview.CountReplicaStates(l.Children)
+			state, tasks, gpus = l.ServiceStateName(s), fmt.Sprintf("%d/%d", s.Ready, job.GetServing().GetReplicas()), l.FormatServiceGPUs()
+			progress, where = jobview.FormatRequestRate(v.GetService()), l.FormatServiceStatus(s)
+		case jobview.IsReplica(job):
+			running, all := jobview.CountJobTasks(v)
+			tasks, progress = fmt.Sprintf("%d/%d", running, all), jobview.FormatReplicaStatus(job)
 		case job.GetSpec().GetArray() != nil:
-			progress, where = formatArrayProgress(job), l.formatArrayStates()
+			progress, where = jobview.FormatArrayProgress(job), l.FormatArrayStates()
 		case job.GetSpec().GetCron() != nil:
 			progress, where = humanize.Plural(int(job.Copies), "run"), formatCronStatus(a, v)
 		default:
-			running, all := countJobTasks(v)
+			running, all := jobview.CountJobTasks(v)
 			tasks = fmt.Sprintf("%d/%d", running, all)
-			progress = formatProgressCell(a, v, progress)
+			progress = jobview.FormatProgressCell(a, v, progress)
 			where += formatExpectedTime(a, v)
-			if problem := jobProblem(a, v); problem != nil && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED {
+			if problem := jobview.JobProblem(a, v); problem != nil && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED {
 				where += "; " + problem.Text
 			}
 		}
@@ -249,7 +250,7 @@ func jobQueueName(job *pb.Job) string {
 func formatCronStatus(a *clibase.App, v *pb.JobView) string {
 	job := v.GetJob()
 	if client.Finished(job.GetState()) {
-		return formatJobOutcome(job)
+		return jobview.FormatJobOutcome(job)
 	}
 	text := job.GetSpec().GetCron().GetSchedule()
 	if zone := job.GetSpec().GetCron().GetTimeZone(); zone != "" {

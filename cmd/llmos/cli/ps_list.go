@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 )
@@ -65,7 +66,7 @@ func (f *psFlags) listJobs(ctx context.Context, s *clibase.Session, req *pb.List
 
 // listStartedJobs returns all running and stopping jobs that match the filters in req.
 func listStartedJobs(ctx context.Context, list client.ListJobsFunc, req *pb.ListJobsRequest) ([]*pb.JobView, error) {
-	states := slices.DeleteFunc(slices.Clone(startedJobStates), func(state pb.JobState) bool {
+	states := slices.DeleteFunc(slices.Clone(jobview.StartedJobStates), func(state pb.JobState) bool {
 		return len(req.State) > 0 && !slices.Contains(req.State, state)
 	})
 	if len(states) == 0 {
@@ -78,9 +79,9 @@ func listStartedJobs(ctx context.Context, list client.ListJobsFunc, req *pb.List
 	return client.AllJobs(ctx, list, req)
 }
 
-func splitStartedRows(rows []psRow) (started, others []psRow) {
+func splitStartedRows(rows []jobview.PSRow) (started, others []jobview.PSRow) {
 	for _, row := range rows {
-		if row.hasStarted() {
+		if row.HasStarted() {
 			started = append(started, row)
 		} else {
 			others = append(others, row)
@@ -105,12 +106,12 @@ func (l *psList) add(views []*pb.JobView) {
 	}
 }
 
-func (l *psList) remove(rows []psRow) {
+func (l *psList) remove(rows []jobview.PSRow) {
 	for _, row := range rows {
-		job := row.view.GetJob()
+		job := row.View.GetJob()
 		delete(l.jobs, job.GetId())
-		if !l.each && groupsChildren(job) {
-			for _, child := range row.children {
+		if !l.each && jobview.GroupsChildren(job) {
+			for _, child := range row.Children {
 				delete(l.jobs, child.Job.Id)
 			}
 		}
@@ -129,8 +130,8 @@ func (l *psList) sorted() []*pb.JobView {
 }
 
 // rows returns the rows in the order of paging.
-func (l *psList) rows() []psRow {
-	rows := groupJobsIntoRows(l.sorted(), l.each)
+func (l *psList) rows() []jobview.PSRow {
+	rows := jobview.GroupJobsIntoRows(l.sorted(), l.each)
 	if l.newest {
 		slices.Reverse(rows)
 	}

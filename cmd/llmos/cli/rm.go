@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -196,9 +197,9 @@ func selectJobsToRemove(ctx context.Context, a *clibase.App, s *clibase.Session,
 		job := view.Job
 		isOwned := f.user != "" || job.User == owner // an empty user filter would match every job
 		isOld := client.Finished(job.State) && f.olderThan.Accepts(a.SinceUnixMilli(job.FinishedMs))
-		if isOwned && isOld && !isReplica(job) {
+		if isOwned && isOld && !jobview.IsReplica(job) {
 			selected[job.Id] = true
-		} else if job.Parent != "" && !isReplica(job) {
+		} else if job.Parent != "" && !jobview.IsReplica(job) {
 			delete(selected, job.Parent) // the deletion of a cron job would include this run
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/inference"
@@ -201,7 +202,7 @@ func (f *rolloutStatusFormatter) StatusLine(now time.Time, width int) string {
 // formatServiceUsage formats a service's URLs and an example request.
 func formatServiceUsage(t clibase.Colorizer, spec *pb.JobSpec, s serviceEndpoints) string {
 	var b strings.Builder
-	replicas := formatReplicaRange(spec.GetService())
+	replicas := jobview.FormatReplicaRange(spec.GetService())
 	if s.ReadyReplicas < s.DesiredReplicas {
 		replicas = fmt.Sprintf("%d of %d replicas", s.ReadyReplicas, s.DesiredReplicas)
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
@@ -21,7 +22,7 @@ func linkRerunOutputs(ctx context.Context, s *clibase.Session, id, arrayFlag str
 	for _, out := range outputs {
 		out.Completes = ""
 	}
-	if spec.Array == nil || isSweep(spec) || len(outputs) == 0 {
+	if spec.Array == nil || jobview.IsSweep(spec) || len(outputs) == 0 {
 		return nil
 	}
 	status, err := s.GetStatus(ctx, &pb.GetStatusRequest{Local: true})

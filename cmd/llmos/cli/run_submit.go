@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -16,7 +17,7 @@ import (
 // submitAll submits the jobs in order. It then prints their IDs, or waits for the jobs if --wait or
 // --follow is set.
 func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, b *submission) error {
-	if slices.ContainsFunc(b.specs, isSweep) {
+	if slices.ContainsFunc(b.specs, jobview.IsSweep) {
 		if err := checkServerSupportsSweeps(ctx, s, r); err != nil {
 			return err
 		}
@@ -82,7 +83,7 @@ func printSubmitResult(a *clibase.App, r *runFlags, spec *pb.JobSpec, resp *pb.S
 	}
 	a.Eprintf("  llmos logs -f %s  %s\n", first, t.Colorize(clibase.StyleFaint, what))
 	a.Eprintf("  llmos why %s%s      %s\n", resp.JobId, strings.Repeat(" ", len(first)-len(resp.JobId)), t.Colorize(clibase.StyleFaint, "# explain the job's current state"))
-	if isSweep(spec) {
+	if jobview.IsSweep(spec) {
 		a.Eprintf("  llmos runs %s     %s\n", resp.JobId, t.Colorize(clibase.StyleFaint, "# compare the runs by their metrics"))
 	}
 	return nil

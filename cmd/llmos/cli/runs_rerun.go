@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
@@ -22,7 +23,7 @@ const (
 
 // labelSweepRerun records in spec that it reruns the sweep, or the run of a sweep, with the given ID.
 func labelSweepRerun(ctx context.Context, s *clibase.Session, id string, spec *pb.JobSpec) error {
-	if !isSweep(spec) {
+	if !jobview.IsSweep(spec) {
 		return nil
 	}
 	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: id})
@@ -54,7 +55,7 @@ func findEarlierSweeps(ctx context.Context, s *clibase.Session, job *pb.Job) (id
 			return ids, false
 		}
 		view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: id})
-		if err != nil || !isSweep(view.GetJob().GetSpec()) || view.Job.SubmitIndex >= job.SubmitIndex {
+		if err != nil || !jobview.IsSweep(view.GetJob().GetSpec()) || view.Job.SubmitIndex >= job.SubmitIndex {
 			return ids, false
 		}
 		job, ids = view.Job, slices.Insert(ids, 0, view.Job.Id)

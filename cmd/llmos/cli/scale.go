@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -34,7 +35,7 @@ When a service scales down, each replica finishes its in-flight requests before 
 					return err
 				}
 				return a.PrintResult(&f, resp, func() {
-					a.Printf("scaled %s to %s\n", cmp.Or(resp.JobId, args[0]), formatReplicaRange(&pb.ServiceSpec{ReplicasMin: low, ReplicasMax: high}))
+					a.Printf("scaled %s to %s\n", cmp.Or(resp.JobId, args[0]), jobview.FormatReplicaRange(&pb.ServiceSpec{ReplicasMin: low, ReplicasMax: high}))
 				})
 			})
 		},

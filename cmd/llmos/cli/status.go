@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/transport"
@@ -76,10 +77,10 @@ func showStatus(a *clibase.App, s *pb.ClusterStatus) {
 		line("leader", fmt.Sprintf("%s at %s, term %d", s.LeaderId, s.LeaderAddr, s.Term))
 	}
 	line("nodes", fmt.Sprintf("%d of %d ready", s.NodesReady, s.NodesTotal))
-	if summary := sandboxSummary(a, s.SandboxProblems, s.MultiUser); summary != "" {
+	if summary := jobview.SandboxSummary(a, s.SandboxProblems, s.MultiUser); summary != "" {
 		line("sandbox", summary)
 	}
-	for _, text := range formatHookStatus(s.Hooks) {
+	for _, text := range jobview.FormatHookStatus(s.Hooks) {
 		line("hooks", t.Colorize(clibase.ColorYellow, text))
 	}
 	line("devices", fmt.Sprintf("%d of %d free", s.DevicesFree, s.DevicesTotal))
@@ -121,7 +122,7 @@ func showStatus(a *clibase.App, s *pb.ClusterStatus) {
 		a.PrintTable(serverTable(s))
 		a.Printf("%s", formatServerWarnings(s.Servers))
 	}
-	showEvents(a, s.Events)
+	jobview.ShowEvents(a, s.Events)
 }
 
 func serverTable(s *pb.ClusterStatus) *clibase.Table {

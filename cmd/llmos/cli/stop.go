@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -183,9 +184,9 @@ func selectJobsToStop(ctx context.Context, a *clibase.App, s *clibase.Session, f
 // in the place of a stopped job. Dependents come before their dependencies.
 func jobIDsInStopOrder(jobs []*pb.JobView) []string {
 	var pending, others []string
-	for _, row := range slices.Backward(groupJobsIntoRows(jobs, false)) {
-		switch job := row.view.GetJob(); {
-		case isReplica(job) || job.GetServing().GetOwner() != nil:
+	for _, row := range slices.Backward(jobview.GroupJobsIntoRows(jobs, false)) {
+		switch job := row.View.GetJob(); {
+		case jobview.IsReplica(job) || job.GetServing().GetOwner() != nil:
 		case job.GetState() == pb.JobState_JOB_STATE_PENDING:
 			pending = append(pending, job.GetId())
 		default:

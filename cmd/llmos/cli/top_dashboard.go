@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
@@ -125,7 +126,7 @@ func (td *topDashboard) applySnapshot(l topSnapshot) {
 	if td.refreshErr = l.err; l.err != nil {
 		return
 	}
-	l.jobs, td.replicas = mergeReplicasIntoServices(l.jobs)
+	l.jobs, td.replicas = jobview.MergeReplicasIntoServices(l.jobs)
 	td.snapshot = l
 	past := map[string][]float64{}
 	for _, v := range l.jobs {
@@ -277,7 +278,7 @@ func (td *topDashboard) nodeTable() *clibase.Table {
 		t.AddRow(clibase.PlainCell(cmp.Or(node.GetName(), node.GetId())), clibase.TableCell{Text: state, Color: clibase.StateColor(state)},
 			clibase.PlainCell(clibase.RenderGauge(u.cpuMilli, node.GetCpuMilli())+" "+formatCores(u.cpuMilli)+"/"+clibase.FormatMilli(node.GetCpuMilli())),
 			clibase.PlainCell(clibase.RenderGauge(u.memory, node.GetMemoryBytes())+" "+humanize.CompactBytes(u.memory)+"/"+humanize.CompactBytes(node.GetMemoryBytes())),
-			clibase.PlainCell(u.formatGPUUtilization()), clibase.PlainCell(clibase.FormatMeasuredSize(u.gpuMemory)), clibase.PlainCell(u.disk.formatTotal()), clibase.PlainCell(u.network.formatTotal()), clibase.PlainCell(formatNodeGPUs(n)))
+			clibase.PlainCell(u.formatGPUUtilization()), clibase.PlainCell(clibase.FormatMeasuredSize(u.gpuMemory)), clibase.PlainCell(u.disk.formatTotal()), clibase.PlainCell(u.network.formatTotal()), clibase.PlainCell(jobview.FormatNodeGPUs(n)))
 	}
 	if more := len(nodes) - maxTopNodes; more > 0 {
 		t.AddRow(append([]clibase.TableCell{clibase.PlainCell("and " + humanize.Plural(more, "node"))}, make([]clibase.TableCell, len(t.Header)-1)...)...)

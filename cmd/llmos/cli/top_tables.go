@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -28,26 +29,26 @@ func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *clibase.Table
 		OptionalColumns: []int{9, 2, 6, 7, 8}}
 	for i, v := range jobs {
 		job, u := v.GetJob(), sumJobUsage(v)
-		state := jobStateName(job)
-		running, all := countJobTasks(v)
+		state := jobview.JobStateName(job)
+		running, all := jobview.CountJobTasks(v)
 		id := job.GetId()
 		if marked && i == td.selected {
 			id = "▸" + id
 		} else if marked {
 			id = " " + id
 		}
-		why := jobProblem(td.a, v).GetText()
+		why := jobview.JobProblem(td.a, v).GetText()
 		if job.GetState() == pb.JobState_JOB_STATE_PENDING {
 			why = cmp.Or(v.WaitingReason, job.GetReason())
 		} else if v.WaitingReason != "" {
 			why = v.WaitingReason
 		}
-		progress := formatJobProgress(v)
-		if isService(job) {
-			l := psRow{view: v, children: td.replicas[job.GetId()]}
-			s := countReplicaStates(l.children)
-			state, running, all = l.serviceStateName(s), s.ready, int(job.GetServing().GetReplicas())
-			progress, why = formatRequestRate(v.GetService()), l.formatServiceStatus(s)
+		progress := jobview.FormatJobProgress(v)
+		if jobview.IsService(job) {
+			l := jobview.PSRow{View: v, Children: td.replicas[job.GetId()]}
+			s := jobview.CountReplicaStates(l.Children)
+			state, running, all = l.ServiceStateName(s), s.Ready, int(job.GetServing().GetReplicas())
+			progress, why = jobview.FormatRequestRate(v.GetService()), l.FormatServiceStatus(s)
 		}
 		cells := []clibase.TableCell{clibase.PlainCell(id), {Text: state, Color: clibase.StateColor(state)}, clibase.PlainCell(fmt.Sprintf("%d/%d", running, all))}
 		if len(v.Progress) == 0 {
@@ -76,7 +77,7 @@ func (td *topDashboard) rankTable(v *pb.JobView) *clibase.Table {
 		stalled[s.Rank] = true
 	}
 	what := "RANK OF "
-	if isService(v.GetJob()) {
+	if jobview.IsService(v.GetJob()) {
 		what = "REPLICA OF "
 	}
 	t := &clibase.Table{Header: []string{what + v.GetJob().GetId(), "NODE", "STATE", "CPU", "MEM", "GPU", "GPU MEM", "DISK IN/OUT", "NET IN/OUT", "STEP", "SAID"},
@@ -92,7 +93,7 @@ func (td *topDashboard) rankTable(v *pb.JobView) *clibase.Table {
 		u.addSample(p.GetSample())
 		step, reported := "-", "-"
 		if p.GetStep() > 0 {
-			step = formatStep(p)
+			step = jobview.FormatStep(p)
 		}
 		if p.GetTimeMs() > 0 {
 			reported = clibase.FormatDuration(td.a.Now().Sub(time.UnixMilli(p.TimeMs))) + " ago"

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -77,8 +78,8 @@ func waitCommand(a *clibase.App) *cobra.Command {
 
 func waitForJobs(ctx context.Context, a *clibase.App, s *clibase.Session, views []*pb.JobView, first, asJSON bool) error {
 	if job := views[0].GetJob(); len(views) == 1 {
-		if !isService(job) || client.Finished(job.GetState()) {
-			_, tasks := countJobTasks(views[0])
+		if !jobview.IsService(job) || client.Finished(job.GetState()) {
+			_, tasks := jobview.CountJobTasks(views[0])
 			return waitForJob(ctx, a, s, job.GetId(), tasks > 1, false, asJSON)
 		}
 		if !asJSON {
@@ -134,7 +135,7 @@ func watchUntilDoneOrReady(ctx context.Context, a *clibase.App, s *clibase.Sessi
 	e.err = s.WatchJob(ctx, job.GetId(), func(v *pb.JobView) error {
 		e.view = v
 		n.Observe(v, time.Time{})
-		if isService(job) && !client.Finished(v.GetJob().GetState()) {
+		if jobview.IsService(job) && !client.Finished(v.GetJob().GetState()) {
 			if u.Observe(v, time.Time{}); u.done {
 				return errServiceReady
 			}
@@ -150,7 +151,7 @@ func watchUntilDoneOrReady(ctx context.Context, a *clibase.App, s *clibase.Sessi
 		return waitResult{view: e.view, text: text}
 	}
 	if e.err == nil {
-		e.text, e.code = n.summaryLine(), jobExitCode(e.view.GetJob())
+		e.text, e.code = n.summaryLine(), jobview.JobExitCode(e.view.GetJob())
 	}
 	return e
 }
@@ -221,7 +222,7 @@ func (w *jobWaiter) reportDetached(job string) error {
 func (w *jobWaiter) reportResult(asJSON, follow bool) error {
 	job := w.status.last.GetJob()
 	w.A.Eprintf("%s\n", w.status.summaryLine())
-	code := jobExitCode(job)
+	code := jobview.JobExitCode(job)
 	if code != clibase.ExitOK && !follow && (job.GetEpoch() > 0 || len(jobspec.EnvironmentBuilds(job.GetSpec())) > 0) {
 		w.A.Eprintf("%s to see the job's output, run: llmos logs %s\n", w.A.StderrColorizer().Colorize(clibase.StyleFaint, "hint:"), job.GetId())
 	}

@@ -1,4 +1,4 @@
-package cli
+package jobview
 
 import (
 	"unicode/utf8"
@@ -7,9 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// showEvents prints a blank line and then the events of a node or the cluster, oldest first.
+// ShowEvents prints a blank line and then the events of a node or the cluster, oldest first.
 // Messages are never truncated.
-func showEvents(a *clibase.App, events []*pb.Event) {
+func ShowEvents(a *clibase.App, events []*pb.Event) {
 	if len(events) == 0 {
 		return
 	}

@@ -1,4 +1,4 @@
-package cli
+package jobview
 
 import (
 	"cmp"
@@ -17,13 +17,13 @@ import (
 
 // This file formats jobs as text. The functions return strings and print nothing.
 
-func jobStateName(j *pb.Job) string {
+func JobStateName(j *pb.Job) string {
 	return clibase.EnumDisplayName(j.GetState().String(), "JOB_STATE_")
 }
 
-// countJobTasks returns the number of running tasks and the total number of tasks. For an elastic
+// CountJobTasks returns the number of running tasks and the total number of tasks. For an elastic
 // job, the total is the size of the current attempt, or the maximum size while the job is pending.
-func countJobTasks(v *pb.JobView) (running, all int) {
+func CountJobTasks(v *pb.JobView) (running, all int) {
 	for i, r := range v.GetJob().GetSpec().GetRoles() {
 		all += int(roleTaskCount(v, i, r))
 	}
@@ -45,10 +45,10 @@ func roleTaskCount(v *pb.JobView, role int, r *pb.RoleSpec) int32 {
 	return r.GetCount()
 }
 
-// formatJobGPUs formats the GPUs that a job requests or uses, such as "8" or "0.5". A pending
+// FormatJobGPUs formats the GPUs that a job requests or uses, such as "8" or "0.5". A pending
 // elastic job shows a range ("2..8"), and a job without GPUs shows "-". An array or a service shows
 // what its children have allocated, or else the GPUs for each child.
-func formatJobGPUs(v *pb.JobView) string {
+func FormatJobGPUs(v *pb.JobView) string {
 	low, high := int64(0), int64(0)
 	isPending := v.GetJob().GetState() == pb.JobState_JOB_STATE_PENDING
 	for i, r := range v.GetJob().GetSpec().GetRoles() {
@@ -80,9 +80,9 @@ func formatJobGPUs(v *pb.JobView) string {
 	return clibase.FormatMilli(high)
 }
 
-// lowestRankProgress returns the progress of the lowest rank that has reported a step or a metric,
+// LowestRankProgress returns the progress of the lowest rank that has reported a step or a metric,
 // or nil. Entries that contain only measured resource usage are skipped.
-func lowestRankProgress(v *pb.JobView) *pb.Progress {
+func LowestRankProgress(v *pb.JobView) *pb.Progress {
 	var first *pb.Progress
 	for _, p := range v.Progress {
 		reported := p.Step != 0 || p.Steps != 0 || len(p.Values) > 0
@@ -93,9 +93,9 @@ func lowestRankProgress(v *pb.JobView) *pb.Progress {
 	return first
 }
 
-// formatJobProgress formats progress compactly, such as "30% loss 1.83" or "step 120 loss 1.83".
-func formatJobProgress(v *pb.JobView) string {
-	p := lowestRankProgress(v)
+// FormatJobProgress formats progress compactly, such as "30% loss 1.83" or "step 120 loss 1.83".
+func FormatJobProgress(v *pb.JobView) string {
+	p := LowestRankProgress(v)
 	if p == nil || (p.Step == 0 && p.Steps == 0) {
 		return "-"
 	}
@@ -111,10 +111,10 @@ func formatJobProgress(v *pb.JobView) string {
 	return text
 }
 
-// formatProgressCell returns a progress bar if the output is a terminal and the job is unfinished
+// FormatProgressCell returns a progress bar if the output is a terminal and the job is unfinished
 // with a known step count. Otherwise it returns text.
-func formatProgressCell(a *clibase.App, v *pb.JobView, text string) string {
-	p := lowestRankProgress(v)
+func FormatProgressCell(a *clibase.App, v *pb.JobView, text string) string {
+	p := LowestRankProgress(v)
 	if !a.OutTTY || p == nil || p.Steps <= 0 || client.Finished(v.GetJob().GetState()) {
 		return text
 	}
@@ -123,15 +123,15 @@ func formatProgressCell(a *clibase.App, v *pb.JobView, text string) string {
 
 const maxNamedJobNodes = 2 // a job on more nodes shows only the node count
 
-// formatLocationOrReason returns the nodes of a running job, the reason for a pending job, or the
+// FormatLocationOrReason returns the nodes of a running job, the reason for a pending job, or the
 // outcome of a finished job.
-func formatLocationOrReason(v *pb.JobView, nodeNames map[string]string) string {
+func FormatLocationOrReason(v *pb.JobView, nodeNames map[string]string) string {
 	job := v.GetJob()
 	switch {
 	case job.GetState() == pb.JobState_JOB_STATE_PENDING:
 		return cmp.Or(v.WaitingReason, job.GetReason(), "waiting to be scheduled")
 	case client.Finished(job.GetState()):
-		return formatJobOutcome(job)
+		return FormatJobOutcome(job)
 	case v.WaitingReason != "":
 		return v.WaitingReason
 	}
@@ -148,10 +148,10 @@ func formatLocationOrReason(v *pb.JobView, nodeNames map[string]string) string {
 	return strings.Join(nodes, ", ")
 }
 
-// formatJobOutcome describes how a finished job ended.
-func formatJobOutcome(job *pb.Job) string {
+// FormatJobOutcome describes how a finished job ended.
+func FormatJobOutcome(job *pb.Job) string {
 	if job.State == pb.JobState_JOB_STATE_SUCCEEDED {
-		return "took " + clibase.FormatDuration(jobDuration(job)) + formatUnsavedOutputs(job)
+		return "took " + clibase.FormatDuration(JobDuration(job)) + FormatUnsavedOutputs(job)
 	}
 	if job.Reason != "" {
 		return job.Reason
@@ -162,27 +162,27 @@ func formatJobOutcome(job *pb.Job) string {
 	return "stopped"
 }
 
-// formatUnsavedOutputs returns a suffix that lists the outputs that could not be saved as
+// FormatUnsavedOutputs returns a suffix that lists the outputs that could not be saved as
 // artifacts, or "" if there are none.
-func formatUnsavedOutputs(job *pb.Job) string {
+func FormatUnsavedOutputs(job *pb.Job) string {
 	if job.GetUnkept() == "" {
 		return ""
 	}
 	return "; " + clibase.SanitizeLine(job.Unkept)
 }
 
-// formatFilesNotice returns a suffix that describes the written files that the cluster could not store,
+// FormatFilesNotice returns a suffix that describes the written files that the cluster could not store,
 // or "" if there are none.
-func formatFilesNotice(job *pb.Job) string {
+func FormatFilesNotice(job *pb.Job) string {
 	if job.GetFilesNotice() == "" {
 		return ""
 	}
 	return "; " + clibase.SanitizeLine(job.FilesNotice)
 }
 
-// jobDuration returns the time from the job's start to its end. For a job that never started, it
+// JobDuration returns the time from the job's start to its end. For a job that never started, it
 // measures from submission.
-func jobDuration(job *pb.Job) time.Duration {
+func JobDuration(job *pb.Job) time.Duration {
 	from := job.StartedMs
 	if from == 0 {
 		from = job.SubmittedMs
@@ -190,9 +190,9 @@ func jobDuration(job *pb.Job) time.Duration {
 	return time.Duration(max(job.FinishedMs-from, 0)) * time.Millisecond
 }
 
-// jobExitCode returns the exit code for `run --wait`. The code is the job's own where possible, and
+// JobExitCode returns the exit code for `run --wait`. The code is the job's own where possible, and
 // is 0 only if the job succeeded.
-func jobExitCode(job *pb.Job) int {
+func JobExitCode(job *pb.Job) int {
 	switch {
 	case job.GetState() == pb.JobState_JOB_STATE_SUCCEEDED:
 		return clibase.ExitOK
@@ -202,16 +202,16 @@ func jobExitCode(job *pb.Job) int {
 	return clibase.ExitFailed
 }
 
-// jobProblem returns the job's problem, or nil. Servers of earlier releases report only stalls.
-func jobProblem(a *clibase.App, v *pb.JobView) *pb.Problem {
+// JobProblem returns the job's problem, or nil. Servers of earlier releases report only stalls.
+func JobProblem(a *clibase.App, v *pb.JobView) *pb.Problem {
 	return cmp.Or(v.Problem, jobreport.StallProblem(v.Stalls, a.Now().UnixMilli()))
 }
 
-func formatStep(p *pb.Progress) string {
+func FormatStep(p *pb.Progress) string {
 	if p.Steps > 0 {
 		return fmt.Sprintf("step %d/%d", p.Step, p.Steps)
 	}
 	return fmt.Sprintf("step %d", p.Step)
 }
 
-func isSweep(spec *pb.JobSpec) bool { return len(spec.GetArray().GetParameters()) > 0 }
+func IsSweep(spec *pb.JobSpec) bool { return len(spec.GetArray().GetParameters()) > 0 }

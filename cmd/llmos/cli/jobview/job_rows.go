@@ -1,4 +1,4 @@
-package cli
+package jobview
 
 import (
 	"cmp"
@@ -12,65 +12,65 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const maxShownIndexRanges = 8 // ranges of array indices shown in a message
+const MaxShownIndexRanges = 8 // ranges of array indices shown in a message
 
-// startedJobStates are the states in which a job can have tasks on nodes.
-var startedJobStates = []pb.JobState{pb.JobState_JOB_STATE_RUNNING, pb.JobState_JOB_STATE_STOPPING}
+// StartedJobStates are the states in which a job can have tasks on nodes.
+var StartedJobStates = []pb.JobState{pb.JobState_JOB_STATE_RUNNING, pb.JobState_JOB_STATE_STOPPING}
 
-// hasStarted reports whether the row's job is running or stopping. An array has the running state
+// HasStarted reports whether the row's job is running or stopping. An array has the running state
 // from its submission, so it counts only if one of its jobs has started.
-func (r psRow) hasStarted() bool {
-	started := func(v *pb.JobView) bool { return slices.Contains(startedJobStates, v.GetJob().GetState()) }
-	if r.view.GetJob().GetSpec().GetArray() != nil {
-		return r.view.CopiesRunning > 0 || slices.ContainsFunc(r.children, started)
+func (r PSRow) HasStarted() bool {
+	started := func(v *pb.JobView) bool { return slices.Contains(StartedJobStates, v.GetJob().GetState()) }
+	if r.View.GetJob().GetSpec().GetArray() != nil {
+		return r.View.CopiesRunning > 0 || slices.ContainsFunc(r.Children, started)
 	}
-	return started(r.view)
+	return started(r.View)
 }
 
-// psRow is one row of `llmos ps`: a job, an array or a service.
-type psRow struct {
-	view     *pb.JobView
-	children []*pb.JobView // array jobs or replicas, if the response included them
+// PSRow is one row of `llmos ps`: a job, an array or a service.
+type PSRow struct {
+	View     *pb.JobView
+	Children []*pb.JobView // array jobs or replicas, if the response included them
 }
 
-// groupsChildren reports whether the row of job also stands for its children.
-func groupsChildren(job *pb.Job) bool { return job.GetSpec().GetArray() != nil || isService(job) }
+// GroupsChildren reports whether the row of job also stands for its children.
+func GroupsChildren(job *pb.Job) bool { return job.GetSpec().GetArray() != nil || IsService(job) }
 
-// groupJobsIntoRows attaches array jobs and replicas to the row of the parent. If each is true, the
+// GroupJobsIntoRows attaches array jobs and replicas to the row of the parent. If each is true, the
 // children also get separate rows.
-func groupJobsIntoRows(views []*pb.JobView, each bool) []psRow {
+func GroupJobsIntoRows(views []*pb.JobView, each bool) []PSRow {
 	copies := map[string][]*pb.JobView{}
 	gathers := map[string]bool{}
 	for _, v := range views {
-		gathers[v.GetJob().GetId()] = groupsChildren(v.GetJob())
+		gathers[v.GetJob().GetId()] = GroupsChildren(v.GetJob())
 		if parent := v.GetJob().GetParent(); parent != "" {
 			copies[parent] = append(copies[parent], v)
 		}
 	}
-	var lines []psRow
+	var lines []PSRow
 	for _, v := range views {
 		if parent := v.GetJob().GetParent(); each || parent == "" || !gathers[parent] {
-			lines = append(lines, psRow{view: v, children: copies[v.GetJob().GetId()]})
+			lines = append(lines, PSRow{View: v, Children: copies[v.GetJob().GetId()]})
 		}
 	}
 	return lines
 }
 
-// formatArrayProgress formats the finished and total job counts of an array, such as "40/100".
-func formatArrayProgress(job *pb.Job) string {
+// FormatArrayProgress formats the finished and total job counts of an array, such as "40/100".
+func FormatArrayProgress(job *pb.Job) string {
 	all := max(job.GetSpec().GetArray().GetCount(), job.GetCopies())
 	return fmt.Sprintf("%d/%d", job.GetCopies()-job.GetCopiesUnfinished(), all)
 }
 
-// formatArrayStates counts an array's jobs by state, as in "10 running, 50 pending, 38
+// FormatArrayStates counts an array's jobs by state, as in "10 running, 50 pending, 38
 // succeeded, 2 failed".
-func (r psRow) formatArrayStates() string {
-	job := r.view.GetJob()
+func (r PSRow) FormatArrayStates() string {
+	job := r.View.GetJob()
 	if client.Finished(job.GetState()) && job.GetCopiesFailed() == 0 {
-		return formatJobOutcome(job)
+		return FormatJobOutcome(job)
 	}
-	running := int(r.view.GetCopiesRunning())
-	for _, c := range r.children { // older servers list the children instead of counting them
+	running := int(r.View.GetCopiesRunning())
+	for _, c := range r.Children { // older servers list the children instead of counting them
 		if s := c.GetJob().GetState(); s == pb.JobState_JOB_STATE_RUNNING || s == pb.JobState_JOB_STATE_STOPPING {
 			running++
 		}
@@ -90,21 +90,21 @@ func (r psRow) formatArrayStates() string {
 		return cmp.Or(job.GetReason(), "creating the array jobs")
 	}
 	if array := job.GetSpec().GetArray(); array.GetIndices() != "" {
-		text += "; indices " + indices.Of(array).Text(maxShownIndexRanges)
+		text += "; indices " + indices.Of(array).Text(MaxShownIndexRanges)
 	}
 	return text[2:]
 }
 
-// serviceStateName returns the state shown for a service: ready, starting, unready, sleeping, or
+// ServiceStateName returns the state shown for a service: ready, starting, unready, sleeping, or
 // the job state if the service is not running.
-func (r psRow) serviceStateName(s replicaCounts) string {
-	job := r.view.GetJob()
+func (r PSRow) ServiceStateName(s replicaCounts) string {
+	job := r.View.GetJob()
 	switch wanted := int(job.GetServing().GetReplicas()); {
 	case job.GetState() != pb.JobState_JOB_STATE_RUNNING:
-		return jobStateName(job)
-	case wanted == 0 && s.ready == 0:
+		return JobStateName(job)
+	case wanted == 0 && s.Ready == 0:
 		return "sleeping"
-	case s.ready >= wanted:
+	case s.Ready >= wanted:
 		return "ready"
 	case s.unready > 0 && s.starting+s.pending == 0:
 		return "unready"
@@ -112,10 +112,10 @@ func (r psRow) serviceStateName(s replicaCounts) string {
 	return "starting"
 }
 
-// formatServiceGPUs formats the total GPUs allocated to a service's replicas, or "-" for none.
-func (r psRow) formatServiceGPUs() string {
+// FormatServiceGPUs formats the total GPUs allocated to a service's replicas, or "-" for none.
+func (r PSRow) FormatServiceGPUs() string {
 	held := int64(0)
-	for _, v := range r.children {
+	for _, v := range r.Children {
 		for _, alloc := range v.Allocations {
 			for _, d := range alloc.GetDevices() {
 				held += int64(d.GetShareMilli())
@@ -128,11 +128,11 @@ func (r psRow) formatServiceGPUs() string {
 	return clibase.FormatMilli(held)
 }
 
-// formatServiceStatus summarizes a service's revision, rollout and unready replicas for `llmos ps`.
-func (r psRow) formatServiceStatus(s replicaCounts) string {
-	job := r.view.GetJob()
+// FormatServiceStatus summarizes a service's revision, rollout and unready replicas for `llmos ps`.
+func (r PSRow) FormatServiceStatus(s replicaCounts) string {
+	job := r.View.GetJob()
 	if client.Finished(job.GetState()) {
-		return formatJobOutcome(job)
+		return FormatJobOutcome(job)
 	}
 	status := job.GetServing()
 	parts := []string{fmt.Sprintf("revision %d", status.GetRevision())}
@@ -151,7 +151,7 @@ func (r psRow) formatServiceStatus(s replicaCounts) string {
 	if w := status.GetWeights(); w.GetRejectedReason() != "" {
 		parts = append(parts, fmt.Sprintf("version %d rejected", w.RejectedNumber))
 	}
-	if status.GetReplicas() == 0 && s.ready == 0 {
+	if status.GetReplicas() == 0 && s.Ready == 0 {
 		parts = append(parts, "scaled to zero until the next request")
 	}
 	for _, p := range []struct {
@@ -164,7 +164,7 @@ func (r psRow) formatServiceStatus(s replicaCounts) string {
 	}
 	text := strings.Join(parts, ", ")
 	why := s.pendingReason
-	if why == "" && s.ready < int(status.GetReplicas()) {
+	if why == "" && s.Ready < int(status.GetReplicas()) {
 		why = status.GetReason()
 	}
 	if why != "" {

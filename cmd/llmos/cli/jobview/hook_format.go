@@ -1,4 +1,4 @@
-package cli
+package jobview
 
 import (
 	"fmt"
@@ -8,10 +8,10 @@ import (
 	"llmos/proto/util/humanize"
 )
 
-// formatHookStatus returns the lines of `llmos status` about failing hooks. h may be nil.
-func formatHookStatus(h *pb.HookStatus) (lines []string) {
+// FormatHookStatus returns the lines of `llmos status` about failing hooks. h may be nil.
+func FormatHookStatus(h *pb.HookStatus) (lines []string) {
 	for _, n := range h.GetNodes() {
-		lines = append(lines, formatHookFailure(n.Name, n.Drained, n.Failure))
+		lines = append(lines, FormatHookFailure(n.Name, n.Drained, n.Failure))
 	}
 	if more := int(h.GetFailing()) - len(lines); more > 0 {
 		lines = append(lines, fmt.Sprintf("hooks also fail on %s; to list all nodes, run: llmos nodes", humanize.Plural(more, "other node")))
@@ -35,7 +35,7 @@ func formatHookStatus(h *pb.HookStatus) (lines []string) {
 	return lines
 }
 
-func formatHookFailure(node string, drained bool, f *pb.HookFailure) string {
+func FormatHookFailure(node string, drained bool, f *pb.HookFailure) string {
 	if drained {
 		return node + " is drained: " + clibase.SanitizeLine(f.GetMessage())
 	}

@@ -1,4 +1,4 @@
-package cli
+package jobview
 
 import (
 	"cmp"
@@ -16,14 +16,14 @@ import (
 
 // This file formats services and replicas as text. The functions return strings and print nothing.
 
-// isService reports whether a job is a service, as opposed to a replica.
-func isService(j *pb.Job) bool { return j.GetServing() != nil }
+// IsService reports whether a job is a service, as opposed to a replica.
+func IsService(j *pb.Job) bool { return j.GetServing() != nil }
 
-// isReplica reports whether a job is a replica of a service.
-func isReplica(j *pb.Job) bool { return j.GetReplica() != nil }
+// IsReplica reports whether a job is a replica of a service.
+func IsReplica(j *pb.Job) bool { return j.GetReplica() != nil }
 
-// formatReplicaRange formats a service's replica range, such as "2 replicas" or "1 to 8 replicas".
-func formatReplicaRange(v *pb.ServiceSpec) string {
+// FormatReplicaRange formats a service's replica range, such as "2 replicas" or "1 to 8 replicas".
+func FormatReplicaRange(v *pb.ServiceSpec) string {
 	low, high := v.GetReplicasMin(), v.GetReplicasMax()
 	if low == high {
 		return humanize.Plural(int(high), "replica")
@@ -33,12 +33,12 @@ func formatReplicaRange(v *pb.ServiceSpec) string {
 
 // replicaCounts counts the listed replicas of a service by state.
 type replicaCounts struct {
-	ready, starting, pending, retiring int
+	Ready, starting, pending, retiring int
 	unready                            int    // replicas that were ready before, such as paused engines
 	pendingReason                      string // reason of the first pending replica
 }
 
-func countReplicaStates(replicas []*pb.JobView) (s replicaCounts) {
+func CountReplicaStates(replicas []*pb.JobView) (s replicaCounts) {
 	for _, v := range replicas {
 		job := v.GetJob()
 		switch {
@@ -46,7 +46,7 @@ func countReplicaStates(replicas []*pb.JobView) (s replicaCounts) {
 		case job.GetReplica().GetRetireMs() > 0 || job.GetStopRequested():
 			s.retiring++
 		case job.GetReplica().GetReady():
-			s.ready++
+			s.Ready++
 		case job.GetState() == pb.JobState_JOB_STATE_PENDING:
 			s.pending++
 			s.pendingReason = cmp.Or(s.pendingReason, v.WaitingReason)
@@ -59,25 +59,25 @@ func countReplicaStates(replicas []*pb.JobView) (s replicaCounts) {
 	return s
 }
 
-// formatRequestRate formats a service's request rate, such as "12.4/s", or "-" if there is no
+// FormatRequestRate formats a service's request rate, such as "12.4/s", or "-" if there is no
 // traffic.
-func formatRequestRate(v *pb.ServiceView) string {
+func FormatRequestRate(v *pb.ServiceView) string {
 	if v.GetRequestsPerS() <= 0 {
 		return "-"
 	}
-	return clibase.FormatMetricValue(roundForDisplay(v.GetRequestsPerS())) + "/s"
+	return clibase.FormatMetricValue(RoundForDisplay(v.GetRequestsPerS())) + "/s"
 }
 
-// roundForDisplay rounds v to one decimal place, or to an integer if v is at least 100.
-func roundForDisplay(v float64) float64 {
+// RoundForDisplay rounds v to one decimal place, or to an integer if v is at least 100.
+func RoundForDisplay(v float64) float64 {
 	if v >= 100 {
 		return float64(int(v + 0.5))
 	}
 	return float64(int(v*10+0.5)) / 10
 }
 
-// formatReplicaStatus describes whether a replica is starting, ready or draining.
-func formatReplicaStatus(job *pb.Job) string {
+// FormatReplicaStatus describes whether a replica is starting, ready or draining.
+func FormatReplicaStatus(job *pb.Job) string {
 	r := job.GetReplica()
 	switch {
 	case r.GetRetireMs() > 0:
@@ -88,14 +88,14 @@ func formatReplicaStatus(job *pb.Job) string {
 	return cmp.Or(r.GetReason(), "starting")
 }
 
-// mergeReplicasIntoServices returns the jobs with the tasks, progress and allocations of each
+// MergeReplicasIntoServices returns the jobs with the tasks, progress and allocations of each
 // replica merged into the replica's service. Ranks are renumbered as replica number * tasks per
 // replica + rank. replicas holds the original replica views by service ID.
-func mergeReplicasIntoServices(views []*pb.JobView) (jobs []*pb.JobView, replicas map[string][]*pb.JobView) {
+func MergeReplicasIntoServices(views []*pb.JobView) (jobs []*pb.JobView, replicas map[string][]*pb.JobView) {
 	services := map[string]*pb.JobView{}
 	replicas = map[string][]*pb.JobView{}
 	for _, v := range views {
-		if !isService(v.GetJob()) {
+		if !IsService(v.GetJob()) {
 			continue
 		}
 		services[v.Job.Id] = &pb.JobView{Job: v.Job, Service: v.Service, WaitingReason: v.WaitingReason}
@@ -106,13 +106,13 @@ func mergeReplicasIntoServices(views []*pb.JobView) (jobs []*pb.JobView, replica
 		switch {
 		case services[job.GetId()] != nil:
 			jobs = append(jobs, services[job.GetId()])
-		case merged == nil || !isReplica(job):
+		case merged == nil || !IsReplica(job):
 			jobs = append(jobs, v)
 		default:
 			replicas[job.Parent] = append(replicas[job.Parent], v)
 			first := int32(0)
 			if n, err := strconv.Atoi(job.Id[strings.LastIndexByte(job.Id, '_')+1:]); err == nil {
-				_, tasks := countJobTasks(v)
+				_, tasks := CountJobTasks(v)
 				first = int32(n * tasks)
 			}
 			for _, t := range v.Tasks {

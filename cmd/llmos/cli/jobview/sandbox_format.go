@@ -1,4 +1,4 @@
-package cli
+package jobview
 
 import (
 	"fmt"
@@ -35,9 +35,9 @@ func formatSandboxProblems(counts map[string]int32, multiUser bool) string {
 	return fmt.Sprintf("%s without a full sandbox (%s); %s", humanize.Plural(total, "node"), strings.Join(reasons, "; "), hint)
 }
 
-// sandboxSummary returns the colored line about nodes without a sandbox, or "". The line is faint on a
+// SandboxSummary returns the colored line about nodes without a sandbox, or "". The line is faint on a
 // single-user cluster, where a sandbox matters little.
-func sandboxSummary(a *clibase.App, counts map[string]int32, multiUser bool) string {
+func SandboxSummary(a *clibase.App, counts map[string]int32, multiUser bool) string {
 	text := formatSandboxProblems(counts, multiUser)
 	switch {
 	case text == "":
@@ -48,7 +48,7 @@ func sandboxSummary(a *clibase.App, counts map[string]int32, multiUser bool) str
 	return a.StdoutColorizer().Colorize(clibase.StyleFaint, text)
 }
 
-func countSandboxProblems(nodes []*pb.NodeView) map[string]int32 {
+func CountSandboxProblems(nodes []*pb.NodeView) map[string]int32 {
 	counts := map[string]int32{}
 	for _, n := range nodes {
 		if n.SandboxProblem != "" {
@@ -58,7 +58,7 @@ func countSandboxProblems(nodes []*pb.NodeView) map[string]int32 {
 	return counts
 }
 
-func sandboxCell(n *pb.NodeView) clibase.TableCell {
+func SandboxCell(n *pb.NodeView) clibase.TableCell {
 	if n.SandboxProblem == "" {
 		return clibase.PlainCell("yes")
 	}

@@ -1,4 +1,4 @@
-package cli
+package jobview
 
 import (
 	"fmt"
@@ -8,8 +8,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// formatNodeGPUs formats allocated/total GPUs for each model, such as "1.25/4 H100-80GB".
-func formatNodeGPUs(n *pb.NodeView) string {
+// FormatNodeGPUs formats allocated/total GPUs for each model, such as "1.25/4 H100-80GB".
+func FormatNodeGPUs(n *pb.NodeView) string {
 	used, total := map[string]int64{}, map[string]int{}
 	for _, d := range n.GetNode().GetDevices() {
 		if d.Health != pb.DeviceHealth_DEVICE_HEALTH_GONE {
